@@ -31,6 +31,7 @@ nav:
       - Sessions: docs/guides/sessions.md
       - Shopping carts: docs/guides/carts.md
       - Caches: docs/guides/caches.md
+      - Load many keys: docs/guides/loading.md
       - Running a cluster: docs/guides/cluster.md
       - Backup and restore: docs/guides/backup.md
   - Concepts:

@@ -189,8 +189,12 @@ export class Bucket<V = Buffer> {
   lock<T>(key: Bytes, o: LockOptions | undefined, fn: (lock: Lock) => T | Promise<T>): Promise<T>
   /** Returns the values in the order of the keys. Throws PartialFailureError if some fail. */
   getMany(keys: Iterable<Bytes>, o?: ReadOptions): Promise<(V | undefined)[]>
-  /** Stores several values. Throws PartialFailureError if some fail. */
-  putMany(items: Iterable<[Bytes, Input<V>]>, o?: WriteManyOptions): Promise<void>
+  /**
+   * Stores any number of values, from an iterable of `[key, value]`, which may be asynchronous. It reads a generator
+   * step by step, so the items may exceed the memory. If some items fail, it stores the others and throws
+   * PartialFailureError. After 1,000 failures it reads no more.
+   */
+  putMany(items: Iterable<[Bytes, Input<V>]> | AsyncIterable<[Bytes, Input<V>]>, o?: WriteManyOptions): Promise<void>
   /**
    * Returns keys and values in key order. This is not a snapshot. A conflict rejects one `next`; the scan can
    * continue.

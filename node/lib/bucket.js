@@ -10,6 +10,14 @@ const options = require('./options.js')
 const { Scan } = require('./scan.js')
 const { Lock, Transaction, releaseAfter } = require('./strong.js')
 
+/**
+ * Most items of `putMany` in memory, and most of their bytes. Enough that each shard gets several items, which then
+ * share a disk write.
+ */
+const BATCH_ITEMS = 8192
+const BATCH_BYTES = 8 * 1024 * 1024
+/** The number of failed items after which `putMany` reads no more. */
+const FAILURES_MAX = 1000
 /** Prevents applications from creating handles with `new`. */
 const INTERNAL = Symbol('ringkeep')
 
@@ -153,12 +161,27 @@ class Bucket {
 
   async putMany(items, o) {
     if (o?.context !== undefined) throw invalid('putMany takes no context: one belongs to one key')
-    const given = [...iterable('putMany takes an iterable of [key, value]', items)].map(checkItem)
-    const keys = given.map(([key]) => checkKey(key))
-    const values = given.map(([, value]) => this.#view.codec.encode(value))
-    const [json, signal] = [options.writeOptions(o), signalOf(o)]
-    const results = await run((id) => native.bucketPutMany(this.#native, id, keys, values, json), signal)
-    together('putMany', given.map(([key]) => key), results)
+    const [signal, began, errors] = [signalOf(o), performance.now(), new Map()]
+    let json = options.writeOptions(o)
+    let [keys, values, bytes, count, failed] = [[], [], 0, 0, 0]
+    const store = async () => {
+      const results = await run((id) => native.bucketPutMany(this.#native, id, keys, values, json), signal)
+      failed += addErrors(errors, keys, results)
+      count += keys.length
+      ;[keys, values, bytes] = [[], [], 0]
+      // The timeout covers the whole call. Once it has passed, the other items fail at once.
+      if (o?.timeout !== undefined) json = options.writeOptions({ ...o, timeout: Math.max(1, rest(o, began)) })
+    }
+    for await (const item of iterable('putMany takes an iterable of [key, value]', items, Symbol.asyncIterator)) {
+      const [key, value] = checkItem(item)
+      keys.push(checkKey(key))
+      values.push(this.#view.codec.encode(value))
+      bytes += key.length + values.at(-1).length
+      if (keys.length >= BATCH_ITEMS || bytes >= BATCH_BYTES) await store()
+      if (failed >= FAILURES_MAX) break
+    }
+    if (keys.length > 0 || count === 0) await store()
+    if (failed > 0) throw partialFailure('putMany', errors, count, [])
   }
 
   scan(o) {
@@ -202,26 +225,42 @@ function checkItem(item) {
   throw invalid(`putMany takes [key, value] pairs, not ${typeName(item)}`)
 }
 
-function iterable(message, value) {
-  if (typeof value === 'object' && value !== null && typeof value[Symbol.iterator] === 'function') return value
+function iterable(message, value, other = Symbol.iterator) {
+  const has = (name) => typeof value[name] === 'function'
+  if (typeof value === 'object' && value !== null && (has(Symbol.iterator) || has(other))) return value
   throw invalid(`${message}, not ${typeName(value)}`)
 }
 
 /** Returns the values of a batch, or throws one error with the errors of all failed items. */
 function together(operation, keys, results) {
   const errors = new Map()
-  results.forEach(({ error }, index) => error !== undefined && errors.set(keys[index], error))
+  addErrors(errors, keys, results)
   const values = results.map(({ value }) => value)
   if (errors.size === 0) return values
-  const [first] = errors.values()
-  const message = `${operation}: ${errors.size} of ${keys.length} items failed, the first with: ${first.message}`
+  throw partialFailure(operation, errors, keys.length, values)
+}
+
+/** Adds the errors of failed items to a map by key, and returns the number of these items. */
+function addErrors(errors, keys, results) {
+  let failed = 0
+  results.forEach(({ error }, index) => {
+    if (error === undefined) return
+    errors.set(keys[index], error)
+    failed++
+  })
+  return failed
+}
+
+function partialFailure(operation, errors, count, values) {
   const all = [...errors.values()]
-  throw new PartialFailureError(message, {
+  const [first] = all
+  const message = `${operation}: ${all.length} of ${count} items failed, the first with: ${first.message}`
+  return new PartialFailureError(message, {
     operation,
     errors,
     values,
     retryable: all.every((error) => error.retryable),
-    maybe_applied: operation === 'putMany' && (all.length < keys.length || all.some((error) => error.maybeApplied)),
+    maybe_applied: operation === 'putMany' && (all.length < count || all.some((error) => error.maybeApplied)),
     cause: first
   })
 }
@@ -229,9 +268,14 @@ function together(operation, keys, results) {
 /** Returns the options for the write of a merge. Its timeout also covers the read and the function. */
 function timeLeft(o, began) {
   if (o?.timeout === undefined) return o
-  const timeout = Math.ceil(o.timeout - (performance.now() - began))
+  const timeout = rest(o, began)
   if (timeout > 0) return { ...o, timeout }
   throw new TimeoutError('merge: the deadline passed', { operation: 'merge', retryable: true })
+}
+
+/** Returns the milliseconds that are left of a timeout. */
+function rest(o, began) {
+  return Math.ceil(o.timeout - (performance.now() - began))
 }
 
 /** Turns an exception for invalid arguments into a rejected promise. */

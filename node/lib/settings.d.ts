@@ -47,11 +47,8 @@ export interface RepairSettings {
   hints_max?: number | undefined
   hint_bytes_max?: number | undefined
   handoff_in_flight_max?: number | undefined
-  handoff_bytes_per_second_max?: number | undefined
   anti_entropy_interval_ms?: number | undefined
-  bytes_per_second_max?: number | undefined
   cross_dc_bytes_per_second_max?: number | undefined
-  tombstone_gc_bytes_per_second_max?: number | undefined
 }
 
 /** How a node stores data on disk. */

@@ -195,6 +195,35 @@ describe('many', () => {
     await assert.rejects(db.putMany([['only a key']]), InvalidArgumentError)
   })
 
+  test('put_many_stores_items_before_it_has_read_all', async () => {
+    const count = 20_000
+    function* items() {
+      for (let i = 0; i < count; i++) yield [`load:${i}`, 'v']
+    }
+    await db.putMany(items())
+    assert.equal(await db.clear({ prefix: 'load:' }), count)
+    await db.putMany(
+      (async function* () {
+        yield* items()
+        assert.equal(String(await db.get('load:0')), 'v')
+      })()
+    )
+    assert.equal(await db.clear({ prefix: 'load:' }), count)
+  })
+
+  test('put_many_ends_after_many_failures', async () => {
+    function* endless() {
+      yield ['load:good', 'v']
+      for (;;) yield ['', 'v']
+    }
+    await assert.rejects(db.putMany(endless()), (error) => {
+      assert.ok(error instanceof PartialFailureError && error.maybeApplied)
+      assert.deepEqual([...error.errors.keys()], [''])
+      return true
+    })
+    assert.equal(await db.clear({ prefix: 'load:' }), 1)
+  })
+
   test('an_item_that_fails_leaves_the_rest', async () => {
     const carts = await conflict('e', '1', '2')
     await carts.put('f', 'fine')

@@ -133,11 +133,8 @@ class RepairSettings(TypedDict, total=False):
     hints_max: int
     hint_bytes_max: int
     handoff_in_flight_max: int
-    handoff_bytes_per_second_max: int
     anti_entropy_interval_ms: int
-    bytes_per_second_max: int
     cross_dc_bytes_per_second_max: int
-    tombstone_gc_bytes_per_second_max: int
 
 
 class StorageSettings(TypedDict, total=False):

@@ -7,7 +7,7 @@ tasks can run. Cancelling a task cancels the operation that it awaits.
 
 from __future__ import annotations
 
-from collections.abc import AsyncIterator, Awaitable, Callable, Iterable, Mapping, Sequence
+from collections.abc import AsyncIterable, AsyncIterator, Awaitable, Callable, Iterable, Mapping, Sequence
 from inspect import isawaitable
 from types import TracebackType
 from typing import Any, Generic, Literal, Self, TypeVar, Unpack, cast, overload
@@ -213,11 +213,31 @@ class Bucket(Generic[T]):
         return await end(outcome) if isinstance(outcome, Pending) else outcome
 
     async def put_many(
-        self, items: Mapping[Key, T] | Iterable[tuple[Key, T]], /, **options: Unpack[WriteOptions]
+        self,
+        items: Mapping[Key, T] | Iterable[tuple[Key, T]] | AsyncIterable[tuple[Key, T]],
+        /,
+        **options: Unpack[WriteOptions],
     ) -> None:
-        """Stores several values. Raises PartialFailure with the keys that failed; the others are stored."""
-        outcome = self._native.put_many(items, **options)
-        return await end(outcome) if isinstance(outcome, Pending) else outcome
+        """Stores any number of values, from a mapping or an iterable of pairs, which may be asynchronous.
+
+        It reads a generator step by step, so the items may exceed the memory. If some items fail, it stores the
+        others and raises PartialFailure. After 1,000 failures it reads no more.
+        """
+        puts = self._native.put_many(**options)
+
+        async def store(*, last: bool = False) -> None:
+            outcome = puts.store(last=last)
+            return await end(outcome) if isinstance(outcome, Pending) else outcome
+
+        if isinstance(items, AsyncIterable):
+            async for item in items:
+                if puts.read((item,)):
+                    await store()
+        else:
+            pairs = iter(items.items() if isinstance(items, Mapping) else items)
+            while puts.read(pairs):
+                await store()
+        await store(last=True)
 
     def scan(
         self,

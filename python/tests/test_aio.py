@@ -8,7 +8,7 @@ import gc
 import inspect
 import os
 import time
-from collections.abc import Awaitable, Callable, Coroutine
+from collections.abc import AsyncIterator, Awaitable, Callable, Coroutine
 from pathlib import Path
 from typing import Any
 
@@ -81,8 +81,9 @@ def test_aio_takes_the_same_types() -> None:
     kinds = {"Bucket", "Store", "Scan", "Job"}
     sync = annotated((package / "_ringkeep.pyi").read_text(), kinds)
     mirror = annotated((package / "aio.py").read_text(), kinds)
-    # The sync stub has an extra overload of `get` for the default. `fn` may be async, and `resolve` has an alias.
-    for name in ("Bucket.get", "Bucket.merge", "Bucket.update", "Bucket.transaction", "Store.bucket"):
+    # The sync stub has an extra overload of `get` for the default. `fn` and the items of `put_many` may be async, and
+    # `resolve` has an alias.
+    for name in ("Bucket.get", "Bucket.put_many", "Bucket.merge", "Bucket.update", "Bucket.transaction", "Store.bucket"):
         assert name in sync and name in mirror
         del sync[name], mirror[name]
     assert {name: [one.replace("_T", "T") for one in types] for name, types in sync.items()} == mirror
@@ -112,6 +113,23 @@ def test_a_local_operation_ends_at_its_first_step(kind: ringkeep.BucketKind) -> 
     assert step(db.put_many({"l": "w"})) is None
     assert step(db.delete("k")).owners == 1
     asyncio.run(db.close())
+
+
+def test_put_many_takes_asynchronous_items() -> None:
+    count = 20_000
+
+    async def main() -> int:
+        async with aio.open() as db:
+
+            async def items() -> AsyncIterator[tuple[str, str]]:
+                for number in range(count):
+                    yield f"{number:05}", "v"
+                assert await db.get("00000") == b"v"
+
+            await db.put_many(items())
+            return await db.count()
+
+    assert asyncio.run(main()) == count
 
 
 @pytest.mark.parametrize("name", ["get", "put", "update", "scan", "refused put"])

@@ -4,10 +4,11 @@ from __future__ import annotations
 
 import array
 import copy
+import itertools
 import pickle
 import threading
 import time
-from collections.abc import Sequence
+from collections.abc import Iterator, Sequence
 from datetime import UTC, datetime, timedelta
 from pathlib import Path
 
@@ -70,6 +71,26 @@ def test_get_many_answers_by_the_keys_it_was_given(db: ringkeep.Node) -> None:
         db.get_many("ab")
     with pytest.raises(errors.InvalidArgument, match="pair"):
         db.put_many(["abc"])  # type: ignore[list-item]
+
+
+def test_put_many_stores_items_before_it_has_read_all(db: ringkeep.Node) -> None:
+    count = 20_000
+
+    def items() -> Iterator[tuple[str, str]]:
+        for number in range(count):
+            yield f"load:{number}", "v"
+        assert db["load:0"] == b"v"
+
+    db.put_many(items())
+    assert db.count() == count
+
+
+def test_put_many_ends_after_many_failures(db: ringkeep.Node) -> None:
+    endless = itertools.chain([("good", "v")], itertools.repeat(("", "v")))
+    with pytest.raises(errors.PartialFailure) as failure:
+        db.put_many(endless)
+    assert list(failure.value.errors) == [b""] and failure.value.maybe_applied
+    assert list(db) == [b"good"]
 
 
 def test_a_partial_failure_names_each_key_and_gives_the_rest(db: ringkeep.Node) -> None:

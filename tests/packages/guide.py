@@ -27,6 +27,7 @@ KEYS = {
     "counters": ("counters", "orders", "leader"),
     "job-queues": ("mail", "job:00000020", "leader"),
     "leader-election": ("newsletter", "{news}:sent", "leader"),
+    "loading": ("products", "product:0", "leader"),
     "locks": ("locks", "daily-report", "leader"),
     "sessions": ("sessions", "attempts:ada", "leader"),
 }

@@ -180,7 +180,9 @@ pub(crate) fn bucket_put_many(
 ) -> i64 {
     let items = all(keys).into_iter().zip(all(values)).collect();
     let put = || Ok(bucket.bucket.put_many(items, arguments::write(json.as_deref(), None)?));
-    bucket.local.start(id, put, |receipts| receipts)
+    // Receipts would cost more than the writes.
+    let stored = |receipts: Vec<Result<_>>| receipts.into_iter().map(|receipt| receipt.map(drop)).collect();
+    bucket.local.start::<_, Vec<Result<()>>>(id, put, stored)
 }
 
 /// Describes the placement of a key and the state of its replicas, as JSON.

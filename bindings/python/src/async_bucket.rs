@@ -13,6 +13,7 @@ use crate::call::Call;
 use crate::entry::Entry;
 use crate::keyspace::Keyspace;
 use crate::loops::Loops;
+use crate::many::Puts;
 use crate::scan::AsyncScan;
 use crate::strong::{AsyncLock, AsyncTransaction};
 
@@ -146,9 +147,10 @@ impl AsyncBucket {
         self.keyspace.get_many(keys, options)?.start(py, &self.loops)
     }
 
-    #[pyo3(signature = (items, /, **options))]
-    fn put_many(&self, items: &Object<'_>, options: Option<&Named<'_>>) -> PyResult<Py<PyAny>> {
-        self.keyspace.put_many(items, options)?.start(items.py(), &self.loops)
+    /// Begins to store any number of values.
+    #[pyo3(signature = (**options))]
+    fn put_many(&self, py: Python<'_>, options: Option<&Named<'_>>) -> PyResult<AsyncPuts> {
+        Ok(AsyncPuts { puts: self.keyspace.put_many(py, options)?, loops: Arc::clone(&self.loops) })
     }
 
     #[pyo3(
@@ -189,5 +191,28 @@ impl AsyncBucket {
 
     fn __traverse__(&self, visit: PyVisit<'_>) -> Result<(), PyTraverseError> {
         visit.call(&self.keyspace.resolve)
+    }
+}
+
+/// A `put_many` in progress.
+#[pyclass(module = "ringkeep._ringkeep")]
+pub(crate) struct AsyncPuts {
+    puts: Puts,
+    loops: Arc<Loops>,
+}
+
+#[pymethods]
+impl AsyncPuts {
+    /// Reads pairs until there are enough to store. Returns False if they end before.
+    #[pyo3(signature = (pairs, /))]
+    fn read(&mut self, pairs: &Object<'_>) -> PyResult<bool> {
+        self.puts.read(&pairs.try_iter()?)
+    }
+
+    /// Stores the items that were read. Raises PartialFailure after the last ones if any item has failed, and
+    /// earlier if many have.
+    #[pyo3(signature = (*, last))]
+    fn store(&mut self, py: Python<'_>, last: bool) -> PyResult<Py<PyAny>> {
+        self.puts.store(last).start(py, &self.loops)
     }
 }

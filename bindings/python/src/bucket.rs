@@ -7,6 +7,7 @@ use pyo3::{PyTraverseError, PyVisit};
 
 use crate::call;
 use crate::keyspace::{Keyspace, item};
+use crate::many;
 use crate::scan::Scan;
 use crate::strong::{Lock, Transaction};
 
@@ -214,10 +215,18 @@ impl Bucket {
         self.0.get_many(keys, options)?.now(keys.py())
     }
 
-    /// Stores several values. If some fail, raises PartialFailure with their keys; the others are stored.
+    /// Stores any number of values, from a mapping or an iterable of pairs.
+    ///
+    /// It reads a generator step by step, so the items may exceed the memory. If some items fail, it stores the
+    /// others and raises PartialFailure. After 1,000 failures it reads no more.
     #[pyo3(signature = (items, /, **options))]
     fn put_many(&self, items: &Object<'_>, options: Option<&Named<'_>>) -> PyResult<Py<PyAny>> {
-        self.0.put_many(items, options)?.now(items.py())
+        let (py, pairs) = (items.py(), many::pairs(items)?);
+        let mut puts = self.0.put_many(py, options)?;
+        while puts.read(&pairs)? {
+            puts.store(false).now(py)?;
+        }
+        puts.store(true).now(py)
     }
 
     /// Streams pairs of key and value in key order. The scan is not a snapshot.

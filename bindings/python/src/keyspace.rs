@@ -12,7 +12,7 @@ use crate::buffers::{Codec, bytes_of};
 use crate::call::Call;
 use crate::entry::{Entry, Receipt, raw_siblings};
 use crate::errors::{invalid, raise};
-use crate::many;
+use crate::many::{self, Puts};
 use crate::options::{lock_options, read_options, scan_options, step_options, timeout, whole, write_options};
 use crate::strong::Steps;
 
@@ -236,16 +236,11 @@ impl Keyspace {
         Ok(Call::new(op, move |py, found| keys.dict(py, found, |entry| keyspace.shown(py, &entry))))
     }
 
-    pub(crate) fn put_many(
-        &self,
-        items: &Object<'_>,
-        options: Options<'_, '_>,
-    ) -> PyResult<Call<Each<ringkeep_surface::Receipt>, impl Finish<Each<ringkeep_surface::Receipt>> + use<>>>
-    {
-        let items = many::items(items, self.codec)?;
-        let keys: Vec<Bytes> = items.iter().map(|(key, _)| key.clone()).collect();
-        let op = self.handle.put_many(items, write_options(options, None)?);
-        Ok(Call::new(op, move |py, stored| many::check_stored(py, &keys, stored)))
+    /// Begins to store any number of values.
+    pub(crate) fn put_many(&self, py: Python<'_>, options: Options<'_, '_>) -> PyResult<Puts> {
+        let options = write_options(options, None)?;
+        let limit = self.handle.time_limit(options.timeout).map_err(|error| raise(py, &error))?;
+        Ok(Puts::new(self.handle.clone(), self.codec, options, limit))
     }
 
     pub(crate) fn explain(&self, key: &Object<'_>) -> PyResult<Call<String, impl Finish<String> + use<>>> {

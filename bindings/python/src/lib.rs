@@ -36,7 +36,7 @@ mod _ringkeep {
     use pyo3::prelude::*;
 
     #[pymodule_export]
-    use crate::async_bucket::AsyncBucket;
+    use crate::async_bucket::{AsyncBucket, AsyncPuts};
     #[pymodule_export]
     use crate::bucket::Bucket;
     #[pymodule_export]

@@ -1,13 +1,26 @@
 //! Arguments and results of `get_many` and `put_many`, in which single items can fail.
 
+use std::mem::take;
+use std::sync::Arc;
+
 use bytes::Bytes;
+use parking_lot::Mutex;
 use pyo3::intern;
 use pyo3::prelude::*;
-use pyo3::types::{PyBytes, PyDict, PyString};
-use ringkeep_surface::{Error, Result};
+use pyo3::types::{PyBytes, PyDict, PyIterator, PyString};
+use ringkeep_surface::{BucketHandle, Error, Op, Receipt, Result, TimeLimit, WriteOptions};
 
 use crate::buffers::{Codec, bytes_of};
+use crate::call::Call;
 use crate::errors::{instance, invalid, make};
+use crate::keyspace::Finish;
+
+/// Most items of `put_many` in memory, and most of their bytes. Enough that each shard gets several items, which
+/// then share a disk write.
+const BATCH_ITEMS: usize = 8_192;
+const BATCH_BYTES: usize = 8 << 20;
+/// The number of failed items after which `put_many` reads no more.
+const FAILURES_MAX: usize = 1_000;
 
 /// Each key as given and as bytes.
 pub(crate) struct Keys(Vec<(Py<PyAny>, Bytes)>);
@@ -29,22 +42,80 @@ pub(crate) fn keys(given: &Bound<'_, PyAny>) -> PyResult<Keys> {
     keys.collect::<PyResult<Vec<_>>>().map(Keys)
 }
 
-/// Converts the items of `put_many`: a mapping or an iterable of pairs.
-pub(crate) fn items(given: &Bound<'_, PyAny>, codec: Codec) -> PyResult<Vec<(Bytes, Bytes)>> {
-    let py = given.py();
-    let pairs = match given.getattr_opt(intern!(py, "items"))? {
-        Some(items) => items.call0()?.try_iter()?,
-        None => given.try_iter()?,
-    };
-    pairs
-        .map(|pair| {
+/// Iterates over the items of `put_many`: a mapping or an iterable of pairs.
+pub(crate) fn pairs<'py>(given: &Bound<'py, PyAny>) -> PyResult<Bound<'py, PyIterator>> {
+    match given.getattr_opt(intern!(given.py(), "items"))? {
+        Some(items) => items.call0()?.try_iter(),
+        None => given.try_iter(),
+    }
+}
+
+/// A `put_many` in progress. It reads and stores one batch after the other, so that the items may exceed the
+/// memory.
+pub(crate) struct Puts {
+    bucket: BucketHandle,
+    codec: Codec,
+    options: WriteOptions,
+    limit: TimeLimit,
+    batch: Vec<(Bytes, Bytes)>,
+    bytes: usize,
+    ended: Arc<Mutex<Ended>>,
+}
+
+/// The outcome of the batches so far.
+#[derive(Default)]
+struct Ended {
+    stored: bool,
+    failed: Vec<(Bytes, Error)>,
+}
+
+impl Puts {
+    pub(crate) fn new(bucket: BucketHandle, codec: Codec, options: WriteOptions, limit: TimeLimit) -> Self {
+        Self { bucket, codec, options, limit, batch: Vec::new(), bytes: 0, ended: Arc::default() }
+    }
+
+    /// Reads items until the batch is full. Returns false if they end before.
+    pub(crate) fn read(&mut self, pairs: &Bound<'_, PyIterator>) -> PyResult<bool> {
+        for pair in pairs {
             let pair = pair?;
             let Ok((key, value)) = pair.extract::<(Bound<'_, PyAny>, Bound<'_, PyAny>)>() else {
-                return Err(invalid(py, "an item is not a pair of key and value"));
+                return Err(invalid(pairs.py(), "an item is not a pair of key and value"));
             };
-            Ok((bytes_of(&key, "key")?, codec.encode(&value)?))
+            let (key, value) = (bytes_of(&key, "key")?, self.codec.encode(&value)?);
+            self.bytes += key.len() + value.len();
+            self.batch.push((key, value));
+            if self.batch.len() >= BATCH_ITEMS || self.bytes >= BATCH_BYTES {
+                return Ok(true);
+            }
+        }
+        Ok(false)
+    }
+
+    /// Stores the batch. Raises PartialFailure after the last batch if any item has failed, and earlier if many
+    /// have.
+    pub(crate) fn store(
+        &mut self,
+        last: bool,
+    ) -> Call<Vec<Result<Receipt>>, impl Finish<Vec<Result<Receipt>>> + use<>> {
+        let (batch, ended) = (take(&mut self.batch), Arc::clone(&self.ended));
+        self.bytes = 0;
+        let keys: Vec<Bytes> = batch.iter().map(|(key, _)| key.clone()).collect();
+        let op = match self.limit.left() {
+            Ok(timeout) => self.bucket.put_many(batch, WriteOptions { timeout, ..self.options.clone() }),
+            Err(error) => Op::ready(Ok(vec![Err(error.during("put")); batch.len()])),
+        };
+        Call::new(op, move |py: Python<'_>, results: Vec<Result<Receipt>>| {
+            let mut ended = ended.lock();
+            ended.stored |= results.iter().any(Result::is_ok);
+            let failed = keys.into_iter().zip(results);
+            ended.failed.extend(failed.filter_map(|(key, result)| Some((key, result.err()?))));
+            if ended.failed.is_empty() || !last && ended.failed.len() < FAILURES_MAX {
+                return Ok(py.None());
+            }
+            let applied = ended.stored || ended.failed.iter().any(|(_, error)| error.maybe_applied());
+            Err(partial(py, &ended.failed, applied, None)?)
         })
-        .collect()
+    }
 }
 
 impl Keys {
@@ -76,18 +147,6 @@ impl Keys {
             Some(_) => Err(partial(py, &failed, false, Some(&values))?),
         }
     }
-}
-
-/// Returns None if all items were stored, otherwise PartialFailure.
-pub(crate) fn check_stored<T>(py: Python<'_>, keys: &[Bytes], stored: Vec<Result<T>>) -> PyResult<Py<PyAny>> {
-    let all = stored.len();
-    let failed: Vec<_> =
-        keys.iter().zip(stored).filter_map(|(key, result)| Some((key.clone(), result.err()?))).collect();
-    if failed.is_empty() {
-        return Ok(py.None());
-    }
-    let applied = failed.len() < all || failed.iter().any(|(_, error)| error.maybe_applied());
-    Err(partial(py, &failed, applied, None)?)
 }
 
 fn partial(

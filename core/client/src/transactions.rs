@@ -14,7 +14,7 @@ use super::router::{REFUSALS_MAX, Router, behind, gone, timeout_ms, unexpected, 
 use super::source::current;
 use ringkeep_base::env::{BoxFuture, Deadline};
 use ringkeep_base::error::{Error, ErrorKind, Result};
-use ringkeep_base::ids::{Actor, BucketId, Dot, NodeNumber, PartitionId, Time, TraceId};
+use ringkeep_base::ids::{Actor, BucketId, Dot, Epoch, NodeNumber, PartitionId, Time, TraceId};
 use ringkeep_causality::{Clock, Payload, Record, Sibling};
 use ringkeep_ring::Topology;
 use ringkeep_ring::preference::Nodes;
@@ -278,7 +278,7 @@ impl Router {
                 let text = format!("n{leader} does not lead the key yet");
                 failures.leaves(leader, Error::new(ErrorKind::QuorumUnavailable, text), None);
             }
-            self.wait_for_leader(request, route, &mut failures, &mut pause, &mut rounds).await?;
+            self.wait_for_leader(request, topology.epoch, &mut failures, &mut pause, &mut rounds).await?;
         }
     }
 
@@ -294,7 +294,7 @@ impl Router {
         let route = Route {
             bucket: request.bucket,
             partition,
-            epoch: topology.epoch,
+            epoch: topology.required_epoch(topology.changed_for(partition, bucket)),
             sloppy: request.stale,
             trace: request.trace,
         };
@@ -350,12 +350,12 @@ impl Router {
     async fn wait_for_leader(
         &self,
         request: &TransactRequest,
-        route: Route,
+        known: Epoch,
         failures: &mut Failures,
         pause: &mut Duration,
         rounds: &mut u32,
     ) -> Result<()> {
-        let newer = failures.newer.take().filter(|newer| *newer > route.epoch);
+        let newer = failures.newer.take().filter(|newer| *newer > known);
         // An overload applies nothing and passes, so it uses up no round.
         let overloaded = std::mem::take(&mut failures.refusals) > 0 && newer.is_none();
         *rounds -= u32::from(!overloaded);

@@ -23,6 +23,9 @@ use ringkeep_replica::Hints;
 use ringkeep_ring::preference::Nodes;
 use ringkeep_wire::{Request, Response};
 
+/// How much longer than for other requests a member may take to list a page, before others are asked, too.
+const LISTING: Duration = Duration::from_millis(50);
+
 /// The content of each reply, in the order of their arrival.
 pub(super) type Replies<T> = SmallVec<[(NodeNumber, T); 3]>;
 
@@ -198,8 +201,9 @@ pub struct Answers<T> {
 }
 
 impl Coordinator {
-    /// Asks all members of `coverage`. Returns when it is met, when all have replied, or at the deadline.
-    /// `accept` takes the content of a reply, or returns the response of a member that refused.
+    /// Asks as many members of `coverage` as needed, and the others once one fails or is slow. Returns when it
+    /// is met, when all have replied, or at the deadline. `accept` takes the content of a reply, or returns the
+    /// response of a member that refused.
     pub async fn ask_all<T: Send + 'static>(
         &self,
         request: Request,
@@ -210,11 +214,22 @@ impl Coordinator {
         if coverage.is_met() {
             return Answers { replies: BTreeMap::new(), failures: BTreeMap::new(), error: None };
         }
-        let members = coverage.open.clone();
-        let (call, result) = QuorumCall::new(self, request, deadline, coverage, accept);
+        let (first, later) = coverage.open.split_at(coverage.enough());
+        let (first, later) = (first.to_vec(), later.to_vec());
+        let (call, mut result) = QuorumCall::new(self, request, deadline, coverage, accept);
         let call = Arc::new(call);
-        call.ask(&members);
-        let result = call.wait(result).await;
+        call.ask(&first);
+        let hedged = async {
+            tokio::select! {
+                biased;
+                ended = &mut result => return ended,
+                () = call.failure.notified() => {}
+                () = self.env.sleep(self.peers.hedge(&first) + LISTING) => {}
+            }
+            call.ask(&later);
+            result.await
+        };
+        let result = call.wait(hedged).await;
         let mut state = call.state.lock();
         let (replies, error) = match result {
             Ok(replies) => (replies, None),

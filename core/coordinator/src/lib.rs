@@ -26,7 +26,7 @@ use ringkeep_base::ids::{BucketId, Epoch, NodeNumber, PartitionId, Time, TraceId
 use ringkeep_client::{Caller, Peers, TopologySource, WriteRequest};
 use ringkeep_replica::{CopyId, CopyRole, Hints, Lease, Minted, Replica};
 use ringkeep_ring::preference::Nodes;
-use ringkeep_ring::{BucketSettings, Departure, Level, Topology};
+use ringkeep_ring::{BucketSettings, Level, Topology};
 use ringkeep_storage::{Batch, Lsn};
 use ringkeep_wire::{Response, Route};
 
@@ -93,15 +93,12 @@ impl KeyReplicas {
         *newest = newest.max(epoch);
     }
 
-    /// The route for replicas, with the oldest epoch that the key needs: a replica must sync a newer one to
-    /// disk before it answers. Sloppy requests need the current epoch, as fallbacks depend on all members. It
-    /// is also used after a member was declared lost, so that this member learns of it.
+    /// The route for replicas. Sloppy requests need the current epoch, as fallbacks depend on all members.
     fn route(&self) -> Route {
         let Self { bucket, partition, sloppy, trace, .. } = *self;
-        let lost = self.topology.departing.values().any(|departure| *departure == Departure::Removed);
-        let epoch = match sloppy || lost {
+        let epoch = match sloppy {
             true => self.topology.epoch,
-            false => self.topology.changed_for(partition, self.settings()),
+            false => self.topology.required_epoch(self.topology.changed_for(partition, self.settings())),
         };
         Route { bucket, partition, epoch, sloppy, trace }
     }

@@ -3,7 +3,6 @@
 //! no key is skipped.
 
 use std::collections::BTreeMap;
-use std::collections::btree_map::Entry;
 use std::sync::Arc;
 
 use bytes::Bytes;
@@ -22,6 +21,7 @@ use ringkeep_client::{Caller, ReadRequest, ScanRequest, ScannedPage, current};
 use ringkeep_replica::{CopySet, PageQuery};
 use ringkeep_ring::Topology;
 use ringkeep_ring::preference::Nodes;
+use ringkeep_storage::NextKeys;
 use ringkeep_wire::listing::share;
 use ringkeep_wire::{Request, Response, position};
 
@@ -151,7 +151,7 @@ impl Coordinator {
 
     async fn list_here(&self, request: &ScanRequest, alone: bool) -> Result<Listed> {
         let query = query(request);
-        let page = self.replica.read_off_thread(move |replica| replica.page(&query)).await?;
+        let page = self.replica.page_in_pieces(&query).await?;
         if let Some(lsn) = self.replica.all_unsynced() {
             self.until_synced(lsn, alone, request.deadline).await?;
         }
@@ -179,8 +179,11 @@ impl Coordinator {
                 distinct.push(requirement);
             }
         }
-        let others = topology.members.keys().copied().filter(|node| *node != self.me());
-        Ok(Coverage::new(distinct, others))
+        // Healthy members first. Each coordinator starts with another member, to spread the load.
+        let mut others: Vec<NodeNumber> =
+            topology.members.keys().copied().filter(|node| *node != self.me()).collect();
+        others.sort_by_key(|node| (!self.peers.is_healthy(*node), *node < self.me()));
+        Ok(Coverage::new(distinct, others.into_iter()))
     }
 
     /// Asks the other members for their lists. An error comes with the latest epoch that a member reported.
@@ -239,15 +242,20 @@ fn query(request: &ScanRequest) -> PageQuery {
     }
 }
 
-/// A key during the merge of lists.
-struct Merging {
-    record: Record,
-    /// The encoded record in the first list that has the key.
-    first: Bytes,
-    /// The members that hold exactly this record.
-    holders: Nodes,
-    /// Whether another list has a different record.
-    differs: bool,
+/// A list while it is merged with others.
+struct Source {
+    node: NodeNumber,
+    items: std::vec::IntoIter<(Bytes, Bytes)>,
+    /// The record of the next key.
+    record: Bytes,
+}
+
+impl Source {
+    fn next_key(&mut self) -> Option<Bytes> {
+        let (key, record) = self.items.next()?;
+        self.record = record;
+        Some(key)
+    }
 }
 
 /// Merges lists by key, up to the smallest last key of the unfinished lists. Also returns the keys for which
@@ -263,41 +271,51 @@ fn merge_lists(
         .filter(|list| list.more)
         .map(|list| list.items.last().map(|(key, _)| key.clone()).unwrap_or_default())
         .min();
-    let mut merged: BTreeMap<Bytes, Merging> = BTreeMap::new();
-    for (node, list) in lists {
-        for (key, bytes) in list.items {
-            if bound.as_ref().is_some_and(|bound| key > *bound) {
-                break;
-            }
-            match merged.entry(key) {
-                Entry::Vacant(vacant) => {
-                    let record = encoding::decode(&bytes)?;
-                    vacant.insert(Merging {
-                        record,
-                        first: bytes,
-                        holders: Nodes::from_iter([node]),
-                        differs: false,
-                    });
-                }
-                Entry::Occupied(known) if known.get().first == bytes => known.into_mut().holders.push(node),
-                Entry::Occupied(known) => {
-                    let known = known.into_mut();
-                    known.differs = true;
-                    known.record = known.record.merge(&encoding::decode(&bytes)?);
-                }
-            }
+    let source =
+        |(node, list): (_, Listed)| Source { node, items: list.items.into_iter(), record: Bytes::new() };
+    let mut sources: Vec<Source> = lists.into_iter().map(source).collect();
+    let mut keys = NextKeys::default();
+    for (index, source) in sources.iter_mut().enumerate() {
+        if let Some(key) = source.next_key() {
+            keys.push(key, index);
         }
     }
-    let cut = merged.len() > items_max;
-    let more = cut || bound.is_some();
-    let (mut items, mut differing) = (Vec::with_capacity(merged.len().min(items_max)), Vec::new());
-    for (key, Merging { record, holders, differs, .. }) in merged.into_iter().take(items_max) {
+    let (mut items, mut differing, mut cut) = (Vec::new(), Vec::new(), false);
+    while let Some((key, _)) = keys.first() {
+        if bound.as_ref().is_some_and(|bound| key > bound) {
+            break;
+        }
+        if items.len() == items_max {
+            cut = true;
+            break;
+        }
+        let (key, mut first, mut record) = (key.clone(), None, Record::default());
+        // The members that hold exactly the first record, and whether another one has a different record.
+        let (mut holders, mut differs) = (Nodes::new(), false);
+        while let Some((_, index)) = keys.first().filter(|(next, _)| **next == key)
+            && let Some(source) = sources.get_mut(index)
+        {
+            let bytes = std::mem::take(&mut source.record);
+            if first.as_ref().is_none_or(|first| *first == bytes) {
+                holders.push(source.node);
+            } else {
+                differs = true;
+            }
+            if first.is_none() {
+                record = encoding::decode(&bytes)?;
+                first = Some(bytes);
+            } else if differs {
+                record = record.merge(&encoding::decode(&bytes)?);
+            }
+            keys.replace_first(source.next_key());
+        }
         let lacks = |owner: &NodeNumber| listed.contains(owner) && !holders.contains(owner);
         if differs || holders.len() < listed.len() && owners(&key).iter().any(lacks) {
             differing.push(key.clone());
         }
         items.push((key, record));
     }
+    let more = cut || bound.is_some();
     let last = match bound {
         Some(bound) if !cut => bound,
         _ => items.last().map(|(key, _)| key.clone()).unwrap_or_default(),

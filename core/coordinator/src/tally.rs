@@ -192,6 +192,18 @@ impl Coverage {
         self.requirements.iter().all(|requirement| requirement.covered_by(&answered, &failed))
     }
 
+    /// How many of the open members, asked in this order, are enough if all reply.
+    pub(super) fn enough(&self) -> usize {
+        let mut asked = self.clone();
+        for (count, node) in self.open.iter().enumerate() {
+            if asked.is_met() {
+                return count;
+            }
+            asked.answered.insert(*node);
+        }
+        self.open.len()
+    }
+
     fn count(&mut self, node: NodeNumber) -> Progress {
         self.open.retain(|open| *open != node);
         match self.is_met() {
@@ -344,5 +356,19 @@ mod tests {
         assert_eq!(coverage.answered(NodeNumber(1)), Progress::Impossible);
         assert!(coverage.error().message().ends_with("; n2: refused; n4: slow"), "{}", coverage.error());
         assert!(Coverage::all(std::iter::empty()).is_met());
+    }
+
+    #[test]
+    fn only_as_many_members_are_asked_first_as_every_partition_needs() {
+        let enough = |partitions: Vec<Requirement>, members: u32| {
+            let mut coverage = Coverage::new(partitions, (1..=members).map(NodeNumber));
+            coverage.answered(NodeNumber(1));
+            coverage.enough()
+        };
+        assert_eq!(enough(vec![requirement(&[(&[1, 2, 3], 1)])], 3), 0);
+        assert_eq!(enough(vec![requirement(&[(&[1, 2, 3], 2)])], 3), 1);
+        let partitions = vec![requirement(&[(&[1, 2, 3], 2)]), requirement(&[(&[2, 3, 4], 2)])];
+        assert_eq!(enough(partitions, 5), 2);
+        assert_eq!(enough(vec![requirement(&[(&[1, 2, 3], 3)])], 3), 2);
     }
 }

@@ -34,8 +34,8 @@ use ringkeep_base::error::Result;
 use ringkeep_base::events::Events;
 use ringkeep_base::hlc::Hlc;
 use ringkeep_base::settings::Settings;
+use ringkeep_base::throttle::Throttle;
 use ringkeep_client::{Peers, Router, TopologySource};
-use ringkeep_repair::RequestCounter;
 use ringkeep_replica::{Hints, Lease};
 use ringkeep_storage::Engine;
 use ringkeep_store::Store;
@@ -227,8 +227,8 @@ pub(crate) struct NodeCore {
     clock: Arc<NodeClock>,
     rejections: Arc<Rejections>,
     latencies: Latencies,
-    /// Tells background work whether it may delay requests.
-    requests: Arc<RequestCounter>,
+    /// Sets the pace of all background work.
+    throttle: Arc<Throttle>,
     problems: Arc<ProblemMonitor>,
 }
 

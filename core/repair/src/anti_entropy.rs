@@ -1,6 +1,6 @@
 //! Anti-entropy: compares every copy with each other owner of its partition in the background, the stalest
 //! pair first. This finds differences that no hint covers. Equal copies cost one root hash each. Also builds
-//! missing Merkle trees by a rate-limited scan.
+//! missing Merkle trees by a scan.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -12,7 +12,6 @@ use tokio::time::Instant;
 use super::context::RepairContext;
 use super::exchange::{Exchange, Exchanged};
 use super::handoff_scheduler::HandoffScheduler;
-use super::pace::Pace;
 use ringkeep_base::error::Result;
 use ringkeep_base::ids::{NodeNumber, PartitionId};
 use ringkeep_client::current;
@@ -21,10 +20,6 @@ use ringkeep_client::current;
 const ROOTS: usize = 256;
 /// Pause while there is nothing to compare, or all peers are down.
 const PAUSE: Duration = Duration::from_secs(1);
-/// Rate limit in bytes per second of scans that build trees: about an eighth of a core.
-const SCAN_BYTES_PER_SECOND: u64 = 32 << 20;
-/// Least bytes that one step of a scan counts for.
-const SCAN_BYTES_MIN: u64 = 64 << 10;
 
 /// Another owner, and a partition that this node shares with it.
 type Pair = (NodeNumber, PartitionId);
@@ -166,13 +161,15 @@ impl AntiEntropy {
 
     /// Builds missing trees until the environment stops.
     pub async fn build(self: Arc<Self>) {
-        let mut pace = Pace::new(SCAN_BYTES_PER_SECOND, self.context.env.now());
         loop {
             let mut failed = false;
             for partition in self.context.replica.trees_wanted() {
                 loop {
-                    match self.context.replica.build_trees(partition) {
-                        Ok(Some(bytes)) => self.keep_pace(&mut pace, bytes).await,
+                    let began = self.context.env.now();
+                    let built = self.context.replica.build_trees(partition);
+                    self.context.throttle.rest(began).await;
+                    match built {
+                        Ok(Some(_)) => {}
                         Ok(None) => break,
                         // A damaged copy is repaired by `Quarantine`; a failing disk is tried again after a
                         // pause.
@@ -182,23 +179,12 @@ impl AntiEntropy {
                         }
                     }
                 }
-                self.keep_pace(&mut pace, 0).await;
             }
             if failed {
                 self.context.env.sleep(PAUSE).await;
             } else if self.context.replica.trees_wanted().is_empty() {
                 self.context.replica.trees_wanting().await;
             }
-        }
-    }
-
-    async fn keep_pace(&self, pace: &mut Pace, bytes: u64) {
-        let bytes = usize::try_from(bytes.max(SCAN_BYTES_MIN)).unwrap_or(usize::MAX);
-        let wait = pace.spend(bytes, self.context.env.now());
-        if wait.is_zero() {
-            tokio::task::yield_now().await;
-        } else {
-            self.context.env.sleep(wait).await;
         }
     }
 }

@@ -11,7 +11,6 @@ use parking_lot::Mutex;
 
 use super::context::RepairContext;
 use super::gc_participant::{GcParticipant, GcReplies, GcRequest};
-use super::pace::Pace;
 use ringkeep_base::error::{Error, ErrorKind, Result};
 use ringkeep_base::ids::{BucketId, NodeNumber, PartitionId, Time};
 use ringkeep_base::planted::{self, Bug};
@@ -25,10 +24,10 @@ use ringkeep_wire::{Confirmation, Response, SettledItem};
 
 /// How often a node checks for records to collect.
 const LOOK: Duration = Duration::from_millis(500);
-/// Records read per page.
-const PAGE_ITEMS: usize = 512;
+/// Records read per page: few enough not to delay other requests.
+const PAGE_ITEMS: usize = 128;
 /// Most bytes of records read per page.
-const PAGE_BYTES: usize = 1 << 20;
+const PAGE_BYTES: usize = 256 << 10;
 /// Keys confirmed together: enough to share one disk sync, few enough not to delay other requests.
 const BATCH: usize = 256;
 /// Most keys that wait for collection; they take some tens of megabytes.
@@ -44,7 +43,6 @@ pub struct Collector {
     peer_timeout: Duration,
     clock_skew_max_ms: u64,
     retry_ms: u64,
-    pace: Mutex<Pace>,
     state: Mutex<State>,
 }
 
@@ -88,7 +86,6 @@ impl Collector {
     #[must_use]
     pub fn new(context: RepairContext, gc_participant: Arc<GcParticipant>, settings: &Settings) -> Self {
         Self {
-            pace: Mutex::new(Pace::new(settings.repair.tombstone_gc_bytes_per_second_max, context.env.now())),
             peer_timeout: Duration::from_millis(settings.timeouts.peer_ms),
             clock_skew_max_ms: settings.limits.clock_skew_ms,
             retry_ms: settings.limits.record_age_ms.clamp(RETRY_MS.0, RETRY_MS.1),
@@ -191,13 +188,14 @@ impl Collector {
             self.state.lock().stopped.remove(&partition).unwrap_or((None, u64::MAX));
         let mut stopped = false;
         loop {
+            let began = self.context.env.now();
             let Ok(page) = self.context.replica.page(&page_after(partition, after.as_ref())) else {
                 // The copy is damaged or the engine closed; try again much later.
                 due_ms = due_ms.min(self.context.replica.now().unix_ms() + RETRY_MS.1);
                 break;
             };
-            let bytes = page.items.iter().map(|item| item.key.len() + item.record.len()).sum();
             let found = self.candidates(topology, partition, &page.items, &mut due_ms);
+            self.context.throttle.rest(began).await;
             for (bucket, items) in found {
                 if let Err(node) = self.confirm(topology, partition, bucket, items, &mut due_ms).await {
                     // A member that does not answer now would not answer for the next batch either.
@@ -211,7 +209,6 @@ impl Collector {
                 self.state.lock().stopped.insert(partition, (after, due_ms));
                 break;
             }
-            self.keep_pace(bytes).await;
             after = page.items.into_iter().next_back();
             if !page.more || after.is_none() {
                 break;
@@ -428,13 +425,6 @@ impl Collector {
 
     fn peer_timeout_ms(&self) -> u64 {
         u64::try_from(self.peer_timeout.as_millis()).unwrap_or(u64::MAX)
-    }
-
-    async fn keep_pace(&self, bytes: usize) {
-        let wait = self.pace.lock().spend(bytes, self.context.env.now());
-        if !wait.is_zero() {
-            self.context.env.sleep(wait).await;
-        }
     }
 }
 

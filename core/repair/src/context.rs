@@ -2,9 +2,9 @@
 
 use std::sync::Arc;
 
-use super::pace::RequestCounter;
 use ringkeep_base::Env;
 use ringkeep_base::events::Events;
+use ringkeep_base::throttle::Throttle;
 use ringkeep_client::{Peers, TopologySource};
 use ringkeep_replica::{Hints, Lease, Replica};
 
@@ -25,6 +25,6 @@ pub struct RepairContext {
     pub lease: Arc<Lease>,
     /// Publishes events of this node.
     pub events: Arc<Events>,
-    /// The requests that background work must not delay.
-    pub requests: Arc<RequestCounter>,
+    /// Sets the pace of all repair.
+    pub throttle: Arc<Throttle>,
 }

@@ -2,8 +2,9 @@
 //! have them, else by an ordered listing. Differing records are pulled, merged and pushed back; a fallback
 //! copy is only pushed. Writes may continue meanwhile, as merging is always safe.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
+use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 
 use bytes::Bytes;
@@ -11,7 +12,7 @@ use parking_lot::Mutex;
 use tokio::time::Instant;
 
 use super::context::RepairContext;
-use super::pace::{IDLE, Pace};
+use super::pace::Pace;
 use ringkeep_base::error::{Error, ErrorKind, Result};
 use ringkeep_base::ids::{BucketId, NodeNumber, PartitionId};
 use ringkeep_base::settings::Settings;
@@ -24,7 +25,7 @@ use ringkeep_wire::{HEADER_BYTES, Request, Response};
 /// A position in a copy: bucket, then key.
 pub(super) type Position = (BucketId, Bytes);
 
-/// Least bytes that a record or a listed key counts for in the rate limit, to cover its processing.
+/// Least bytes that a record counts for in the rate limit between data centres, to cover its processing.
 pub(super) const RECORD_BYTES_MIN: usize = 2 << 10;
 
 /// Counters of one or more exchanges.
@@ -67,12 +68,37 @@ pub struct Exchange {
     pub(super) peer_timeout: Duration,
     /// In-flight limit of records sent to one owner.
     pub(super) window: u32,
-    /// When a peer last reported that it has other requests.
-    busy: Arc<Mutex<Option<Instant>>>,
-    /// Rate limit shared by all exchanges of this node, while it or a peer has other requests. Those with
-    /// other data centres also share `remote_pace`.
-    pace: Arc<Mutex<Pace>>,
+    /// Rate limit shared by all exchanges with other data centres.
     remote_pace: Arc<Mutex<Pace>>,
+    syncs: Arc<Mutex<BTreeMap<NodeNumber, Arc<Syncs>>>>,
+}
+
+/// The requests to one member to sync its disk. There is one at a time, and the next one serves all tasks that
+/// wait for it.
+#[derive(Debug)]
+struct Syncs {
+    begun: AtomicU64,
+    /// The number and result of the last request that has ended.
+    last: tokio::sync::Mutex<(u64, Result<Memory>)>,
+}
+
+impl Default for Syncs {
+    fn default() -> Self {
+        Self { begun: AtomicU64::new(0), last: (0, Ok(Memory::default())).into() }
+    }
+}
+
+impl Syncs {
+    /// Returns the result of a request that began after this call: of `ask`, or of another task's.
+    async fn next(&self, ask: impl Future<Output = Result<Memory>>) -> Result<Memory> {
+        let begun = self.begun.load(Ordering::Acquire);
+        let mut last = self.last.lock().await;
+        if last.0 <= begun {
+            let number = self.begun.fetch_add(1, Ordering::AcqRel) + 1;
+            *last = (number, ask.await);
+        }
+        last.1.clone()
+    }
 }
 
 /// Detects lost writes: if a member reports equal values twice, it has kept everything that it confirmed in
@@ -89,15 +115,13 @@ impl Exchange {
     /// Creates an exchange for this node's copies.
     #[must_use]
     pub fn new(context: RepairContext, settings: &Settings) -> Self {
-        let now = context.env.now();
-        let pace = |bytes_per_second| Arc::new(Mutex::new(Pace::new(bytes_per_second, now)));
+        let remote_pace = Pace::new(settings.repair.cross_dc_bytes_per_second_max, context.env.now());
         Self {
-            busy: Arc::default(),
+            syncs: Arc::default(),
             context,
             peer_timeout: Duration::from_millis(settings.timeouts.peer_ms),
             window: settings.repair.handoff_in_flight_max,
-            pace: pace(settings.repair.bytes_per_second_max),
-            remote_pace: pace(settings.repair.cross_dc_bytes_per_second_max),
+            remote_pace: Arc::new(Mutex::new(remote_pace)),
         }
     }
 
@@ -149,12 +173,7 @@ impl Exchange {
                     self.context.source.refresh(epoch, self.context.env.deadline(self.peer_timeout)).await;
                 Err(Error::new(ErrorKind::QuorumUnavailable, format!("{peer} is at epoch {epoch:?}")))
             }
-            response => {
-                if matches!(response, Response::Page { busy: true, .. }) {
-                    *self.busy.lock() = Some(self.context.env.now());
-                }
-                Ok(response)
-            }
+            response => Ok(response),
         }
     }
 
@@ -163,6 +182,11 @@ impl Exchange {
     /// # Errors
     /// Errors of the request and of the member's disk.
     pub async fn persist(&self, peer: NodeNumber) -> Result<Memory> {
+        let syncs = Arc::clone(self.syncs.lock().entry(peer).or_default());
+        syncs.next(self.ask_to_sync(peer)).await
+    }
+
+    async fn ask_to_sync(&self, peer: NodeNumber) -> Result<Memory> {
         let request = Request::Control(control::encode(Kind::Persist(proto::Persist {})));
         let Response::Control(bytes) = self.call(peer, request).await? else {
             return Err(control::unexpected_reply("a request to sync its disk"));
@@ -173,26 +197,9 @@ impl Exchange {
         }
     }
 
-    /// Waits until the rate limit allows the next transfer. `bytes` is the size of the last one.
-    pub(super) async fn keep_pace(&self, bytes: usize) {
-        let now = self.context.env.now();
-        let peers_are_idle = self.busy.lock().is_none_or(|at| now.saturating_duration_since(at) >= IDLE);
-        let is_idle = peers_are_idle && self.context.requests.is_idle(now);
-        let wait = if is_idle { Duration::ZERO } else { self.pace.lock().spend(bytes, now) };
-        if wait.is_zero() {
-            tokio::task::yield_now().await;
-        } else {
-            self.context.env.sleep(wait).await;
-        }
-    }
-
-    /// Like `keep_pace`, and also applies the rate limit between data centres if the peer is in another one.
-    pub(super) async fn keep_pace_with(&self, peer: NodeNumber, bytes: usize) {
-        let wait = self.spend_with(peer, bytes);
-        if !wait.is_zero() {
-            self.context.env.sleep(wait).await;
-        }
-        self.keep_pace(bytes).await;
+    /// Rests after a unit of work that began at this time. See [`Throttle`](ringkeep_base::Throttle).
+    pub(super) async fn rest(&self, began: Instant) {
+        self.context.throttle.rest(began).await;
     }
 
     /// Counts bytes exchanged with a member. Returns how long to wait before the next request to it.
@@ -206,5 +213,25 @@ impl Exchange {
 
     pub(super) fn topology(&self) -> Result<Arc<Topology>> {
         current(self.context.source.as_ref())
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[tokio::test]
+    async fn waiting_tasks_share_the_next_request_to_sync() {
+        let (syncs, asked) = (Syncs::default(), AtomicU64::new(0));
+        let next = || {
+            syncs.next(async {
+                let start = asked.fetch_add(1, Ordering::Relaxed) + 1;
+                tokio::task::yield_now().await;
+                Ok(Memory { start, losses: 0 })
+            })
+        };
+        // The second and third call begin during the first request, which may not cover their writes.
+        let (first, second, third) = tokio::join!(biased; next(), next(), next());
+        assert_eq!([first, second, third].map(|memory| memory.unwrap().start), [1, 2, 2]);
     }
 }

@@ -1,5 +1,5 @@
 //! Hinted handoff: sends the current record of each hinted key to its owner, at least once. An in-flight
-//! limit and a rate limit in bytes per second keep other requests fast.
+//! limit and the throttle keep other requests fast.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
@@ -11,7 +11,6 @@ use tokio::sync::{OwnedSemaphorePermit, Semaphore};
 
 use super::context::RepairContext;
 use super::hint_state::HintState;
-use super::pace::Pace;
 use ringkeep_base::error::{ErrorKind, Result};
 use ringkeep_base::ids::{Epoch, NodeNumber, Time};
 use ringkeep_base::settings::Settings;
@@ -20,15 +19,12 @@ use ringkeep_wire::{Request, Response};
 
 /// Hints read per page.
 const PAGE: usize = 256;
-/// Least bytes that a record counts for in the rate limit, to cover its processing.
-const RECORD_BYTES_MIN: usize = 1 << 10;
 
 /// Delivers hints to owners.
 #[derive(Debug)]
 pub struct Handoff {
     context: RepairContext,
     window: u32,
-    pace: Mutex<Pace>,
     peer_timeout: Duration,
 }
 
@@ -60,9 +56,8 @@ impl Handoff {
     /// Creates a deliverer of this node's hints.
     #[must_use]
     pub fn new(context: RepairContext, settings: &Settings) -> Self {
-        let pace = Mutex::new(Pace::new(settings.repair.handoff_bytes_per_second_max, context.env.now()));
         let peer_timeout = Duration::from_millis(settings.timeouts.peer_ms);
-        Self { context, window: settings.repair.handoff_in_flight_max, pace, peer_timeout }
+        Self { context, window: settings.repair.handoff_in_flight_max, peer_timeout }
     }
 
     /// Delivers all hints of an owner. Records that the owner refused as stale are sent a second time.
@@ -108,34 +103,34 @@ impl Handoff {
                 if flight.halted.load(Ordering::Acquire) {
                     break 'pages;
                 }
-                match self.send(hint, noted, flight, permit) {
-                    Ok(bytes) => self.keep_pace(bytes).await,
+                let began = self.context.env.now();
+                if self.send(hint, noted, flight, permit).is_err() {
                     // The local disk cannot be read, or there is no topology.
-                    Err(_) => flight.halted.store(true, Ordering::Release),
+                    flight.halted.store(true, Ordering::Release);
                 }
+                self.context.throttle.rest(began).await;
             }
         }
         // Wait for all answers: each one returns its permit.
         let _landed = flight.window.acquire_many(self.window).await;
     }
 
-    /// Sends the current record of a key. Returns the bytes to count, or 0 if there is nothing to send.
+    /// Sends the current record of a key, if there is one.
     fn send(
         &self,
         hint: Hint,
         noted: Noted,
         flight: &Arc<Flight>,
         permit: OwnedSemaphorePermit,
-    ) -> Result<usize> {
+    ) -> Result<()> {
         let (route, captured, record) = match self.context.resolve(&hint, noted, flight.heard())? {
             HintState::Record { route, captured, record } => (route, captured, record),
-            HintState::Void => return Ok(0),
+            HintState::Void => return Ok(()),
             HintState::Forgotten => {
                 flight.refused.store(true, Ordering::Release);
-                return Ok(0);
+                return Ok(());
             }
         };
-        let bytes = (hint.key.len() + record.len()).max(RECORD_BYTES_MIN);
         let apply = Request::Apply { route, key: hint.key.clone(), captured, record: record.clone() };
         let deadline = self.context.env.deadline(self.peer_timeout);
         let flight = Arc::clone(flight);
@@ -145,14 +140,7 @@ impl Handoff {
             drop(permit);
         });
         self.context.peers.submit(owner, apply, deadline, done);
-        Ok(bytes)
-    }
-
-    async fn keep_pace(&self, bytes: usize) {
-        let wait = self.pace.lock().spend(bytes, self.context.env.now());
-        if !wait.is_zero() {
-            self.context.env.sleep(wait).await;
-        }
+        Ok(())
     }
 }
 

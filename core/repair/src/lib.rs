@@ -31,7 +31,6 @@ pub use exchange::{Exchange, Exchanged};
 pub use gc_participant::{GcParticipant, GcRequest};
 pub use handoff::{Handoff, Round};
 pub use handoff_scheduler::{Comparison, HandoffScheduler};
-pub use pace::RequestCounter;
 pub use quarantine::{Quarantine, StrongDamageHandler};
 pub use rebalance::Rebalance;
 pub use sweep::Sweep;

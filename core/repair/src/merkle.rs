@@ -73,9 +73,9 @@ impl Exchange {
             if root.is_some() {
                 return Ok(root);
             }
-            if let Some(bytes) = self.context.replica.build_trees(partition)? {
-                self.keep_pace(usize::try_from(bytes / 8).unwrap_or(usize::MAX)).await;
-            }
+            let began = self.context.env.now();
+            self.context.replica.build_trees(partition)?;
+            self.rest(began).await;
         }
     }
 
@@ -227,12 +227,13 @@ impl Exchange {
                 let MerkleResponse::Sums { counts, sums } = reply else { return Err(wrong()) };
                 exchanged.unsound += u64::from(!counts);
                 let Some(sums) = sums else { return Ok(None) };
+                let began = self.context.env.now();
                 let found = self.context.replica.with_tree(pair.partition, bucket, |tree| {
                     (tree.bits() >= bits).then(|| differing(tree, regions, bits, &sums))
                 });
                 let Some(Some(found)) = found else { return Ok(None) };
                 differ.extend(found);
-                self.keep_pace(8 * sums.len()).await;
+                self.rest(began).await;
             }
             regions = differ;
         }
@@ -295,6 +296,7 @@ impl Exchange {
         let regions: BTreeSet<Region> = regions.iter().copied().collect();
         let (mut found, mut after) = (BTreeMap::new(), after.clone());
         loop {
+            let began = self.context.env.now();
             let page = self.context.replica.region_page(partition, bucket, &regions, &after)?;
             let within = page.keys.into_iter().filter(|(key, _)| until.is_empty() || key <= until);
             found.extend(within.map(|(key, hash)| (key, hash.0)));
@@ -305,7 +307,7 @@ impl Exchange {
             if found.len() >= KEYS_MAX {
                 return Ok((found, after));
             }
-            self.keep_pace(page.bytes / 8).await;
+            self.rest(began).await;
         }
     }
 

@@ -6,7 +6,7 @@ use std::collections::BTreeMap;
 
 use bytes::Bytes;
 
-use super::exchange::{Exchange, Exchanged, Position, RECORD_BYTES_MIN};
+use super::exchange::{Exchange, Exchanged, Position};
 use ringkeep_base::error::{Error, ErrorKind, Result};
 use ringkeep_base::ids::{BucketId, NodeNumber, PartitionId, TraceId};
 use ringkeep_causality::encoding;
@@ -17,8 +17,6 @@ use ringkeep_wire::{Request, Response, position};
 const PAGE_ITEMS: u32 = 256;
 /// Most bytes of records read for one page.
 const PAGE_BYTES: u32 = 256 << 10;
-/// Least bytes that a listed key counts for in the rate limit.
-const KEY_BYTES_MIN: usize = RECORD_BYTES_MIN / 16;
 
 /// Keys of a page with their record hashes.
 type Hashes = BTreeMap<Position, u128>;
@@ -41,6 +39,7 @@ impl Exchange {
         loop {
             let theirs = self.list_there((partition, None), peer, from.as_ref(), false, exchanged).await?;
             exchanged.unsound += u64::from(!theirs.counts);
+            let began = self.context.env.now();
             let ours = self.list_here(partition.into(), None, from.as_ref())?;
             let bound = nearer(&theirs, &ours);
             let topology = self.topology()?;
@@ -51,7 +50,7 @@ impl Exchange {
             keys.sort();
             keys.dedup();
             exchanged.compared += keys.len() as u64;
-            self.keep_pace(keys.len() * KEY_BYTES_MIN).await;
+            self.rest(began).await;
             keys.retain(|key| theirs.hashes.get(key) != ours.hashes.get(key) && shared.contains(&key.0));
             let differing =
                 keys.into_iter().map(|key| (theirs.hashes.contains_key(&key), key)).collect::<Vec<_>>();
@@ -86,7 +85,9 @@ impl Exchange {
         let mut exchanged = Exchanged::default();
         let mut from: Option<Position> = None;
         loop {
+            let began = self.context.env.now();
             let ours = self.list_here(copy, bucket, from.as_ref())?;
+            self.rest(began).await;
             let Some(first) = ours.hashes.keys().next() else { return Ok(exchanged.pushed) };
             // Start at this copy's first key; earlier keys of the owner do not matter.
             let there = (partition, bucket);
@@ -101,7 +102,6 @@ impl Exchange {
                 within(position) && owns && theirs.hashes.get(*position) != Some(*hash)
             });
             let lacking = lacking.map(|(position, _)| (position.clone(), None)).collect();
-            self.keep_pace(ours.hashes.len() * KEY_BYTES_MIN).await;
             self.push(copy, owner, lacking, &mut exchanged).await?;
             if exchanged.left_out > 0 {
                 // The owner ignores this record during the collection. If the collection fails, it accepts

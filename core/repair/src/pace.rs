@@ -1,41 +1,11 @@
-//! Rate limit in bytes per second: computes how long to wait between transfers. Also notices when no requests
-//! need to be protected from background work.
+//! Rate limit in bytes per second for transfers to other data centres: computes how long to wait between them.
 
-use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 
-use parking_lot::Mutex;
 use tokio::time::Instant;
 
 /// Shorter waits are skipped and added to the next one, as timers are no finer.
 const WAIT_MIN: Duration = Duration::from_millis(1);
-/// A node without requests for this time is idle.
-pub(super) const IDLE: Duration = Duration::from_secs(1);
-
-/// Notices whether requests for data reach this node, from clients or from coordinators.
-#[derive(Debug, Default)]
-pub struct RequestCounter {
-    count: AtomicU64,
-    /// The count at the last look, and when a look last found new requests.
-    seen: Mutex<(u64, Option<Instant>)>,
-}
-
-impl RequestCounter {
-    /// Counts a request.
-    pub fn note(&self) {
-        self.count.fetch_add(1, Ordering::Relaxed);
-    }
-
-    /// Whether there were no requests for a while.
-    #[must_use]
-    pub fn is_idle(&self, now: Instant) -> bool {
-        let (count, mut seen) = (self.count.load(Ordering::Relaxed), self.seen.lock());
-        if seen.0 != count {
-            *seen = (count, Some(now));
-        }
-        seen.1.is_none_or(|busy| now.saturating_duration_since(busy) >= IDLE)
-    }
-}
 
 /// A rate limit in bytes per second.
 #[derive(Debug)]
@@ -62,21 +32,6 @@ impl Pace {
 #[cfg(test)]
 mod tests {
     use super::*;
-
-    #[tokio::test(start_paused = true)]
-    #[expect(clippy::disallowed_methods, reason = "a paused clock is no clock")]
-    async fn a_node_is_idle_until_a_request_and_a_second_after_the_last_one() {
-        let requests = RequestCounter::default();
-        assert!(requests.is_idle(Instant::now()));
-        for _ in 0..3 {
-            requests.note();
-            assert!(!requests.is_idle(Instant::now()));
-            tokio::time::sleep(IDLE / 2).await;
-            assert!(!requests.is_idle(Instant::now()));
-        }
-        tokio::time::sleep(IDLE / 2).await;
-        assert!(requests.is_idle(Instant::now()));
-    }
 
     #[tokio::test(start_paused = true)]
     #[expect(clippy::disallowed_methods, reason = "a paused clock is no clock")]

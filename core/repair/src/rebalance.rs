@@ -7,24 +7,28 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use parking_lot::Mutex;
+use tokio::sync::Semaphore;
 
 use super::context::RepairContext;
 use super::exchange::{Exchange, Exchanged};
 use ringkeep_base::error::{Error, Result};
 use ringkeep_base::ids::{BucketId, Epoch, NodeNumber, PartitionId};
+use ringkeep_base::watched::Watched;
 use ringkeep_client::current;
 use ringkeep_ring::Topology;
 use ringkeep_ring::moves::{Report, Stage};
 use ringkeep_storage::{Batch, Engine};
 
-/// How often the topology is checked for work.
-const LOOK: Duration = Duration::from_millis(50);
+/// How often to check for work while the topology stays the same.
+const LOOK: Duration = Duration::from_millis(200);
 /// Checks skipped after one that found nothing to do, under the same epoch. Not all are skipped, as a write
 /// in flight may have left data behind.
-const LEFT_OUT: u32 = 100;
+const LEFT_OUT: u32 = 25;
+/// Checks skipped after one that has started tasks, unless one of them fails.
+const LEFT_OUT_WORKING: u32 = 4;
 /// Pause after a failure, usually because another node is down.
 const PAUSE: Duration = Duration::from_millis(200);
-/// Partitions copied or handed over at the same time.
+/// Partitions whose records are copied or handed over at the same time. Others may wait for a disk meanwhile.
 const AT_ONCE: usize = 4;
 
 /// Work to do for a partition.
@@ -42,6 +46,7 @@ pub struct Rebalance {
     context: RepairContext,
     exchange: Exchange,
     progress: Mutex<Progress>,
+    copying: Semaphore,
 }
 
 #[derive(Debug, Default)]
@@ -51,6 +56,8 @@ struct Progress {
     pulled: BTreeMap<PartitionId, Epoch>,
     /// Partitions that are copied completely, with the epoch of the joint stage.
     copied: BTreeMap<PartitionId, Epoch>,
+    /// Whether a task has failed since the last check.
+    failed: bool,
     exchanged: Exchanged,
 }
 
@@ -74,21 +81,28 @@ impl Rebalance {
     /// Creates the task; `run` starts it.
     #[must_use]
     pub fn new(context: RepairContext, exchange: Exchange) -> Self {
-        Self { context, exchange, progress: Mutex::default() }
+        Self { context, exchange, progress: Mutex::default(), copying: Semaphore::new(AT_ONCE) }
     }
 
     /// Runs until the environment stops.
-    pub async fn run(self: Arc<Self>) {
+    pub async fn run(self: Arc<Self>, topologies: Arc<Watched<Option<Arc<Topology>>>>) {
         let (mut seen, mut rest) = (Epoch::default(), Rest::default());
         loop {
+            // The counter only knows that requests came since the last look, so look often.
+            let _idle = self.context.throttle.is_quiet();
             if let Ok(topology) = current(self.context.source.as_ref()) {
                 self.compare_changed(&topology, seen);
                 seen = topology.epoch;
-                if !rest.passes(seen) && self.look(&topology) {
-                    rest = Rest { epoch: seen, left: LEFT_OUT };
+                let failed = std::mem::take(&mut self.progress.lock().failed);
+                if failed || !rest.passes(seen) {
+                    let left = if self.look(&topology) { LEFT_OUT } else { LEFT_OUT_WORKING };
+                    rest = Rest { epoch: seen, left };
                 }
             }
-            self.context.env.sleep(LOOK).await;
+            let newer = |topology: &Option<Arc<Topology>>| {
+                topology.as_ref().filter(|topology| topology.epoch > seen).map(drop)
+            };
+            let _changed = self.context.env.deadline(LOOK).limit(topologies.wait(newer)).await;
         }
     }
 
@@ -99,11 +113,7 @@ impl Rebalance {
         let tasks = self.tasks(topology);
         let nothing = known && tasks.is_empty() && topology.moves.is_empty();
         for (partition, task) in tasks {
-            let started = {
-                let mut progress = self.progress.lock();
-                progress.busy.len() < AT_ONCE && progress.busy.insert(partition)
-            };
-            if started {
+            if self.progress.lock().busy.insert(partition) {
                 self.start(partition, task);
             }
         }
@@ -141,11 +151,13 @@ impl Rebalance {
                 Task::Take(since) => rebalance.take(partition, since).await,
                 Task::Shed => rebalance.shed(partition).await,
             };
-            if let Err(error) = done {
+            if let Err(error) = &done {
                 tracing::debug!(%partition, reason = error.message(), "partition move postponed");
                 rebalance.context.env.sleep(PAUSE).await;
             }
-            rebalance.progress.lock().busy.remove(&partition);
+            let mut progress = rebalance.progress.lock();
+            progress.busy.remove(&partition);
+            progress.failed |= done.is_err();
         });
     }
 
@@ -157,7 +169,8 @@ impl Rebalance {
         // A departing node must first drain its fallback copies to their owners.
         let keeps =
             topology.departing.contains_key(&me) && !self.context.replica.fallbacks().all().is_empty();
-        let mut report = Report { epoch: topology.epoch, keeps, ..Report::default() };
+        let busy = !self.context.throttle.is_quiet();
+        let mut report = Report { epoch: topology.epoch, keeps, busy, ..Report::default() };
         let progress = self.progress.lock();
         for (partition, stage) in &topology.moves {
             let since = topology.changed_at(*partition);
@@ -235,7 +248,11 @@ impl Rebalance {
     /// reported a complete copy before a restart, so the move can take effect at any time.
     async fn take(&self, partition: PartitionId, since: Epoch) -> Result<()> {
         let (me, replica) = (self.context.replica.number(), &self.context.replica);
+        let turn = self.copying.acquire().await;
         let topology = current(self.context.source.as_ref())?;
+        if !is_joint_since(&topology, partition, since) {
+            return Ok(());
+        }
         let (mut met, holders) = (BTreeSet::new(), topology.holders(partition));
         let (losses, began) = (replica.copies().losses(), replica.copies().get(partition));
         if holders.contains(&me) {
@@ -258,8 +275,9 @@ impl Rebalance {
                 }
             }
         }
+        drop(turn);
         let now = current(self.context.source.as_ref())?;
-        if now.moves.get(&partition) != Some(&Stage::Joint) || now.changed_at(partition) != since {
+        if !is_joint_since(&now, partition, since) {
             return Ok(());
         }
         let copies = now.kinds(partition).into_iter().filter(|bucket| now.must_copy(me, partition, bucket));
@@ -316,6 +334,7 @@ impl Rebalance {
         let (mut sent, mut handed) = (0, Vec::new());
         for owner in &owners {
             handed.push((*owner, self.exchange.persist(*owner).await?));
+            let _turn = self.copying.acquire().await;
             for bucket in &buckets {
                 sent += self.exchange.hand_over_copy(partition.into(), *bucket, *owner).await?;
             }
@@ -378,6 +397,10 @@ impl Rebalance {
         let barrier = engine.apply(Batch::new())?;
         engine.synced(barrier).await
     }
+}
+
+fn is_joint_since(topology: &Topology, partition: PartitionId, since: Epoch) -> bool {
+    topology.moves.get(&partition) == Some(&Stage::Joint) && topology.changed_at(partition) == since
 }
 
 fn waits(partition: PartitionId, why: &str) -> Error {

@@ -133,7 +133,7 @@ impl Exchange {
         exchanged: &mut Exchanged,
     ) -> Result<()> {
         for items in items.chunks(MERGED_MAX) {
-            let mut bytes = 0;
+            let (began, mut bytes) = (self.context.env.now(), 0);
             for item in items {
                 bytes += (item.key.len() + item.content.len()).max(RECORD_BYTES_MIN);
                 self.merge(partition, item, pending).await?;
@@ -142,7 +142,7 @@ impl Exchange {
             // Between data centres only the next request waits. If merging waited, the fetched records would
             // become stale.
             let _before_the_next = self.spend_with(peer, bytes);
-            self.keep_pace(bytes).await;
+            self.rest(began).await;
         }
         Ok(())
     }
@@ -212,6 +212,7 @@ impl Exchange {
                 }
                 pushed.heard
             };
+            let began = self.context.env.now();
             // Read right before sending, so that the record is as recent as its timestamp says.
             let captured = self.context.replica.capture(heard);
             let Some(ours) = self.context.replica.read(copy, bucket, &key)? else { continue };
@@ -229,7 +230,8 @@ impl Exchange {
                 drop(permit);
             });
             self.context.peers.submit(peer, apply, self.context.env.deadline(self.peer_timeout), done);
-            self.keep_pace_with(peer, bytes.max(RECORD_BYTES_MIN)).await;
+            self.rest(began).await;
+            self.context.env.sleep(self.spend_with(peer, bytes.max(RECORD_BYTES_MIN))).await;
         }
         Ok(())
     }

@@ -1,7 +1,7 @@
 //! Lists records in key order: one copy for an exchange, or all copies merged for a scan of a bucket.
 
-use std::cmp::Reverse;
-use std::collections::{BTreeSet, BinaryHeap, VecDeque};
+use std::collections::{BTreeSet, VecDeque};
+use std::sync::Arc;
 
 use bytes::Bytes;
 
@@ -11,6 +11,7 @@ use super::store::Replica;
 use ringkeep_base::error::{Error, ErrorKind, Result};
 use ringkeep_base::ids::{BucketId, CopyNumber, PartitionId};
 use ringkeep_causality::{RecordHash, encoding};
+use ringkeep_storage::NextKeys;
 use ringkeep_storage::key::{
     Bounds, DataKey, after, bucket_bounds, copy_bounds, data_key, prefix_bounds, split_data_key,
 };
@@ -21,6 +22,8 @@ const REGION_ITEMS: usize = 128;
 /// Most bytes read per region page.
 const REGION_BYTES: usize = 128 << 10;
 
+/// Keys that are read before other tasks get a turn, in about a millisecond.
+const PIECE_ITEMS: usize = 1_024;
 /// Most bytes read from one copy at a time.
 const SCAN_BYTES_MAX: usize = 1 << 20;
 
@@ -124,52 +127,127 @@ impl Replica {
     /// Errors of the engine, and `QuorumUnavailable` if a copy was replaced or marked as recovering
     /// meanwhile.
     pub fn page(&self, query: &PageQuery) -> Result<ReplicaPage> {
-        let owned = || self.copies.all().into_iter().map(|(partition, copy)| (CopyId::from(partition), copy));
-        let held = || self.fallbacks.all().into_iter().map(|(p, copy)| (CopyId::fallback(p), copy));
+        let mut listing = PageListing::new(self, query);
+        listing.read(self, usize::MAX)?;
+        listing.finish(self)
+    }
+
+    /// Lists a page like `page`, and lets other tasks run in between. Reads a slow disk on another thread.
+    ///
+    /// # Errors
+    /// The same as for `page`.
+    pub async fn page_in_pieces(self: &Arc<Self>, query: &PageQuery) -> Result<ReplicaPage> {
+        let mut listing = PageListing::new(self, query);
+        loop {
+            let read = move |replica: &Self| {
+                let ended = listing.read(replica, PIECE_ITEMS)?;
+                Ok((listing, ended))
+            };
+            let ended;
+            (listing, ended) = self.read_off_thread(read).await?;
+            if ended {
+                return listing.finish(self);
+            }
+            tokio::task::yield_now().await;
+        }
+    }
+}
+
+/// A page while it is read. Each copy has its keys in order, and the page merges them.
+struct PageListing {
+    copies: Vec<(CopyId, CopyState)>,
+    sources: Vec<Source>,
+    /// How many sources are in `keys`.
+    opened: usize,
+    /// The next key of each source.
+    keys: NextKeys,
+    items_max: usize,
+    bytes_max: usize,
+    bytes: usize,
+    page: ReplicaPage,
+}
+
+impl PageListing {
+    fn new(replica: &Replica, query: &PageQuery) -> Self {
+        let owned =
+            || replica.copies.all().into_iter().map(|(partition, copy)| (CopyId::from(partition), copy));
+        let held = || replica.fallbacks.all().into_iter().map(|(p, copy)| (CopyId::fallback(p), copy));
         let copies: Vec<(CopyId, CopyState)> = match query.copies {
-            CopySet::One(id) => self.state(id).map(|copy| (id, copy)).into_iter().collect(),
+            CopySet::One(id) => replica.state(id).map(|copy| (id, copy)).into_iter().collect(),
             CopySet::Owned => owned().collect(),
             CopySet::All => owned().chain(held()).collect(),
         };
         // One more, to see whether the page is the last.
         let items_max = share(u32::try_from(query.items_max).unwrap_or(u32::MAX), copies.len());
-        let items_max = (items_max as usize).saturating_add(1);
+        let items_max = (items_max as usize).saturating_add(1).min(PIECE_ITEMS);
         let bytes_max = query.bytes_max.saturating_add(query.bytes_max / 4) / copies.len().max(1);
         let chunk = (items_max, bytes_max.min(SCAN_BYTES_MAX));
-        let mut sources: Vec<Source> =
-            copies.iter().filter_map(|(id, copy)| Source::new(query, *id, copy.generation, chunk)).collect();
-        let mut heap = BinaryHeap::with_capacity(sources.len());
-        for (index, source) in sources.iter_mut().enumerate() {
-            if let Some(head) = source.head(self)? {
-                heap.push(Reverse((head, index)));
-            }
+        let source = |(id, copy): &(CopyId, CopyState)| Source::new(query, *id, copy.generation, chunk);
+        Self {
+            sources: copies.iter().filter_map(source).collect(),
+            copies,
+            opened: 0,
+            keys: NextKeys::default(),
+            items_max: query.items_max,
+            bytes_max: query.bytes_max,
+            bytes: 0,
+            page: ReplicaPage::default(),
         }
-        let mut page = ReplicaPage::default();
-        let mut bytes = 0;
-        while let Some(Reverse((_, index))) = heap.pop() {
-            if page.items.len() >= query.items_max || (bytes >= query.bytes_max && !page.items.is_empty()) {
-                page.more = true;
-                break;
+    }
+
+    /// Reads about this many keys. Returns whether the page is complete.
+    fn read(&mut self, replica: &Replica, keys_max: usize) -> Result<bool> {
+        let mut keys = 0;
+        while let Some(source) = self.sources.get_mut(self.opened) {
+            if keys >= keys_max {
+                return Ok(false);
             }
-            let Some(source) = sources.get_mut(index) else { continue };
-            if let Some(item) = source.next(self)? {
-                bytes += item.key.len() + item.record.len();
-                page.items.push(item);
+            if let Some(key) = source.next_key(replica)? {
+                self.keys.push(key, self.opened);
             }
-            if let Some(head) = source.head(self)? {
-                heap.push(Reverse((head, index)));
-            }
+            keys += source.chunk.0;
+            self.opened += 1;
         }
+        while let Some(source) = self.keys.first().and_then(|(_, index)| self.sources.get_mut(index)) {
+            let is_full = self.bytes >= self.bytes_max && !self.page.items.is_empty();
+            if self.page.items.len() >= self.items_max || is_full {
+                self.page.more = true;
+                return Ok(true);
+            }
+            if keys >= keys_max {
+                return Ok(false);
+            }
+            let item = source.items.pop_front();
+            let following = source.next_key(replica)?;
+            let (Some(key), Some((parts, record))) = (self.keys.replace_first(following), item) else {
+                continue;
+            };
+            let DataKey { partition, generation, bucket, .. } = parts;
+            let record = match record {
+                None => replica.engine.get(&data_key(partition, generation, bucket, &key))?,
+                record => record,
+            };
+            // `None` if the record was deleted meanwhile.
+            if let Some(record) = record {
+                self.bytes += key.len() + record.len();
+                self.page.items.push(ReplicaItem { partition, bucket, key, record });
+            }
+            keys += 1;
+        }
+        Ok(true)
+    }
+
+    fn finish(self, replica: &Replica) -> Result<ReplicaPage> {
         let renewed = |(id, copy): &(CopyId, CopyState)| {
-            id.role == CopyRole::Owner && self.state(*id).is_some_and(|now| now.actor != copy.actor)
+            id.role == CopyRole::Owner && replica.state(*id).is_some_and(|now| now.actor != copy.actor)
         };
-        if copies.iter().any(renewed) {
+        if self.copies.iter().any(renewed) {
             return Err(Error::new(
                 ErrorKind::QuorumUnavailable,
                 "a copy was damaged or replaced while it was listed",
             ));
         }
-        Ok(page)
+        Ok(self.page)
     }
 }
 
@@ -219,7 +297,8 @@ struct Source {
     to: Bytes,
     /// The most items and bytes to read at once.
     chunk: (usize, usize),
-    /// Items that have been read but not returned yet. Large records are read again when returned.
+    /// Items that have been read but not returned yet. The first one's key is taken. Large records are read
+    /// again when returned.
     items: VecDeque<(DataKey, Option<Bytes>)>,
     exhausted: bool,
 }
@@ -244,7 +323,8 @@ impl Source {
         (from < to).then(|| Self { from, to, chunk, items: VecDeque::new(), exhausted: false })
     }
 
-    fn head(&mut self, replica: &Replica) -> Result<Option<(BucketId, Bytes)>> {
+    /// Takes the key of the first item. Reads more items if necessary.
+    fn next_key(&mut self, replica: &Replica) -> Result<Option<Bytes>> {
         if self.items.is_empty() && !self.exhausted {
             let (items_max, bytes_max) = self.chunk;
             let page = replica.engine.scan(&self.from, &self.to, items_max, bytes_max)?;
@@ -256,25 +336,12 @@ impl Source {
                 self.items.push_back((split_data_key(&key)?, record));
             }
         }
-        Ok(self.items.front().map(|(head, _)| (head.bucket, head.key.clone())))
-    }
-
-    /// Removes and returns the item that `head` showed. `None` if its record was deleted meanwhile.
-    fn next(&mut self, replica: &Replica) -> Result<Option<ReplicaItem>> {
-        let Some((parts, record)) = self.items.pop_front() else { return Ok(None) };
-        let DataKey { partition, generation, bucket, key } = parts;
-        let record = match record {
-            None => replica.engine.get(&data_key(partition, generation, bucket, &key))?,
-            record => record,
-        };
-        Ok(record.map(|record| ReplicaItem { partition, bucket, key, record }))
+        Ok(self.items.front_mut().map(|(parts, _)| std::mem::take(&mut parts.key)))
     }
 }
 
 #[cfg(test)]
 mod tests {
-    use std::sync::Arc;
-
     use super::*;
     use crate::{Basis, Limits, Mint};
     use ringkeep_base::env::{Env, SystemClock};

@@ -13,6 +13,7 @@ mod owners;
 pub mod placement;
 pub mod preference;
 mod reach;
+mod report;
 pub mod topology;
 #[cfg(test)]
 mod vectors;

@@ -6,14 +6,17 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use super::placement::Placement;
 use super::preference::Nodes;
+pub use super::report::{Report, Reports};
 use super::topology::Topology;
 use super::{BucketSettings, Kind, Replicas, majority};
 use ringkeep_base::{BucketId, Epoch, Error, NodeNumber, PartitionId, Result};
 
-/// Maximum partitions that one node copies at once. Copying competes with requests for its disk and network.
-pub const TAKEN_AT_ONCE_MAX: usize = 16;
-/// Maximum partitions that start to move in one epoch, to bound the size of one decision.
-pub const STARTED_AT_ONCE_MAX: usize = 64;
+/// Maximum partitions that one node copies at once while any member has requests, for each 256 partitions. A
+/// request waits if its partition has just changed its stage, so only few may do so together. Without requests,
+/// all partitions move at once.
+const TAKEN_AT_ONCE_MAX: u32 = 16;
+/// Maximum partitions that start to move in one epoch while any member has requests, for each 256 partitions.
+const STARTED_AT_ONCE_MAX: u32 = 64;
 
 /// Stage of a partition's change of owners.
 #[derive(Clone, PartialEq, Eq, Debug)]
@@ -58,30 +61,6 @@ impl MoveStep {
         partitions.iter().all(|some| some.is_empty()) && self.dropped.is_empty() && self.gone.is_empty()
     }
 }
-
-/// A member's report about the partition moves that concern it.
-#[derive(Clone, PartialEq, Eq, Default, Debug)]
-pub struct Report {
-    /// Latest epoch that the member has confirmed.
-    pub epoch: Epoch,
-    /// Joint partitions that it has copied completely, with the epoch in which each became joint.
-    pub copied: BTreeMap<PartitionId, Epoch>,
-    /// Joint partitions whose strong shards commit by a majority of both sets of owners, with the same epoch.
-    pub agreed: BTreeMap<PartitionId, Epoch>,
-    /// Partitions that it does not own and has no data of, with the epoch in which it lost each.
-    pub dropped: BTreeMap<PartitionId, Epoch>,
-    /// Whether it still holds fallback copies for other owners.
-    pub keeps: bool,
-    /// Members that it considers down.
-    pub down: BTreeSet<NodeNumber>,
-    /// Partitions in which its replica of a strong bucket may lack data.
-    pub incomplete: BTreeSet<PartitionId>,
-    /// Partitions in which its copy of the eventual buckets may lack data.
-    pub recovering: BTreeSet<PartitionId>,
-}
-
-/// Reports by member. Members that did not answer are missing.
-pub type Reports = BTreeMap<NodeNumber, Report>;
 
 impl Topology {
     /// Computes the next step from the members' reports.
@@ -147,10 +126,11 @@ impl Topology {
         if self.buckets.values().any(is_strong) && !reports.values().any(agreed) {
             return false;
         }
-        self.kinds(partition).into_iter().all(|bucket| {
-            self.is_met(&self.present(partition, bucket), &confirmed)
-                && self.is_met(&self.following(partition, bucket), &confirmed)
-        }) && self.copiers(partition).iter().all(copied)
+        self.copiers(partition).iter().all(copied)
+            && self.kinds(partition).into_iter().all(|bucket| {
+                self.is_met(&self.present(partition, bucket), &confirmed)
+                    && self.is_met(&self.following(partition, bucket), &confirmed)
+            })
     }
 
     /// Whether the nodes in `among` include a majority of a set of owners, in total and in each data centre.
@@ -168,7 +148,16 @@ impl Topology {
 
     /// Returns the partitions that can start to move, given that those in `ending` finish now.
     fn startable(&self, ending: &BTreeSet<PartitionId>, reports: &Reports) -> BTreeSet<PartitionId> {
-        let mut taken: BTreeMap<NodeNumber, usize> = BTreeMap::new();
+        let scale = (self.partitions / 256).max(1);
+        let (taken_max, started_max) = match reports.values().any(|report| report.busy) {
+            true => (TAKEN_AT_ONCE_MAX * scale, STARTED_AT_ONCE_MAX * scale),
+            false => (u32::MAX, u32::MAX),
+        };
+        let waiting: Vec<_> = self.waiting().collect();
+        if waiting.is_empty() {
+            return BTreeSet::new();
+        }
+        let mut taken: BTreeMap<NodeNumber, u32> = BTreeMap::new();
         let joint = self.moves.iter().filter(|(_, stage)| **stage == Stage::Joint).map(|(p, _)| *p);
         for partition in joint.filter(|partition| !ending.contains(partition)) {
             for node in self.copiers(partition) {
@@ -176,10 +165,10 @@ impl Topology {
             }
         }
         let mut start = BTreeSet::new();
-        for partition in self.waiting() {
+        for partition in waiting {
             let copiers = self.copiers(partition);
-            let full = |node: &NodeNumber| taken.get(node).is_some_and(|count| *count >= TAKEN_AT_ONCE_MAX);
-            if start.len() >= STARTED_AT_ONCE_MAX {
+            let full = |node: &NodeNumber| taken.get(node).is_some_and(|count| *count >= taken_max);
+            if start.len() >= started_max as usize {
                 break;
             }
             if copiers.iter().any(full) || !self.may_start(partition, reports) {

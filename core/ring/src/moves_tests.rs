@@ -50,6 +50,7 @@ fn reports(topology: &Topology, who: impl Fn(NodeNumber) -> bool) -> Reports {
         agreed: BTreeMap::new(),
         incomplete: BTreeSet::new(),
         recovering: BTreeSet::new(),
+        busy: true,
     };
     topology.members.keys().filter(|node| who(**node)).map(|node| (*node, report())).collect()
 }
@@ -278,15 +279,18 @@ fn a_member_changes_its_data_centre_once_it_holds_no_data() {
 }
 
 #[test]
-fn no_node_takes_over_more_than_so_many_at_once() {
+fn a_busy_node_takes_over_few_partitions_at_once_and_an_idle_one_all() {
     let bucket = BucketSettings::eventual("default", Replicas::Count(3));
     let members = (0..3).map(plain).collect();
     let founded = Topology::found(ClusterId([1; 16]), [2; 16], 256, bucket, members, true).unwrap();
     let (mut topology, _) = founded.with_member(plain(3)).unwrap();
+    let mut idle = reports(&topology, |_| true);
+    idle.values_mut().for_each(|report| report.busy = false);
+    assert_eq!(topology.advance(&idle).start.len(), 192);
     let mut epochs = 0;
     while let Some(next) = step(&topology) {
         let joint = next.moves.values().filter(|stage| **stage == Stage::Joint).count();
-        assert!(joint <= TAKEN_AT_ONCE_MAX, "{joint} partitions move at the same time");
+        assert!(joint <= TAKEN_AT_ONCE_MAX as usize, "{joint} partitions move at the same time");
         (topology, epochs) = (next, epochs + 1);
     }
     assert_eq!(topology.moving(), 0);

@@ -7,7 +7,7 @@ use smallvec::SmallVec;
 
 use super::bucket::{BucketSettings, Replicas};
 use super::level::majority;
-use super::moves::Stage;
+use super::moves::{Departure, Stage};
 use super::placement::Placement;
 use super::preference::Nodes;
 use super::topology::Topology;
@@ -40,6 +40,15 @@ impl Topology {
         let mut sets = self.sets(partition, bucket);
         sets.iter_mut().for_each(|set| set.retain(|node| !self.is_removed(*node)));
         sets.into_iter().find(|set| !set.is_empty()).unwrap_or_default()
+    }
+
+    /// Returns the epoch that a node needs before it serves a request for a key. `changed` is that of
+    /// `changed_for`. A node must sync a newer epoch to disk first, which would delay the request. After a
+    /// member was declared lost, all requests need the current epoch, so that this member learns of it.
+    #[must_use]
+    pub fn required_epoch(&self, changed: Epoch) -> Epoch {
+        let lost = self.departing.values().any(|departure| *departure == Departure::Removed);
+        if lost { self.epoch } else { changed }
     }
 
     /// Returns the next owners, after the planned move.

@@ -88,6 +88,10 @@ impl Batch {
         &self.operations
     }
 
+    pub(super) fn into_operations(self) -> impl Iterator<Item = Operation> {
+        self.operations.into_iter()
+    }
+
     /// Copies the values, because they may be slices of much larger network buffers.
     pub(super) fn copy_values(&mut self) {
         for value in self.operations.iter_mut().filter_map(|operation| operation.value.as_mut()) {

@@ -6,6 +6,7 @@ pub mod disk;
 pub mod engine;
 pub mod key;
 pub mod memory;
+mod merge;
 #[cfg(test)]
 mod model_tests;
 mod unreadable;
@@ -13,3 +14,4 @@ mod unreadable;
 pub use disk::{DiskEngine, DiskSettings};
 pub use engine::{Batch, Cached, Engine, EngineStats, Lsn, Opening, Operation, ScanPage};
 pub use memory::{MemoryDisk, MemoryEngine};
+pub use merge::NextKeys;

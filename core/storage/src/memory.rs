@@ -22,7 +22,8 @@ const DROPPED_MAX: usize = 64;
 /// Maximum number of unsynced batches. Beyond it the oldest become durable, as an operating system would do.
 const PENDING_MAX: usize = 16_384;
 
-type Map = BTreeMap<Bytes, Bytes>;
+/// Boxed keys take half of the space of `Bytes` in the tree.
+type Map = BTreeMap<Box<[u8]>, Bytes>;
 
 /// A simulated disk, which survives crashes. Only one engine can be open on it. Clones share the disk.
 #[derive(Clone, Debug, Default)]
@@ -58,7 +59,7 @@ struct State {
     synced: bool,
 }
 
-#[derive(Debug)]
+#[derive(Clone, Debug)]
 enum Change {
     Batch(Batch),
     Drop(Bytes, Bytes),
@@ -66,24 +67,25 @@ enum Change {
 
 impl Change {
     /// Applies the change to a map. Returns the bytes added and removed.
-    fn apply_to(&self, map: &mut Map) -> (u64, u64) {
+    fn apply_to(self, map: &mut Map) -> (u64, u64) {
         let (mut came, mut went) = (0, 0);
         match self {
             Self::Batch(batch) => {
-                for Operation { key, value } in batch.operations() {
+                for Operation { key, value } in batch.into_operations() {
                     let before = match value {
                         Some(value) => {
-                            came += size(key, value);
-                            map.insert(key.clone(), value.clone())
+                            came += size(&key, &value);
+                            // A clone would allocate a reference counter for each value.
+                            map.insert(key.as_ref().into(), value)
                         }
-                        None => map.remove(key),
+                        None => map.remove(&*key),
                     };
-                    went += before.map_or(0, |before| size(key, &before));
+                    went += before.map_or(0, |before| size(&key, &before));
                 }
             }
             Self::Drop(from, to) => {
-                let gone: Vec<Bytes> =
-                    map.range(from.clone()..to.clone()).map(|(key, _)| key.clone()).collect();
+                let bounds = (Bound::Included(&*from), Bound::Excluded(&*to));
+                let gone: Vec<Box<[u8]>> = map.range::<[u8], _>(bounds).map(|(key, _)| key.clone()).collect();
                 for key in gone {
                     went += map.remove(&key).map_or(0, |value| size(&key, &value));
                 }
@@ -93,7 +95,7 @@ impl Change {
     }
 }
 
-fn size(key: &Bytes, value: &Bytes) -> u64 {
+fn size(key: &[u8], value: &[u8]) -> u64 {
     key.len() as u64 + value.len() as u64
 }
 
@@ -134,9 +136,10 @@ impl State {
     }
 
     fn push(&mut self, change: Change) -> Lsn {
+        let pending = self.loses_unsynced.then(|| change.clone());
         let (came, went) = change.apply_to(&mut self.current);
         self.bytes = self.bytes + came - went;
-        if self.loses_unsynced {
+        if let Some(change) = pending {
             if let Change::Drop(from, to) = &change {
                 let range = Bounds { from: from.clone(), to: to.clone() };
                 self.dropped.push_back((Lsn(self.applied.0 + 1), range));
@@ -356,7 +359,7 @@ impl Engine for MemoryEngine {
                 break;
             }
             bytes += key.len() + value.len();
-            page.items.push((key.clone(), value.clone()));
+            page.items.push((Bytes::copy_from_slice(key), value.clone()));
         }
         state.bytes_read += bytes as u64;
         Ok(page)

@@ -117,7 +117,8 @@ impl Bucket {
         ReadMany::new(self.clone(), keys.into_iter().map(Into::into).collect())
     }
 
-    /// Stores several values concurrently. Returns one result per item, in their order.
+    /// Stores several values concurrently. Returns one result per item, in their order. To load millions,
+    /// pass about 10,000 at a time: in a strong bucket, items of the same shard then share a request.
     pub fn put_many<K: Into<Bytes>, V: Into<Bytes>>(
         &self,
         items: impl IntoIterator<Item = (K, V)>,

@@ -11,7 +11,7 @@ use tracing::Instrument;
 use super::bucket::{Bucket, Resolved, caller};
 use super::context::Context;
 use super::entry::{Entry, Receipt, Value};
-use super::many::each;
+use super::many::{self, each};
 use super::options::{ReadOptions, Ttl, WriteOptions, change_options};
 use super::slow::timed;
 use super::strong;
@@ -301,7 +301,8 @@ async fn store(bucket: &Bucket, key: Bytes, change: Change, options: &WriteOptio
         };
         let request = strong::conditional(bucket, &resolved, step, options, deadline);
         let (version, _) = strong::transact(bucket, &resolved, request).await?;
-        return Ok(strong::receipt(bucket, &resolved, key, version));
+        let owners = strong::owners(bucket, &resolved, &key);
+        return Ok(strong::receipt(&resolved, key, owners, version));
     }
     let context = match &options.context {
         Some(context) => Some(context.open(&resolved.scope, &key)?),
@@ -458,12 +459,6 @@ impl IntoFuture for PutMany {
     type Output = Vec<Result<Receipt>>;
     type IntoFuture = BoxFuture<'static, Self::Output>;
     fn into_future(self) -> Self::IntoFuture {
-        Box::pin(async move {
-            let Self { bucket, items, options } = self;
-            let put = |(key, value): (Bytes, Bytes), timeout| {
-                bucket.put(key, value).options(WriteOptions { timeout, ..options.clone() }).into_future()
-            };
-            each(&bucket, "put", options.timeout, items, put).await
-        })
+        Box::pin(async move { many::put(&self.bucket, self.items, self.options).await })
     }
 }

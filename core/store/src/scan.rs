@@ -1,9 +1,11 @@
-//! Scans: pages of merged records in key order. Each is fetched on demand, to bound memory.
+//! Scans: pages of merged records in key order. While the application reads a page, a task fetches the next
+//! one, so a long scan holds two pages in memory.
 
 use std::collections::VecDeque;
 use std::sync::Arc;
 
 use bytes::Bytes;
+use tokio::sync::oneshot;
 use tokio::task::coop::consume_budget;
 use tracing::Instrument;
 
@@ -14,13 +16,15 @@ use super::slow::timed;
 use super::strong;
 use ringkeep_base::env::Deadline;
 use ringkeep_base::error::{Error, ErrorKind, Result};
-use ringkeep_client::{ScanRequest, ScannedPage};
+use ringkeep_client::{Caller, ScanRequest};
 use ringkeep_ring::Kind;
 
 /// Items of the first page. Later pages grow up to `PAGE_ITEMS_MAX`, so that short scans stay cheap.
 const PAGE_ITEMS_FIRST: u32 = 64;
 /// Maximum number of items in a page.
-const PAGE_ITEMS_MAX: u32 = 4_096;
+const PAGE_ITEMS_MAX: u32 = 16_384;
+/// Items of the first page that is fetched ahead.
+const AHEAD_ITEMS: u32 = 1_024;
 /// Number of keys that count as one operation, until other tasks of the thread get a turn.
 const OPERATION_KEYS: u32 = 64;
 
@@ -33,12 +37,24 @@ pub struct ScanItem {
     pub entry: Entry,
 }
 
+/// A page of entries.
+#[derive(Debug)]
+struct Page {
+    items: VecDeque<ScanItem>,
+    more: bool,
+    last: Bytes,
+    /// Whether the page had deleted or expired keys, which are not in `items`.
+    sparse: bool,
+}
+
 /// A stream of entries in key order. Drop it to end the scan.
 #[derive(Debug)]
 pub struct Scan {
     bucket: Bucket,
     options: ScanOptions,
     buffered: VecDeque<ScanItem>,
+    /// The next page, which a task fetches. If it fails, it drops the sender.
+    ahead: Option<oneshot::Receiver<Page>>,
     after: Bytes,
     inclusive: bool,
     page_items: u32,
@@ -56,6 +72,7 @@ impl Scan {
             bucket,
             options,
             buffered: VecDeque::new(),
+            ahead: None,
             after,
             inclusive: true,
             page_items: PAGE_ITEMS_FIRST,
@@ -108,22 +125,41 @@ impl Scan {
     }
 
     async fn fetch(&mut self, deadline: Deadline) -> Result<()> {
-        let options = &self.options.read;
-        Bucket::check_read(options)?;
+        Bucket::check_read(&self.options.read)?;
         if deadline.passed() {
             return Err(Error::new(ErrorKind::Timeout, "the deadline passed"));
         }
+        for _ in 0..self.page_items / OPERATION_KEYS {
+            consume_budget().await;
+        }
+        if let Some(ahead) = &mut self.ahead {
+            let page = deadline.limit(ahead).await?;
+            self.ahead = None;
+            // If the task failed, try again.
+            if let Ok(page) = page {
+                self.take(page);
+                return Ok(());
+            }
+        }
         let resolved = self.bucket.resolve_or_wait(deadline).await?;
         // Scans of strong buckets are always up to date, because the leaders answer.
-        if resolved.kind == Kind::Strong && strong::check_read(options)? {
+        if resolved.kind == Kind::Strong && strong::check_read(&self.options.read)? {
             return Err(Error::invalid(
                 "a scan of a strong bucket needs a majority: only get and read accept consistency=one",
             ));
         }
-        let left = self.options.limit.map_or(u64::MAX, |limit| limit - self.given);
-        let left = u32::try_from(left).unwrap_or(u32::MAX);
+        let request = self.request(&resolved, deadline, caller(self.options.read.event_loop))?;
+        let page = fetch(&self.bucket, &resolved, request).await?;
+        self.take(page);
+        Ok(())
+    }
+
+    /// The request for the page after the buffered one.
+    fn request(&self, resolved: &Resolved, deadline: Deadline, caller: Caller) -> Result<ScanRequest> {
+        let options = &self.options.read;
+        let left = u32::try_from(self.left()).unwrap_or(u32::MAX);
         let (level, need) = resolved.read_level(options, self.bucket.store.defaults.consistency)?;
-        let request = ScanRequest {
+        Ok(ScanRequest {
             bucket: resolved.id,
             after: self.after.clone(),
             inclusive: self.inclusive,
@@ -134,39 +170,72 @@ impl Scan {
             need,
             sloppy: resolved.sloppy(options.sloppy, self.bucket.store.defaults.sloppy, level)?,
             deadline,
-            caller: caller(options.event_loop),
+            caller,
             trace: self.bucket.store.backend.env().trace(),
-        };
-        for _ in 0..self.page_items / OPERATION_KEYS {
-            consume_budget().await;
-        }
-        let span = tracing::debug_span!("scan", trace = %request.trace, bucket = self.bucket.name());
-        let (trace, scanning) =
-            (request.trace, Arc::clone(&self.bucket.store.backend).scan(request).instrument(span));
-        let page = timed(&self.bucket, "scan", (trace, deadline), scanning).await?;
-        self.take(&resolved, page);
+        })
+    }
+
+    /// How many items the limit allows after the buffered ones.
+    fn left(&self) -> u64 {
+        let taken = self.given.saturating_add(self.buffered.len() as u64);
+        self.options.limit.unwrap_or(u64::MAX).saturating_sub(taken)
+    }
+
+    /// Starts to fetch the next page.
+    fn fetch_ahead(&mut self) -> Result<()> {
+        let (bucket, resolved) = (self.bucket.clone(), self.bucket.resolve()?);
+        let deadline = bucket.deadline(self.options.read.timeout)?;
+        let request = self.request(&resolved, deadline, Caller::Thread)?;
+        let (mut sender, page) = oneshot::channel();
+        self.bucket.env().spawn(async move {
+            let fetched = tokio::select! {
+                biased;
+                // The scan was dropped.
+                () = sender.closed() => return,
+                fetched = fetch(&bucket, &resolved, request) => fetched,
+            };
+            if let Ok(page) = fetched {
+                let _unsent = sender.send(page);
+            }
+        });
+        self.ahead = Some(page);
         Ok(())
     }
 
-    fn take(&mut self, resolved: &Resolved, page: ScannedPage) {
-        // In strong buckets the leaders have already removed expired values.
-        let now = if resolved.kind == Kind::Strong { 0 } else { self.bucket.expiry_time(page.now) };
+    fn take(&mut self, page: Page) {
         if page.more {
             self.after = page.last;
             self.inclusive = false;
         } else {
             self.done = true;
         }
-        self.page_items = (self.page_items * 2).min(PAGE_ITEMS_MAX);
-        let listed = page.items.len();
-        let before = self.buffered.len();
-        for (key, record) in page.items {
-            let entry = resolved.entry(key.clone(), Some(&record), now);
-            // In `lww` buckets, the newest sibling may be a tombstone that hides the others.
-            if entry.shown.is_some() {
-                self.buffered.push_back(ScanItem { key, entry });
-            }
+        self.buffered = page.items;
+        self.sparse = page.sparse;
+        self.page_items = (self.page_items * 4).min(PAGE_ITEMS_MAX);
+        // Many scans end within the first pages.
+        if !self.done && self.page_items >= AHEAD_ITEMS && self.left() > 0 {
+            // If this fails, so does the next fetch, which returns the error.
+            let _failed = self.fetch_ahead();
         }
-        self.sparse = self.buffered.len() - before < listed;
     }
+}
+
+/// Fetches a page.
+async fn fetch(bucket: &Bucket, resolved: &Resolved, request: ScanRequest) -> Result<Page> {
+    let span = tracing::debug_span!("scan", trace = %request.trace, bucket = bucket.name());
+    let measured = (request.trace, request.deadline);
+    let scanning = Arc::clone(&bucket.store.backend).scan(request).instrument(span);
+    let page = timed(bucket, "scan", measured, scanning).await?;
+    // In strong buckets the leaders have already removed expired values.
+    let now = if resolved.kind == Kind::Strong { 0 } else { bucket.expiry_time(page.now) };
+    let listed = page.items.len();
+    let mut items = VecDeque::with_capacity(listed);
+    for (key, record) in page.items {
+        let entry = resolved.entry(key.clone(), Some(&record), now);
+        // In `lww` buckets, the newest sibling may be a tombstone that hides the others.
+        if entry.shown.is_some() {
+            items.push_back(ScanItem { key, entry });
+        }
+    }
+    Ok(Page { sparse: items.len() < listed, items, more: page.more, last: page.last })
 }

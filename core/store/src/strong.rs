@@ -119,15 +119,18 @@ fn condition_failed(key: Bytes, found: Option<FoundValue>) -> Error {
     Error::new(ErrorKind::ConditionFailed, text).with_detail(Detail::ConditionFailed { key, found })
 }
 
-/// The receipt of a write.
-pub(super) fn receipt(bucket: &Bucket, resolved: &Resolved, key: Bytes, version: Option<Version>) -> Receipt {
-    // At least a majority of the owners has stored the write.
+/// The number of owners that have certainly stored a write: a majority.
+pub(super) fn owners(bucket: &Bucket, resolved: &Resolved, key: &[u8]) -> u32 {
     let owners = bucket.store.backend.topology().and_then(|topology| {
         let settings = topology.buckets.get(&resolved.id)?;
-        u32::try_from(majority(topology.present(topology.partition_of(resolved.id, &key), settings).len()))
+        u32::try_from(majority(topology.present(topology.partition_of(resolved.id, key), settings).len()))
             .ok()
     });
-    let owners = owners.unwrap_or(1);
+    owners.unwrap_or(1)
+}
+
+/// The receipt of a write.
+pub(super) fn receipt(resolved: &Resolved, key: Bytes, owners: u32, version: Option<Version>) -> Receipt {
     let context = Context::seen(resolved.scope, key, CausalContext::default());
     Receipt { context, owners, fallbacks: 0, version }
 }

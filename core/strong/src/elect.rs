@@ -11,6 +11,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use futures_util::StreamExt;
+use futures_util::future::join;
 use futures_util::stream::FuturesUnordered;
 
 use super::Strong;
@@ -152,7 +153,7 @@ impl Strong {
         let (epoch, trial) = (*epoch, term.is_none());
         let term = term.unwrap_or(Term { epoch, round: u32::MAX, leader: self.deps.number });
         let position = shard.state.lock().backlog.position();
-        let ballot = Ballot { epoch: topology.epoch, shard: shard.id, term, position, trial };
+        let ballot = Ballot { epoch: topology.required_epoch(epoch), shard: shard.id, term, position, trial };
         let (votes, failures) = (BTreeMap::new(), BTreeMap::new());
         let mut poll = Poll { electorate: electorate.clone(), votes, failures };
         if owners.contains(&self.deps.number) {
@@ -223,11 +224,17 @@ impl Strong {
             state.promise_lsn
         };
         if poll.electorate.owners.len() > 1 {
-            if let Some(promised) = promised {
-                deadline.limit(self.engine().synced(promised)).await??;
-            }
-            let votes = self.poll(shard, topology, &poll.electorate, Some(term), deadline).await?;
-            if !votes.elects() {
+            // The candidate's own promise may reach the disk at the same time as those of the voters.
+            let stored = async {
+                match promised {
+                    Some(promised) => deadline.limit(self.engine().synced(promised)).await?,
+                    None => Ok(()),
+                }
+            };
+            let votes = self.poll(shard, topology, &poll.electorate, Some(term), deadline);
+            let (stored, votes) = join(stored, votes).await;
+            stored?;
+            if !votes?.elects() {
                 return Ok(false);
             }
         }

@@ -14,6 +14,7 @@ use smallvec::SmallVec;
 use tokio::sync::oneshot;
 
 use super::backlog;
+use super::replicate::Lane;
 use ringkeep_base::ids::{NodeNumber, Time};
 use ringkeep_base::planted::{self, Bug};
 use ringkeep_ring::preference::Nodes;
@@ -71,6 +72,15 @@ struct Waiting {
 }
 
 impl Follower {
+    /// The channel for the next update of this follower.
+    pub(crate) fn lane(&self) -> Lane {
+        match self.copied {
+            Some(_) => Lane::Copies,
+            None if self.stored == Time(0) => Lane::Promises,
+            None => Lane::Changes,
+        }
+    }
+
     /// Whether the follower lacks a batch, or a ticket that a read waits for.
     pub(crate) fn lacks(&self, position: Position, ticket: u64) -> bool {
         self.copied.is_some()

@@ -9,12 +9,13 @@
 //! - `shard` is one replica: its log position, its vote, and how it follows a leader.
 //! - `execute` runs the steps of a transaction; `backlog` holds the recent batches. Both are pure.
 //! - `maintain_leaders` elects leaders in the background after members have joined, left or failed.
-//! - `transact` serves requests at the leader, `elect` finds or elects the leader, and `replicate`
-//!   brings the other owners up to date.
+//! - `transact` serves requests at the leader, `elect` finds or elects the leader, `replicate` sends
+//!   changes to the other owners, and `follow` applies them there.
 
 mod backlog;
 mod elect;
 mod execute;
+mod follow;
 mod keys;
 mod leading;
 mod list;
@@ -36,12 +37,13 @@ use parking_lot::{Mutex, RwLock};
 
 use execute::reserve;
 use keys::Notes;
-use replicate::Channel;
+use replicate::{Channel, Lane};
 use ringkeep_base::Env;
 use ringkeep_base::error::{Error, Result};
 use ringkeep_base::hlc::Hlc;
 use ringkeep_base::ids::{Epoch, NodeNumber, PartitionId};
 use ringkeep_base::settings::Settings;
+use ringkeep_base::throttle::Throttle;
 use ringkeep_client::{Peers, TopologySource};
 use ringkeep_replica::Lease;
 use ringkeep_ring::Topology;
@@ -60,8 +62,8 @@ pub struct Strong {
     limits: Limits,
     /// The replicas that are in use. The others are on disk. The order of this map is never used.
     shards: RwLock<HashMap<ShardId, Arc<Shard>, xxhash_rust::xxh3::Xxh3DefaultBuilder>>,
-    /// One send queue per peer that follows a shard led by this node.
-    channels: RwLock<BTreeMap<NodeNumber, Arc<Channel>>>,
+    /// The send queues for each peer that follows a shard led by this node.
+    channels: RwLock<BTreeMap<(NodeNumber, Lane), Arc<Channel>>>,
     /// Shards without a working leader after the last background round.
     unsettled: AtomicUsize,
     agreed: Mutex<BTreeMap<PartitionId, Epoch>>,
@@ -94,6 +96,8 @@ pub struct StrongDeps {
     pub number: NodeNumber,
     /// How far the node's clock is ahead of the others, in milliseconds; 0: not more than allowed.
     pub lead_ms: Arc<AtomicU64>,
+    /// Sets the pace of full copies.
+    pub throttle: Arc<Throttle>,
 }
 
 /// Limits among the settings.
@@ -178,6 +182,14 @@ impl Strong {
     /// Whether this node should not lead, because its clock is far ahead of the others.
     fn has_wrong_clock(&self) -> bool {
         self.deps.lead_ms.load(Ordering::Acquire) > 0
+    }
+
+    /// Whether a node owns a shard in the current topology.
+    fn is_owner(&self, node: NodeNumber, id: ShardId) -> bool {
+        self.deps.source.current().is_some_and(|topology| {
+            let bucket = topology.buckets.get(&id.bucket);
+            bucket.is_some_and(|bucket| topology.owners(id.partition, bucket).contains(&node))
+        })
     }
 
     fn engine(&self) -> &dyn Engine {

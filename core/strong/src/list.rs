@@ -1,8 +1,7 @@
 //! Lists the keys in all shards of a bucket that this node leads. Each value was current at some
 //! moment during the call, but the page as a whole is not a snapshot.
 
-use std::cmp::Reverse;
-use std::collections::{BTreeMap, BinaryHeap};
+use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use bytes::Bytes;
@@ -17,6 +16,7 @@ use ringkeep_base::env::Deadline;
 use ringkeep_base::error::{Error, ErrorKind, Result};
 use ringkeep_base::ids::Time;
 use ringkeep_client::{current, gone};
+use ringkeep_storage::NextKeys;
 use ringkeep_storage::key::after;
 use ringkeep_wire::listing::{Listed, Listing, share};
 use ringkeep_wire::strong::{RequestId, STEPS_MAX, ShardId, Step, Term};
@@ -24,13 +24,16 @@ use ringkeep_wire::strong::{RequestId, STEPS_MAX, ShardId, Step, Term};
 /// Number of expired values after which a page deletes them and checks its deadline.
 const EXPIRED_MAX: usize = 4_096;
 
+/// Number of keys that are read before other tasks get a turn, in about a millisecond.
+const PIECE_ITEMS: usize = 1_024;
+
 /// The read position in one shard.
 struct Cursor {
     shard: Arc<Shard>,
     term: Term,
     expiry_policy: ExpiryPolicy,
-    /// Keys that have been read but not returned yet, in descending order. Large records are read
-    /// again when the page returns them.
+    /// Keys that have been read but not returned yet, in descending order. The last one's key is
+    /// taken. Large records are read again when the page returns them.
     ready: Vec<(Bytes, Option<Record>)>,
     /// The engine key at which to continue. `None` if the shard has no more keys in the range.
     next: Option<Bytes>,
@@ -45,21 +48,26 @@ impl Strong {
     pub async fn list(self: &Arc<Self>, listing: &Listing, deadline: Deadline) -> Result<Listed> {
         let mut cursors = self.cursors(listing)?;
         let mut page = Listed { partitions: Vec::new(), items: Vec::new(), more: false, now: Time(0) };
-        let mut heap = BinaryHeap::new();
-        let items = share(listing.items_max, cursors.len()) as usize;
+        let mut keys = NextKeys::default();
+        let items = (share(listing.items_max, cursors.len()) as usize).min(PIECE_ITEMS);
         let chunk = (items, listing.bytes_max as usize / cursors.len().max(1));
+        let mut read = 0;
         for (index, cursor) in cursors.iter_mut().enumerate() {
             page.partitions.push(cursor.shard.id.partition);
-            self.advance(cursor, listing, chunk, index, &mut heap)?;
+            if let Some(key) = self.next_key(cursor, listing, chunk)? {
+                keys.push(key, index);
+            }
+            pause(&mut read, items).await;
         }
         let (mut bytes, mut skipped, mut expired) = (0, 0, BTreeMap::<_, Vec<_>>::new());
-        while let Some(Reverse((key, index))) = heap.pop() {
+        while let Some(cursor) = keys.first().and_then(|(_, index)| cursors.get_mut(index)) {
             if page.items.len() >= listing.items_max as usize || bytes >= listing.bytes_max as usize {
                 page.more = true;
                 break;
             }
-            let Some(cursor) = cursors.get_mut(index) else { continue };
-            let Some((_, record)) = cursor.ready.pop() else { continue };
+            let record = cursor.ready.pop().and_then(|(_, record)| record);
+            let following = self.next_key(cursor, listing, chunk)?;
+            let Some(key) = keys.replace_first(following) else { continue };
             let record = match record {
                 None => cursor.shard.state.lock().read(cursor.shard.id, &key, self.engine())?,
                 record => record,
@@ -83,7 +91,7 @@ impl Strong {
                 // The key was deleted meanwhile.
                 None => {}
             }
-            self.advance(cursor, listing, chunk, index, &mut heap)?;
+            pause(&mut read, 1).await;
         }
         self.confirm(&cursors, deadline).await?;
         self.expire_all(expired, deadline).await?;
@@ -116,15 +124,13 @@ impl Strong {
         Ok(cursors)
     }
 
-    /// Pushes the next key of a shard onto the heap, and reads more keys if necessary.
-    fn advance(
+    /// Takes the next key of a shard. Reads more keys if necessary.
+    fn next_key(
         &self,
         cursor: &mut Cursor,
         listing: &Listing,
         (chunk_items, chunk_bytes): (usize, usize),
-        index: usize,
-        heap: &mut BinaryHeap<Reverse<(Bytes, usize)>>,
-    ) -> Result<()> {
+    ) -> Result<Option<Bytes>> {
         if cursor.ready.is_empty()
             && let Some(from) = cursor.next.take()
         {
@@ -145,10 +151,7 @@ impl Strong {
             }
             cursor.ready.reverse();
         }
-        if let Some((key, _)) = cursor.ready.last() {
-            heap.push(Reverse((key.clone(), index)));
-        }
-        Ok(())
+        Ok(cursor.ready.last_mut().map(|(key, _)| std::mem::take(key)))
     }
 
     /// Deletes the expired values of several shards.
@@ -196,6 +199,15 @@ impl Strong {
             deadline.limit(settled).await?.map_err(|_| deposed())?;
         }
         Ok(())
+    }
+}
+
+/// Lets other tasks run after every `PIECE_ITEMS` keys.
+async fn pause(read: &mut usize, keys: usize) {
+    *read += keys;
+    if *read >= PIECE_ITEMS {
+        *read = 0;
+        tokio::task::yield_now().await;
     }
 }
 

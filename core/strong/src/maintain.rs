@@ -16,9 +16,10 @@ use ringkeep_base::env::Deadline;
 use ringkeep_base::error::{Error, ErrorKind, Result};
 use ringkeep_base::ids::{Epoch, NodeNumber, PartitionId, Time, TraceId};
 use ringkeep_base::planted::{self, Bug};
+use ringkeep_base::watched::Watched;
 use ringkeep_client::current;
 use ringkeep_ring::{BucketSettings, Departure, Kind, Stage, Topology};
-use ringkeep_wire::strong::{ReplicaState, RequestId, ShardId};
+use ringkeep_wire::strong::{Ballot, Position, ReplicaState, RequestId, ShardId, Term, Vote};
 use ringkeep_wire::{Request, Response, Route};
 
 use super::transact::{Answer, Transaction};
@@ -34,6 +35,8 @@ const UNLOAD: Duration = Duration::from_millis(ANSWERS_KEPT_MS);
 const REVIEW: Duration = Duration::from_secs(10);
 /// Shards to maintain concurrently.
 const TOGETHER: usize = 32;
+/// How long a small shard takes to reach a new owner.
+const COPY_TIME: Duration = Duration::from_millis(10);
 /// How many redirects to another leader are followed before the shard is left for the next round.
 const HOPS: usize = 4;
 
@@ -61,13 +64,17 @@ fn behind() -> Error {
 
 impl Strong {
     /// Maintains the shards for as long as the node runs.
-    pub async fn maintain_leaders(self: Arc<Self>) {
-        let mut seen = ClusterView::default();
+    pub async fn maintain_leaders(self: Arc<Self>, topologies: Arc<Watched<Option<Arc<Topology>>>>) {
+        let (mut seen, mut agreed, mut latest) =
+            (ClusterView::default(), ClusterView::default(), Epoch::default());
         let (mut left, mut sweep) = (BTreeSet::new(), None);
         let mut unload = self.deps.env.deadline(UNLOAD);
         let mut review = self.deps.env.deadline(REVIEW);
         loop {
-            self.deps.env.sleep(LOOK).await;
+            let newer = |topology: &Option<Arc<Topology>>| {
+                topology.as_ref().map(|topology| topology.epoch).filter(|epoch| *epoch > latest)
+            };
+            latest = self.deps.env.deadline(LOOK).limit(topologies.wait(newer)).await.unwrap_or(latest);
             if unload.passed() {
                 self.unload();
                 unload = self.deps.env.deadline(UNLOAD);
@@ -106,7 +113,9 @@ impl Strong {
             let done: Vec<_> = stream::iter(work).buffer_unordered(TOGETHER).collect().await;
             left = done.into_iter().filter(|(_, done)| done.is_err()).map(|(shard, _)| shard).collect();
             self.unsettled.store(left.len(), std::sync::atomic::Ordering::Release);
-            self.agree_on_moves(&topology).await;
+            if agreed != seen && self.agree_on_moves(&topology).await {
+                agreed = seen.clone();
+            }
         }
     }
 
@@ -194,7 +203,8 @@ impl Strong {
         for _ in 0..HOPS {
             let ShardId { partition, bucket } = shard;
             let trace = TraceId::default();
-            let route = Route { bucket, partition, epoch: topology.epoch, sloppy: false, trace };
+            let epoch = topology.required_epoch(self.owners_changed(shard)?);
+            let route = Route { bucket, partition, epoch, sloppy: false, trace };
             let timeout_ms = u32::try_from(self.limits.peer_timeout.as_millis()).unwrap_or(u32::MAX);
             let ask = Request::Transact { route, id, again: false, seen, timeout_ms, steps: Vec::new() };
             match self.deps.peers.call(leader, ask, deadline).await?.into_result()? {
@@ -208,31 +218,34 @@ impl Strong {
 
     /// Ensures that new owners of a partition can take over. While the owners change, every strong
     /// shard in the partition needs a leader that commits with a majority of both the old and the
-    /// new owners. This node checks all shards of the partition if it is the first healthy owner in
-    /// any of the buckets, and reports the result for all of them.
-    async fn agree_on_moves(self: &Arc<Self>, topology: &Topology) {
+    /// new owners, and copies the shard to the new ones. This node checks all shards of the partition if it is the first healthy owner in
+    /// any of the buckets, and reports the result for all of them. Returns whether all checks succeeded.
+    async fn agree_on_moves(self: &Arc<Self>, topology: &Topology) -> bool {
         let joint = topology.moves.iter().filter(|(_, stage)| **stage == Stage::Joint);
         let joint: BTreeMap<_, _> =
             joint.map(|(partition, _)| (*partition, topology.changed_at(*partition))).collect();
         self.agreed.lock().retain(|partition, since| joint.get(partition) == Some(since));
-        for (partition, since) in joint {
-            if self.agreed.lock().contains_key(&partition) {
-                continue;
-            }
+        let is_mine = |partition: &PartitionId| {
             // Buckets with the same replica counts have the same owners, so one of each is enough.
-            if !topology.kinds(partition).into_iter().any(|bucket| self.turn(topology, partition, bucket)) {
-                continue;
-            }
-            let mut work = Vec::new();
+            let mut buckets = topology.kinds(*partition).into_iter();
+            !self.agreed.lock().contains_key(partition)
+                && buckets.any(|bucket| self.turn(topology, *partition, bucket))
+        };
+        let mut mine: BTreeMap<_, _> =
+            joint.into_iter().filter(|(partition, _)| is_mine(partition)).collect();
+        let mut work = Vec::new();
+        for partition in mine.keys().copied() {
             for bucket in topology.buckets.values().filter(|bucket| bucket.kind == Kind::Strong) {
                 let id = ShardId { partition, bucket: bucket.id };
-                work.push(async move { Box::pin(self.agree(id, topology, bucket)).await });
-            }
-            let agreed: Vec<_> = stream::iter(work).buffer_unordered(TOGETHER).collect().await;
-            if agreed.iter().all(Result::is_ok) {
-                self.agreed.lock().insert(partition, since);
+                work.push(async move { (partition, Box::pin(self.agree(id, topology, bucket)).await) });
             }
         }
+        let done: Vec<_> = stream::iter(work).buffer_unordered(TOGETHER).collect().await;
+        for (partition, _) in done.iter().filter(|(_, agreed)| agreed.is_err()) {
+            mine.remove(partition);
+        }
+        self.agreed.lock().extend(mine);
+        done.iter().all(|(_, agreed)| agreed.is_ok())
     }
 
     async fn agree(
@@ -246,7 +259,46 @@ impl Strong {
             // A majority already knows the new topology, so the first leader will use it, too.
             return Ok(());
         }
-        self.barrier(id, topology, deadline).await
+        let since = topology.changed_for(id.partition, bucket);
+        let votes = self.votes_of_new_owners(id, topology, bucket, deadline).await?;
+        if votes.iter().any(|vote| vote.promised.epoch >= since && vote.position.term.epoch < since) {
+            // A leader is copying the shard.
+            return Err(behind());
+        }
+        self.barrier(id, topology, deadline).await?;
+        let has_copy = |vote: &Vote| vote.position.term.epoch >= since;
+        if votes.iter().all(has_copy) {
+            return Ok(());
+        }
+        // A small shard is copied by now.
+        self.deps.env.sleep(COPY_TIME).await;
+        let votes = self.votes_of_new_owners(id, topology, bucket, deadline).await?;
+        if votes.iter().all(has_copy) { Ok(()) } else { Err(behind()) }
+    }
+
+    /// Asks the owners that a move adds to a shard about their replicas. A former owner deletes its replica
+    /// after the move, so theirs must be complete before. Nodes that are down do not count.
+    async fn votes_of_new_owners(
+        &self,
+        id: ShardId,
+        topology: &Topology,
+        bucket: &BucketSettings,
+        deadline: Deadline,
+    ) -> Result<Vec<Vote>> {
+        let present = topology.present(id.partition, bucket);
+        let epoch = topology.required_epoch(topology.changed_for(id.partition, bucket));
+        let ballot =
+            Ballot { epoch, shard: id, term: Term::default(), position: Position::default(), trial: true };
+        let mut votes = Vec::new();
+        for node in topology.following(id.partition, bucket) {
+            if !present.contains(&node) && !topology.is_removed(node) && self.deps.peers.is_healthy(node) {
+                match self.deps.peers.call(node, Request::Ballot(ballot), deadline).await?.into_result()? {
+                    Response::Vote(vote) => votes.push(vote),
+                    _ => return Err(behind()),
+                }
+            }
+        }
+        Ok(votes)
     }
 
     /// The moving partitions in which every strong shard has a leader that commits with both sets

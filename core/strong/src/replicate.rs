@@ -4,7 +4,8 @@
 //! time, so the number of messages does not grow with the load. An update contains the current
 //! records of all keys that changed since the follower's last known position. If the backlog no
 //! longer reaches back to that position, the follower receives a full copy in pages, which replaces
-//! its present data when complete.
+//! its present data when complete. Copies have a queue of their own, so that no request waits for
+//! them, and the node's throttle sets their pace.
 
 use std::collections::{BTreeSet, VecDeque};
 use std::sync::Arc;
@@ -23,7 +24,6 @@ use super::shard::{Shard, State};
 use ringkeep_base::error::Result;
 use ringkeep_base::ids::NodeNumber;
 use ringkeep_base::planted::{self, Bug};
-use ringkeep_client::current;
 use ringkeep_storage::Engine;
 use ringkeep_storage::key::after;
 use ringkeep_wire::strong::{BatchInfo, Position, Scope, ShardId, Term, Update, Updated};
@@ -35,10 +35,21 @@ const MESSAGES: usize = 2;
 const UPDATES_MAX: usize = 4_096;
 /// A message is sent once its updates exceed this size.
 const MESSAGE_BYTES: usize = 256 << 10;
-/// The most keys and bytes in a page of a full copy.
-const PAGE: (usize, usize) = (4_096, 1 << 20);
+/// The most keys and bytes in a page of a full copy: few enough not to delay other requests.
+const PAGE: (usize, usize) = (256, 128 << 10);
 /// The first and the longest pause after a peer failed to answer. The pause doubles each time.
 const PAUSES: (Duration, Duration) = (Duration::from_millis(20), Duration::from_secs(1));
+
+/// The queues for each peer. A message is answered as a whole, so slow updates must not share one with others.
+#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
+pub(crate) enum Lane {
+    /// Recent changes. Requests wait for them.
+    Changes,
+    /// The first updates of a leader. The follower syncs its promise to follow the term before it answers.
+    Promises,
+    /// Full copies of shards, one page in each message.
+    Copies,
+}
 
 /// The queue of shards whose updates are to be sent to one peer.
 #[derive(Debug, Default)]
@@ -51,8 +62,17 @@ pub(crate) struct Channel {
 
 impl Channel {
     fn push(&self, shard: Arc<Shard>, term: Term) {
+        self.insert(|shards| shards.push_back((shard, term)));
+    }
+
+    /// Puts a shard first, so that its copy is completed before the next one begins.
+    fn push_first(&self, shard: Arc<Shard>, term: Term) {
+        self.insert(|shards| shards.push_front((shard, term)));
+    }
+
+    fn insert(&self, push: impl FnOnce(&mut VecDeque<(Arc<Shard>, Term)>)) {
         let mut shards = self.shards.lock();
-        shards.push_back((shard, term));
+        push(&mut shards);
         let first = shards.len() == 1;
         drop(shards);
         // A sender takes all shards at once, so wake only one.
@@ -61,14 +81,14 @@ impl Channel {
         }
     }
 
-    async fn take(&self) -> Vec<(Arc<Shard>, Term)> {
+    async fn take(&self, most: usize) -> Vec<(Arc<Shard>, Term)> {
         loop {
             // Let other tasks that are ready add their shards, because a message costs far more than an
             // update in it.
             tokio::task::yield_now().await;
             let taken: Vec<_> = {
                 let mut shards = self.shards.lock();
-                let count = shards.len().min(UPDATES_MAX);
+                let count = shards.len().min(most);
                 let taken = shards.drain(..count).collect();
                 if !shards.is_empty() {
                     self.filled.notify_one();
@@ -103,19 +123,19 @@ impl Strong {
         let term = leading.term;
         for follower in leading.followers().iter_mut().filter(|follower| !follower.busy) {
             follower.busy = true;
-            self.channel(follower.node).push(Arc::clone(shard), term);
+            self.channel(follower.node, follower.lane()).push(Arc::clone(shard), term);
         }
     }
 
-    fn channel(self: &Arc<Self>, node: NodeNumber) -> Arc<Channel> {
-        if let Some(channel) = self.channels.read().get(&node) {
+    fn channel(self: &Arc<Self>, node: NodeNumber, lane: Lane) -> Arc<Channel> {
+        if let Some(channel) = self.channels.read().get(&(node, lane)) {
             return Arc::clone(channel);
         }
         let mut channels = self.channels.write();
-        let channel = channels.entry(node).or_insert_with(|| {
+        let channel = channels.entry((node, lane)).or_insert_with(|| {
             let channel = Arc::new(Channel::default());
             for _ in 0..MESSAGES {
-                self.deps.env.spawn(Arc::clone(self).send(node, Arc::clone(&channel)));
+                self.deps.env.spawn(Arc::clone(self).send(node, lane, Arc::clone(&channel)));
             }
             channel
         });
@@ -123,11 +143,14 @@ impl Strong {
     }
 
     /// Sends updates to one peer for as long as the node runs.
-    async fn send(self: Arc<Self>, node: NodeNumber, channel: Arc<Channel>) {
+    async fn send(self: Arc<Self>, node: NodeNumber, lane: Lane, channel: Arc<Channel>) {
         let mut pause = PAUSES.0;
+        let most = if lane == Lane::Copies { 1 } else { UPDATES_MAX };
         loop {
             let (mut sent, mut updates, mut unread, mut bytes) = (Vec::new(), Vec::new(), Vec::new(), 0);
-            for (shard, term) in channel.take().await {
+            let taken = channel.take(most).await;
+            let began = self.deps.env.now();
+            for (shard, term) in taken {
                 if bytes > MESSAGE_BYTES {
                     channel.push(shard, term);
                     continue;
@@ -151,7 +174,12 @@ impl Strong {
             if sent.is_empty() {
                 continue;
             }
-            let epoch = self.deps.source.current().map(|topology| topology.epoch).unwrap_or_default();
+            if lane == Lane::Copies {
+                self.deps.throttle.rest(began).await;
+            }
+            let changed = updates.iter().map(|update| update.term.epoch).max().unwrap_or_default();
+            let topology = self.deps.source.current();
+            let epoch = topology.map_or(changed, |topology| topology.required_epoch(changed));
             let request = Request::Replicate { epoch, updates };
             let deadline = self.deps.env.deadline(self.limits.peer_timeout);
             let answers = match self.deps.peers.call(node, request, deadline).await {
@@ -161,8 +189,10 @@ impl Strong {
             pause = if answers.is_empty() { pause } else { PAUSES.0 };
             let mut sent = sent.into_iter();
             for (one, answer) in sent.by_ref().take(answers.len()).zip(answers) {
-                if self.answered(node, &one, answer) {
-                    channel.push(one.shard, one.term);
+                match self.answered(node, &one, answer) {
+                    Some(Lane::Copies) => self.channel(node, Lane::Copies).push_first(one.shard, one.term),
+                    Some(lane) => self.channel(node, lane).push(one.shard, one.term),
+                    None => {}
                 }
             }
             if let Some(refused) = sent.next() {
@@ -174,9 +204,14 @@ impl Strong {
         }
     }
 
-    /// Prepares the next update of a shard for one follower. `None` if the follower is up to date,
-    /// or this node no longer leads the shard.
-    fn prepare(&self, shard: &Arc<Shard>, term: Term, node: NodeNumber) -> Result<Option<(Sent, Update)>> {
+    /// Prepares the next update of a shard for one follower. `None` if this node no longer leads the
+    /// shard, or the follower needs a full copy, which is then queued.
+    fn prepare(
+        self: &Arc<Self>,
+        shard: &Arc<Shard>,
+        term: Term,
+        node: NodeNumber,
+    ) -> Result<Option<(Sent, Update)>> {
         let id = shard.id;
         let mut guard = shard.state.lock();
         let State { notes, backlog, leading, .. } = &mut *guard;
@@ -187,7 +222,11 @@ impl Strong {
         let part = match &follower.copied {
             None => match source.changes(follower, self.limits.update_bytes_max)? {
                 Some(part) => part,
-                None => source.page(follower, Bytes::new(), self.limits.update_bytes_max)?,
+                None => {
+                    follower.copied = Some(Bytes::new());
+                    self.channel(node, Lane::Copies).push(Arc::clone(shard), term);
+                    return Ok(None);
+                }
             },
             Some(from) => source.page(follower, from.clone(), self.limits.update_bytes_max)?,
         };
@@ -203,14 +242,12 @@ impl Strong {
         Ok(Some((Sent { shard: Arc::clone(shard), term, ticket, since, position, copied }, update)))
     }
 
-    /// Processes a follower's answer. Returns whether the follower needs another update.
-    fn answered(&self, node: NodeNumber, sent: &Sent, answer: Updated) -> bool {
+    /// Processes a follower's answer. Returns where to queue the next update, if the follower needs one.
+    fn answered(&self, node: NodeNumber, sent: &Sent, answer: Updated) -> Option<Lane> {
         let mut guard = sent.shard.state.lock();
         let State { backlog, leading, .. } = &mut *guard;
-        let Some(current) = leading.as_mut().filter(|leading| leading.term == sent.term) else {
-            return false;
-        };
-        let Some(follower) = current.follower(node) else { return false };
+        let current = leading.as_mut().filter(|leading| leading.term == sent.term)?;
+        let follower = current.follower(node)?;
         match answer {
             Updated::Done | Updated::Doubted => {
                 follower.copied = sent.copied.clone();
@@ -224,9 +261,11 @@ impl Strong {
                     follower.position = sent.position;
                 }
             }
+            // A former owner has deleted its replica. It stays busy, so it gets no more updates.
+            Updated::Refused { .. } if !self.is_owner(node, sent.shard.id) => return None,
             Updated::Refused { .. } => {
                 *leading = None;
-                return false;
+                return None;
             }
             Updated::Diverged { keys } => follower.diverged = keys,
             Updated::Behind { ends } => {
@@ -238,57 +277,9 @@ impl Strong {
             }
         }
         let ticket = current.ticket();
-        let Some(follower) = current.follower(node) else { return false };
+        let follower = current.follower(node)?;
         follower.busy = follower.lacks(backlog.position(), ticket);
-        follower.busy
-    }
-
-    /// Applies updates from the leaders of some shards. The answers stop before the first update
-    /// that failed.
-    ///
-    /// # Errors
-    /// Errors from the storage engine if the first update fails.
-    pub async fn update(&self, updates: &[Update]) -> Result<Vec<Updated>> {
-        let engine = self.engine();
-        let (mut answers, mut stored, mut synced) = (Vec::with_capacity(updates.len()), None, None);
-        let mut complete = Vec::new();
-        let topology = current(self.deps.source.as_ref())?;
-        for update in updates {
-            if topology.is_removed(update.term.leader) {
-                answers.push(Updated::Refused { promised: update.term });
-                continue;
-            }
-            let followed = self.shard(update.shard).and_then(|shard| {
-                let answer = shard.update(update, self.owners_changed(update.shard)?, engine)?;
-                Ok((shard, answer))
-            });
-            let (shard, answer) = match followed {
-                Ok(followed) => followed,
-                Err(error) if answers.is_empty() => return Err(error),
-                Err(_) => break,
-            };
-            if answer.value == Updated::Done && matches!(update.scope, Scope::Copy { to: None, .. }) {
-                complete.push((answers.len(), shard, update.term));
-            }
-            stored = stored.max(answer.stored);
-            synced = synced.max(answer.synced);
-            answers.push(answer.value);
-        }
-        if let Some(synced) = synced {
-            engine.synced(synced).await?;
-        }
-        for (index, shard, term) in complete {
-            // The copy is on disk now, so the notes may switch to it.
-            let adopted = shard.adopt(term, engine)?;
-            stored = stored.max(adopted.stored);
-            if let Some(answer) = answers.get_mut(index) {
-                *answer = adopted.value;
-            }
-        }
-        if let Some(waiting) = stored.and_then(|stored| engine.acknowledged(stored)) {
-            waiting.await?;
-        }
-        Ok(answers)
+        follower.busy.then(|| follower.lane())
     }
 }
 
@@ -438,7 +429,7 @@ mod tests {
         };
         let (channel, (sender, taken)) = (Arc::new(Channel::default()), tokio::sync::oneshot::channel());
         let taking = Arc::clone(&channel);
-        env.spawn(async move { sender.send(taking.take().await.len()).unwrap() });
+        env.spawn(async move { sender.send(taking.take(UPDATES_MAX).await.len()).unwrap() });
         // The other task waits for the first shard afterwards.
         for _ in 0..4 {
             tokio::task::yield_now().await;

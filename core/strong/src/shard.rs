@@ -17,7 +17,9 @@ use ringkeep_base::ids::Epoch;
 use ringkeep_base::planted::{self, Bug};
 use ringkeep_storage::engine::{Batch, Engine, Lsn};
 use ringkeep_storage::key::after;
-use ringkeep_wire::strong::{Ballot, BatchInfo, ReplicaState, Scope, ShardId, Term, Update, Updated, Vote};
+use ringkeep_wire::strong::{
+    Ballot, BatchInfo, Position, ReplicaState, Scope, ShardId, Term, Update, Updated, Vote,
+};
 
 /// A replica of one shard.
 #[derive(Debug)]
@@ -45,9 +47,8 @@ pub(crate) struct State {
     pub(crate) noted_ms: u64,
     /// The engine batch with the last promised term. Answers wait until it is on disk.
     pub(crate) promise_lsn: Option<Lsn>,
-    /// The last engine batch with data from a leader. Answers wait for it according to the node's
-    /// durability setting.
-    written: Option<Lsn>,
+    /// The last engine batch with data from a leader. Answers wait for it according to the durability setting.
+    pub(crate) written: Option<Lsn>,
     /// Whether the replica was deleted. If the node needs one again, it creates a new replica.
     dropped: bool,
 }
@@ -193,7 +194,7 @@ impl Shard {
         let granted = able && complete && (ballot.trial || fresh);
         let mut vote = Answer::now(Vote {
             granted,
-            leads: state.leading.is_some(),
+            leads: state.leading.as_ref().is_some_and(|leading| leading.term.epoch >= ballot.term.epoch),
             replica_state: match state.notes.replica_state {
                 ReplicaState::Doubted if planted::is(Bug::DoubtedReplicasVote) => ReplicaState::Whole,
                 replica_state => replica_state,
@@ -222,7 +223,10 @@ impl Shard {
         engine: &dyn Engine,
     ) -> Result<Answer<Updated>> {
         let mut state = self.writable()?;
-        let least = Term { epoch, ..Term::default() };
+        // A replica without batches may have confirmed that the shard is unused, so it refuses leaders from
+        // before the last change of the owners. Others follow such a leader until the next one is elected.
+        let unused = state.backlog.position() == Position::default();
+        let least = Term { epoch: if unused { epoch } else { Epoch::default() }, ..Term::default() };
         let promised = state.notes.promised.max(least);
         if update.term < promised && !planted::is(Bug::FollowsOldLeaders) {
             return Ok(Answer::now(Updated::Refused { promised }));
@@ -232,7 +236,8 @@ impl Shard {
             Scope::Whole => state.follow(self.id, update, engine)?,
             Scope::Copy { from, to } => {
                 let value = state.copy(self.id, update, from, to.as_ref(), engine)?;
-                // All of the copy must be on disk before it replaces the present data.
+                // All of the copy must be on disk before it replaces the present data. Each page waits for
+                // this, so that a slow disk slows down the copy instead of other writes.
                 return Ok(Answer { value, stored: None, synced: state.promise_lsn.max(state.written) });
             }
         };
@@ -319,7 +324,7 @@ impl State {
         if self.notes != notes {
             batch.put(keys::notes(id), notes.encode());
         }
-        self.written = Some(self.apply(id, update, batch, engine)?);
+        self.apply(id, update, batch, engine)?;
         self.notes = notes;
         Ok(if replica_state == ReplicaState::Doubted { Updated::Doubted } else { Updated::Done })
     }
@@ -343,9 +348,8 @@ impl State {
         }
     }
 
-    /// Applies an update that passed `check`: stores its records and batches, and removes the
-    /// batches that it replaces.
-    fn apply(&mut self, id: ShardId, update: &Update, mut batch: Batch, engine: &dyn Engine) -> Result<Lsn> {
+    /// Stores the records and batches of an update that passed `check`. Removes the batches that it replaces.
+    fn apply(&mut self, id: ShardId, update: &Update, mut batch: Batch, engine: &dyn Engine) -> Result<()> {
         let generation = self.notes.generation;
         let taken_back = self.backlog.since(update.since).map_or(0, Iterator::count) as u64;
         let first = self.backlog.next() - taken_back;
@@ -356,12 +360,35 @@ impl State {
         put_update(id, generation, first, update, &mut batch);
         let frees = update.records.iter().all(|(_, record)| record.is_none());
         let lsn = engine.apply(if frees { batch.freeing_space() } else { batch })?;
+        self.backlog.truncate(update.since);
+        self.extended(update, lsn);
+        Ok(())
+    }
+
+    /// Adds an update to a batch if it only extends the log of this replica, and needs space on the disk.
+    pub(crate) fn extend(&self, id: ShardId, update: &Update, epoch: Epoch, batch: &mut Batch) -> bool {
+        let position = self.backlog.position();
+        let extends = !self.dropped
+            && self.notes.replica_state == ReplicaState::Whole
+            && update.scope == Scope::Whole
+            && update.term == self.notes.promised
+            && update.term.epoch >= epoch
+            && update.since == position
+            && update.version > position.version
+            && update.records.iter().any(|(_, record)| record.is_some());
+        if extends {
+            put_update(id, self.notes.generation, self.backlog.next(), update, batch);
+        }
+        extends
+    }
+
+    /// Records that an update is stored.
+    pub(crate) fn extended(&mut self, update: &Update, lsn: Lsn) {
+        self.written = Some(lsn);
         // The next leader sweeps the shard to find out when these values expire.
         self.due_ms = 0;
-        self.backlog.truncate(update.since);
         update.batches.iter().for_each(|info| self.backlog.push(info.detached()));
         self.backlog.trim(None);
-        Ok(lsn)
     }
 
     /// Stores the next page of a full copy.

@@ -8,6 +8,7 @@ use ringkeep_base::env::{BoxFuture, Deadline, WallClock};
 use ringkeep_base::error::ErrorKind;
 use ringkeep_base::ids::{BucketId, ClusterId, Time, TraceId};
 use ringkeep_base::settings::Durability;
+use ringkeep_base::throttle::Throttle;
 use ringkeep_client::{Check, Introduce, Pool};
 use ringkeep_ring::{BucketSettings, Member, Replicas};
 use ringkeep_storage::{MemoryDisk, MemoryEngine};
@@ -16,7 +17,7 @@ use ringkeep_wire::strong::{Outcome, RequestId};
 use ringkeep_wire::{Expiry, Hello, TcpTransport};
 
 #[derive(Debug)]
-struct Clock(AtomicU64);
+pub(super) struct Clock(AtomicU64);
 
 impl WallClock for Clock {
     fn unix_ms(&self) -> u64 {
@@ -38,7 +39,7 @@ impl TopologySource for Fixed {
 }
 
 /// The shards of a new node, and its clock.
-fn alone() -> (Arc<Strong>, Arc<Clock>) {
+pub(super) fn alone() -> (Arc<Strong>, Arc<Clock>) {
     alone_on(&MemoryDisk::new())
 }
 
@@ -59,6 +60,7 @@ fn alone_on(disk: &MemoryDisk) -> (Arc<Strong>, Arc<Clock>) {
     let (bucket, member) = (BucketSettings::named("default", Replicas::Count(1)), Member::named("a"));
     let topology = Topology::found(ClusterId([1; 16]), [2; 16], 16, bucket, vec![member], true).unwrap();
     let deps = StrongDeps {
+        throttle: Arc::new(Throttle::new(env.clone())),
         env: env.clone(),
         engine,
         hlc,
@@ -71,7 +73,7 @@ fn alone_on(disk: &MemoryDisk) -> (Arc<Strong>, Arc<Clock>) {
     (Strong::open(deps, &settings).unwrap(), clock)
 }
 
-fn shard(partition: u16) -> ShardId {
+pub(super) fn shard(partition: u16) -> ShardId {
     ShardId { partition: PartitionId(partition), bucket: BucketId(0) }
 }
 

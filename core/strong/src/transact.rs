@@ -136,9 +136,11 @@ impl Strong {
             let text = format!("the client's clock is {ahead_ms} ms ahead of this node's");
             return Err(Error::new(ErrorKind::ClockSkew, text));
         }
+        // After a change of the owners, the present leader serves requests until the next one is elected.
+        // Only an empty transaction, with which `maintain_leaders` starts the election, needs the next one.
         let epoch = topology.changed_for(shard.id.partition, bucket);
-        state.leading = state.leading.take().filter(|leading| leading.term.epoch == epoch);
-        let Some(leading) = &state.leading else { return Ok(Started::Follows) };
+        let leads = |leading: &&Leading| !request.steps.is_empty() || leading.term.epoch == epoch;
+        let Some(leading) = state.leading.as_ref().filter(leads) else { return Ok(Started::Follows) };
         let writes = request.steps.iter().any(Step::writes);
         // Requests without an id are never retried.
         let identified = writes && request.id != RequestId::default();

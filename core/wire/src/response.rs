@@ -44,8 +44,6 @@ pub enum Response {
         more: bool,
         /// Whether the listed copies count towards quorums. Copies that may have lost data do not.
         counts: bool,
-        /// Whether the node has requests that should not wait for copies of pages.
-        busy: bool,
         /// The node's clock.
         now: Time,
     },
@@ -188,9 +186,9 @@ impl Response {
                     head.put_u128_le(*hash);
                 }
             }
-            Self::Page { items, more, counts, busy, now } => {
+            Self::Page { items, more, counts, now } => {
                 head.put_u64_le(now.0);
-                head.put_slice(&[u8::from(*more), u8::from(*counts), u8::from(*busy)]);
+                head.put_slice(&[u8::from(*more), u8::from(*counts)]);
                 head.put_u32_le(u32::try_from(items.len()).expect("a frame holds fewer than 2^32 items"));
                 items.iter().for_each(|item| put_item(head, item));
             }
@@ -251,7 +249,6 @@ impl Response {
                 now: reader.time()?,
                 more: reader.bool()?,
                 counts: reader.bool()?,
-                busy: reader.bool()?,
                 items: read_items(&mut reader)?,
             },
             Kind::Written => Self::Written {

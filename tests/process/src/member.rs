@@ -25,8 +25,7 @@ const PORT: u16 = 7400;
 pub const LOOK: Duration = Duration::from_millis(20);
 /// Number of polls before a wait fails.
 pub const LOOKS_MAX: u32 = 6_000;
-/// Records of 2 KiB that a member copies per polling interval at the default rate
-/// (`repair.bytes_per_second_max`).
+/// Records that a member copies at least per polling interval while it has other requests.
 const COPIED: u64 = 80;
 
 /// A member, running or not.

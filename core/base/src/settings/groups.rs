@@ -66,8 +66,8 @@ define_settings! {
 }
 
 define_settings! {
-    /// How nodes repair replicas that lack writes, and how much traffic this may cause. Higher rates
-    /// restore replicas sooner, and leave less to other requests. They are in bytes per second.
+    /// How nodes repair replicas that lack writes. Within a data centre, repair needs no rate limit: it slows
+    /// down by itself while a node has requests.
     pub struct RepairSettings {
         /// Maximum number of keys with pending hints. Beyond it, whole partitions are compared instead. The
         /// default covers some minutes of writes; after a longer outage, a comparison costs less than hints.
@@ -77,22 +77,12 @@ define_settings! {
         /// Maximum number of hinted records in flight to one owner. Enough to fill a round trip, without
         /// delaying other requests to that owner.
         handoff_in_flight_max: u32 = 16, 1..=4_096;
-        /// Maximum rate of hinted handoff. Each record counts as at least 1 KiB, to cover its CPU cost. The
-        /// default is a fraction of what a core can do.
-        handoff_bytes_per_second_max: u64 = 2 << 20, 1 << 10..=1 << 40;
         /// Interval in which each replica is compared with every other owner's, in the background. It limits
         /// how long a replica can lack a write unnoticed. Equal replicas cost 20 bytes. 0 turns this off.
         anti_entropy_interval_ms: u64 = 60_000, 0..=30 * TIMEOUT_MS_MAX;
-        /// Maximum rate at which replicas are compared and restored while a node has other requests. Each
-        /// record counts as at least 2 KiB. The default restores a lost gigabyte in minutes, and leaves most
-        /// of a core and a disk to other requests.
-        bytes_per_second_max: u64 = 8 << 20, 1 << 10..=1 << 40;
         /// Maximum rate of hinted handoff to each other data centre, after compression. Comparing replicas
         /// there may use the same again. The default leaves room for other traffic on a gigabit link.
         cross_dc_bytes_per_second_max: u64 = 64 << 20, 1 << 10..=1 << 40;
-        /// Maximum rate at which a node reads its own replicas to find tombstones and version vectors that it
-        /// can clean up. The default is a tenth of what a modest disk reads.
-        tombstone_gc_bytes_per_second_max: u64 = 16 << 20, 1 << 10..=1 << 40;
     }
 }
 

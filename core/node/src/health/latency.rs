@@ -8,8 +8,8 @@ use ringkeep_base::env::Deadline;
 use ringkeep_base::error::Result;
 use ringkeep_base::histogram::{Distribution, Histogram};
 use ringkeep_base::ids::{BucketId, TraceId};
+use ringkeep_base::throttle::Throttle;
 use ringkeep_client::{TopologySource, WriteRequest};
-use ringkeep_repair::RequestCounter;
 use ringkeep_wire::Change;
 
 /// A kind of operation of applications and clients.
@@ -72,15 +72,14 @@ pub(crate) struct Latencies {
     topology: Arc<NodeTopology>,
     /// Operations that take this long are logged. Zero: none.
     slow: Duration,
-    /// Counts the operations, with other requests.
-    requests: Arc<RequestCounter>,
+    throttle: Arc<Throttle>,
     /// Successful and failed operations, in the order of `Operation::ALL`.
     histograms: [(Histogram, Histogram); 4],
 }
 
 impl Latencies {
-    pub(crate) fn new(topology: Arc<NodeTopology>, slow: Duration, requests: &Arc<RequestCounter>) -> Self {
-        Self { topology, slow, requests: Arc::clone(requests), histograms: Default::default() }
+    pub(crate) fn new(topology: Arc<NodeTopology>, slow: Duration, throttle: &Arc<Throttle>) -> Self {
+        Self { topology, slow, throttle: Arc::clone(throttle), histograms: Default::default() }
     }
 
     /// Records a request, as `record` does. Logs it if it was slow. The caller logs the same trace id.
@@ -111,7 +110,7 @@ impl Latencies {
     }
 
     fn note(&self, operation: Operation, took: Duration, well: bool) {
-        self.requests.note();
+        self.throttle.note_request();
         if let Some((done, failed)) = self.histograms.get(operation as usize) {
             if well { done.note(took) } else { failed.note(took) }
         }

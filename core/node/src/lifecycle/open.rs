@@ -23,6 +23,7 @@ use ringkeep_base::events::Events;
 use ringkeep_base::hlc::Hlc;
 use ringkeep_base::ids::Time;
 use ringkeep_base::settings::{Settings, check_bound};
+use ringkeep_base::throttle::Throttle;
 use ringkeep_base::trusted::TrustedClock;
 use ringkeep_client::{Check, Introduce, Peers, Pool, Router, TopologySource};
 use ringkeep_membership::Founders;
@@ -164,18 +165,18 @@ fn compose(
     let gate = ShutdownGate::new(&context, &topology);
     let joining = Joining::new(&context, &topology, &agreement, &gate);
     let gossip = Gossip::new(&context, &topology, &gate, &handshakes, &problems);
-    let requests = Arc::default();
-    let checks = RequestChecks::new(&context, &topology, &requests);
+    let throttle = Arc::new(Throttle::new(context.env.clone()));
+    let checks = RequestChecks::new(&context, &topology, &throttle);
     let slow = Duration::from_millis(context.settings.slow_log_ms);
     let moves = Moves::new(&context, &topology, &agreement, &gate);
     let audit = AuditLog::new(&context.identity.id);
     let administration = Administration::new(&context, &topology, &agreement, &moves, &gate, &audit);
     NodeCore {
         router: router(&context, &topology),
-        latencies: Latencies::new(Arc::clone(&topology), slow, &requests),
-        replicas: ReplicaService::new(&context, &topology, &checks, &handshakes, &lease),
+        latencies: Latencies::new(Arc::clone(&topology), slow, &throttle),
+        replicas: ReplicaService::new(&context, &topology, &checks, &handshakes, &lease, &throttle),
         checks,
-        requests,
+        throttle,
         admission: Arc::new(Admission::new(&context.settings)),
         env: context.env,
         settings: context.settings,

@@ -61,7 +61,7 @@ impl Serving {
             clock_skew_max_ms: settings.limits.clock_skew_ms,
         });
         let strong = open_strong(core, number).await?;
-        core.env.spawn(Arc::clone(&strong).maintain_leaders());
+        core.env.spawn(Arc::clone(&strong).maintain_leaders(core.topology.watched()));
         // Before this node serves or sends anything, so that buckets dropped meanwhile do not return.
         replica.retire(topology);
         let sweep = Arc::new(Sweep::new(core.env.clone(), Arc::clone(&replica), Arc::clone(&core.hints)));
@@ -104,6 +104,7 @@ async fn open_strong(core: &NodeCore, number: NodeNumber) -> Result<Arc<Strong>>
         source: Arc::clone(&core.topology) as Arc<dyn TopologySource>,
         number,
         lead_ms: core.clock.shared_lead_ms(),
+        throttle: Arc::clone(&core.throttle),
     };
     let strong = Strong::open(strong, &core.settings)?;
     if core.engine.opening().may_have_forgotten() {
@@ -125,7 +126,7 @@ fn repair_context(core: &NodeCore, replica: &Arc<Replica>) -> RepairContext {
         hints: Arc::clone(&core.hints),
         lease: Arc::clone(&core.lease),
         events: Arc::clone(&core.events),
-        requests: Arc::clone(&core.requests),
+        throttle: Arc::clone(&core.throttle),
     }
 }
 
@@ -142,7 +143,7 @@ fn start_repair(
     let strong_damage = StrongDamageHandler(Box::new(move |ranges| strong.damaged(ranges)));
     core.env.spawn(Drain::new(context(), exchange.clone()).run());
     let rebalance = Arc::new(Rebalance::new(context(), exchange.clone()));
-    core.env.spawn(Arc::clone(&rebalance).run());
+    core.env.spawn(Arc::clone(&rebalance).run(core.topology.watched()));
     let (handoff, cross_dc) =
         (Handoff::new(context(), settings), CrossDcReplicator::new(context(), settings));
     let scheduler = Arc::new(HandoffScheduler::new(context(), exchange.clone(), handoff, cross_dc));

@@ -6,12 +6,11 @@ use std::sync::Arc;
 use crate::health::Rejections;
 use crate::lifecycle::NodeContext;
 use crate::topology::NodeTopology;
-use ringkeep_base::env::Env;
 use ringkeep_base::error::{Error, Result};
 use ringkeep_base::ids::{Epoch, PartitionId, TraceId};
 use ringkeep_base::settings::Settings;
+use ringkeep_base::throttle::Throttle;
 use ringkeep_client::{TopologySource, no_cluster};
-use ringkeep_repair::RequestCounter;
 use ringkeep_replica::CopyRole;
 use ringkeep_ring::{BucketSettings, Topology};
 use ringkeep_wire::{Response, Route};
@@ -21,46 +20,41 @@ pub(crate) struct RequestChecks {
     settings: Arc<Settings>,
     topology: Arc<NodeTopology>,
     rejections: Arc<Rejections>,
-    /// Counts the requests for records, except those of repair.
-    requests: Arc<RequestCounter>,
-    env: Env,
+    throttle: Arc<Throttle>,
 }
 
 impl RequestChecks {
     pub(crate) fn new(
         context: &NodeContext,
         topology: &Arc<NodeTopology>,
-        requests: &Arc<RequestCounter>,
+        throttle: &Arc<Throttle>,
     ) -> Arc<Self> {
         Arc::new(Self {
             settings: Arc::clone(&context.settings),
             topology: Arc::clone(topology),
             rejections: Arc::clone(&context.rejections),
-            requests: Arc::clone(requests),
-            env: context.env.clone(),
+            throttle: Arc::clone(throttle),
         })
-    }
-
-    /// Whether this node has requests that repair should not delay.
-    pub(super) fn is_busy(&self) -> bool {
-        !self.requests.is_idle(self.env.now())
     }
 
     /// The topology, if a request for a partition may be served under it. The error is the response to send.
     pub(super) fn current(&self, route: Route) -> Result<Arc<Topology>, Response> {
+        let topology = self.accept(route)?;
+        self.stale(route.epoch, Some(route.partition)).map_or(Ok(topology), Err)
+    }
+
+    /// Like `current`, for requests to the leader of a key. The leader serves clients that do not know of the
+    /// last change of the owners.
+    pub(super) fn accept(&self, route: Route) -> Result<Arc<Topology>, Response> {
         // Repair sends records without a trace id.
         if route.trace != TraceId::default() {
-            self.requests.note();
+            self.throttle.note_request();
         }
         let topology = self.topology.current().ok_or_else(|| Response::Failed(no_cluster()))?;
         if u32::from(route.partition.0) >= topology.partitions {
             let text = format!("partition {} of {}", route.partition, topology.partitions);
             self.rejections.report("unknown_partition", None, &text);
             return Err(Response::Failed(Error::invalid(text)));
-        }
-        let changed = topology.changed.get(usize::from(route.partition.0)).copied().unwrap_or_default();
-        if route.epoch < changed {
-            return Err(Response::StaleEpoch { epoch: topology.epoch });
         }
         Ok(topology)
     }

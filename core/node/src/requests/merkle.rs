@@ -67,11 +67,11 @@ impl ReplicaService {
             MerkleRequest::Sums { regions, parts_bits, .. } => sums(replica, &regions, parts_bits)?,
             MerkleRequest::Leaves { regions, after, .. } => leaves(replica, &regions, after).await?,
             MerkleRequest::Records { partition, bucket, bytes_max, keys, .. } => {
-                let busy = self.checks.is_busy();
-                let read = move |replica: &Replica| {
-                    records(replica, (partition, bucket), &keys, bytes_max as usize, busy)
-                };
-                return replica.read_off_thread(read).await;
+                let read =
+                    move |replica: &Replica| records(replica, (partition, bucket), &keys, bytes_max as usize);
+                let (began, found) = (self.env.now(), replica.read_off_thread(read).await);
+                self.throttle.rest(began).await;
+                return found;
             }
         };
         Ok(Response::Merkle(response))
@@ -166,7 +166,6 @@ fn records(
     (partition, bucket): (PartitionId, BucketId),
     keys: &[Bytes],
     bytes_max: usize,
-    busy: bool,
 ) -> Result<Response> {
     // The capture time must be earlier than the reads.
     let (now, counts) = (replica.now(), replica.counts(partition));
@@ -182,5 +181,5 @@ fn records(
     }
     // If the copy lost data meanwhile, records may be missing.
     let counts = counts && replica.counts(partition);
-    Ok(Response::Page { items, more, counts, busy, now })
+    Ok(Response::Page { items, more, counts, now })
 }

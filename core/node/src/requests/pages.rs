@@ -12,7 +12,7 @@ use ringkeep_replica::{CopySet, PageQuery, ReplicaItem};
 use ringkeep_wire::{PageItem, Request, Response};
 
 /// Maximum number of items in a page.
-pub(super) const PAGE_ITEMS_MAX: u32 = 4_096;
+pub(super) const PAGE_ITEMS_MAX: u32 = 16_384;
 /// Maximum size of a page in bytes. A page and one more record fit into a frame.
 pub(super) const PAGE_BYTES_MAX: u32 = 4 << 20;
 
@@ -71,8 +71,12 @@ impl ReplicaService {
             Some(partition) => replica.counts(partition),
             None => true,
         };
-        let page = replica.read_off_thread(move |replica| replica.page(&query)).await?;
-        if partition.is_none() {
+        let began = self.env.now();
+        let page = replica.page_in_pieces(&query).await?;
+        if partition.is_some() {
+            // Only repair lists a single partition.
+            self.throttle.rest(began).await;
+        } else {
             // Clients see these records, so they must be durable.
             replica.synced(replica.all_unsynced()).await?;
         }
@@ -81,7 +85,7 @@ impl ReplicaService {
             return Ok(stale);
         }
         let items = page.items.into_iter().map(|item| page_item(item, records)).collect::<Result<_>>()?;
-        Ok(Response::Page { items, more: page.more, counts, busy: self.checks.is_busy(), now: replica.now() })
+        Ok(Response::Page { items, more: page.more, counts, now: replica.now() })
     }
 }
 

@@ -10,8 +10,9 @@ use crate::lifecycle::{NodeContext, Serving};
 use crate::topology::{Handshakes, NodeTopology};
 use ringkeep_base::env::Env;
 use ringkeep_base::error::{Error, ErrorKind, Result};
-use ringkeep_base::ids::{Dot, NodeNumber, Time};
+use ringkeep_base::ids::{Dot, NodeNumber, Time, TraceId};
 use ringkeep_base::settings::{Durability, Settings};
+use ringkeep_base::throttle::Throttle;
 use ringkeep_causality::encoding;
 use ringkeep_client::{Peers, TopologySource, no_cluster};
 use ringkeep_repair::GcRequest;
@@ -31,6 +32,7 @@ pub(crate) struct ReplicaService {
     pub(super) checks: Arc<RequestChecks>,
     handshakes: Arc<Handshakes>,
     lease: Arc<Lease>,
+    pub(super) throttle: Arc<Throttle>,
 }
 
 impl ReplicaService {
@@ -40,6 +42,7 @@ impl ReplicaService {
         checks: &Arc<RequestChecks>,
         handshakes: &Arc<Handshakes>,
         lease: &Arc<Lease>,
+        throttle: &Arc<Throttle>,
     ) -> Self {
         Self {
             env: context.env.clone(),
@@ -52,6 +55,7 @@ impl ReplicaService {
             checks: Arc::clone(checks),
             handshakes: Arc::clone(handshakes),
             lease: Arc::clone(lease),
+            throttle: Arc::clone(throttle),
         }
     }
 
@@ -88,10 +92,15 @@ impl ReplicaService {
     ) -> Result<Response> {
         self.checks.key(key)?;
         self.checks.record(record)?;
+        let began = self.env.now();
         let merged = match self.merge(route, key, captured, record).await? {
             Ok(merged) => merged,
             Err(response) => return Ok(response),
         };
+        // Repair sends records without a trace id.
+        if route.trace == TraceId::default() {
+            Box::pin(self.throttle.rest(began)).await;
+        }
         if let Some(waiting) = self.engine.acknowledged(merged.lsn) {
             waiting.await.map_err(|error| error.maybe_applied_if(true))?;
         }

@@ -197,5 +197,5 @@ pub(super) fn scan_response(
         let partition = topology.partition_of(bucket, &key);
         items.push(PageItem { bucket, partition, key, content });
     }
-    Response::Page { items, more, counts: true, busy: false, now: page.now }
+    Response::Page { items, more, counts: true, now: page.now }
 }

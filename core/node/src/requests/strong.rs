@@ -95,7 +95,7 @@ impl NodeCore {
             return Err(Error::invalid("not a transaction"));
         };
         let (id, again, seen) = (*id, *again, *seen);
-        let topology = match self.checks.current(*route) {
+        let topology = match self.checks.accept(*route) {
             Ok(topology) => topology,
             Err(response) => return Ok(response),
         };
@@ -144,7 +144,11 @@ impl NodeCore {
                 };
                 Response::Transacted { outcome, leader: serving.replica.number(), now }
             }
-            (Answer::Leader(leader), _) => Response::NotLeader { leader },
+            // A client with an old topology may not know the leader's address.
+            (Answer::Leader(leader), _) => self
+                .checks
+                .stale(route.epoch, Some(route.partition))
+                .unwrap_or(Response::NotLeader { leader }),
         })
     }
 
@@ -344,7 +348,8 @@ fn merged(lists: Vec<Listed>, items_max: usize) -> ScannedPage {
     let now = lists.iter().map(|list| list.now).max().unwrap_or_default();
     let mut items: Vec<_> = lists.into_iter().flat_map(|list| list.items).collect();
     items.retain(|(key, _)| bound.as_ref().is_none_or(|bound| key <= bound));
-    items.sort_unstable_by(|(one, _), (other, _)| one.cmp(other));
+    // A stable sort merges the sorted lists in linear time.
+    items.sort_by(|(one, _), (other, _)| one.cmp(other));
     // While the leader changes, a shard can be in two lists.
     items.dedup_by(|(later, _), (earlier, _)| later == earlier);
     let more = bound.is_some() || items.len() > items_max;

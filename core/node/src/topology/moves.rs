@@ -19,11 +19,15 @@ use ringkeep_ring::moves::{Report, Reports};
 use ringkeep_ring::{Departure, Topology};
 use ringkeep_wire::control::{self, Kind, proto};
 
+/// First pause after a step of the moves. It doubles up to `LOOK`, because small partitions are copied at once.
+const LOOK_MIN: Duration = Duration::from_millis(5);
 /// Polling interval while partitions move.
 const LOOK: Duration = Duration::from_millis(50);
-/// Minimum time between steps while other partitions are still being copied. Each step costs every voter
-/// several disk syncs, which delay other writes.
+/// Minimum time between steps while other partitions are still being copied, or while any member has requests.
+/// Each step costs every voter several disk syncs, which delay other writes.
 const GATHERING: Duration = Duration::from_millis(500);
+/// The same if no partition waits to start, so that copying does not depend on the next step.
+const GATHERING_ALL: Duration = Duration::from_secs(2);
 /// Polling interval while nothing moves. Each poll also checks whether this node is still a member.
 const IDLE: Duration = Duration::from_millis(100);
 /// Time limit for progress reports. Slower members are asked again in the next round.
@@ -88,7 +92,7 @@ impl Moves {
     /// Drives the moves while it is this node's turn. Runs until the node closes.
     pub(crate) async fn run(self: Arc<Self>) {
         let (mut proposed, mut seen) = (self.env.now(), (Epoch::default(), self.env.now()));
-        let mut awaited = Awaited::default();
+        let (mut awaited, mut pause) = (Awaited::default(), LOOK_MIN);
         while !self.gate.is_closed() {
             let topology = self.topology.current();
             let Some(topology) = topology.filter(|topology| !self.must_stop(topology)) else {
@@ -111,15 +115,21 @@ impl Moves {
             let mut advance = topology.advance(&reports);
             advance.abandon = topology.stranded(&reports);
             advance.abandon.extend(awaited.in_vain(topology.held_up(&reports), self.env.now()));
-            let gathers = advance.abandon.is_empty()
-                && !topology.is_whole(&advance)
-                && self.env.now().saturating_duration_since(proposed) < GATHERING;
+            let gathering = match topology.is_whole(&advance) {
+                true if reports.values().any(|report| report.busy) => GATHERING,
+                true => Duration::ZERO,
+                false if advance.start.is_empty() => GATHERING_ALL,
+                false => GATHERING,
+            };
+            let gathers =
+                advance.abandon.is_empty() && self.env.now().saturating_duration_since(proposed) < gathering;
             if advance.is_empty() || gathers {
-                self.env.sleep(if turn == Some(0) { LOOK } else { GATHERING }).await;
+                self.env.sleep(if turn == Some(0) { pause } else { GATHERING }).await;
+                pause = LOOK.min(pause * 2);
                 continue;
             }
             let step = topology.with_advance(&advance);
-            proposed = self.env.now();
+            (proposed, pause) = (self.env.now(), LOOK_MIN);
             let deadline = self.env.deadline(self.timeout);
             match self.agreement.propose(&Change::Advance(advance), deadline).await {
                 // A voter that took over continues until another one makes progress.
@@ -197,9 +207,10 @@ impl Moves {
         true
     }
 
-    /// Asks all healthy members for their progress. Members that answer too late are left out.
+    /// Asks all members that are not down for their progress, also those that have just started and could not
+    /// answer yet. Members that answer too late are left out.
     async fn ask_moves(&self, topology: &Topology) -> Reports {
-        let is_asked = |node: &NodeNumber| !topology.is_removed(*node) && self.peers.is_healthy(*node);
+        let is_asked = |node: &NodeNumber| !topology.is_removed(*node) && !self.peers.is_down(*node);
         let asked: Vec<NodeNumber> = topology.members.keys().copied().filter(is_asked).collect();
         self.agreement.reach(asked.into_iter(), topology.epoch, self.env.deadline(PATIENCE)).await
     }
@@ -207,7 +218,7 @@ impl Moves {
     /// Answers a driver, after catching up with the driver's epoch.
     pub(crate) async fn answer(&self, ask: proto::AskMoves) -> Result<Kind> {
         self.topology.catch_up(control::epoch(ask.epoch)).await;
-        let Report { epoch, copied, agreed, dropped, keeps, down, incomplete, recovering } =
+        let Report { epoch, copied, agreed, dropped, keeps, down, incomplete, recovering, busy } =
             self.agreement.report();
         let reached = |(partition, since): (PartitionId, Epoch)| proto::Reached {
             partition: partition.0.into(),
@@ -222,6 +233,7 @@ impl Moves {
             down: down.into_iter().map(|node| node.0).collect(),
             incomplete: incomplete.into_iter().map(|partition| partition.0.into()).collect(),
             recovering: recovering.into_iter().map(|partition| partition.0.into()).collect(),
+            busy,
         }))
     }
 }
@@ -249,5 +261,6 @@ pub(super) fn decode_report(reply: proto::MovesReply) -> Result<Report> {
         down: reply.down.into_iter().map(NodeNumber).collect(),
         incomplete: reply.incomplete.into_iter().map(partition).collect::<Result<_>>()?,
         recovering: reply.recovering.into_iter().map(partition).collect::<Result<_>>()?,
+        busy: reply.busy,
     })
 }

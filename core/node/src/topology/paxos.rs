@@ -1,5 +1,5 @@
 //! Agreement on one epoch: single-decree Paxos among the voters of the epoch before. An acceptor stores its
-//! promise before it answers. A proposer stores its ballot number before it uses it.
+//! promise before it answers. A proposer reserves its ballot numbers on disk before it uses them.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -25,6 +25,8 @@ use ringkeep_wire::{Request, Response};
 
 const ACCEPTOR: &str = "paxos/acceptor";
 const ROUND: &str = "paxos/round";
+/// Ballot rounds that a proposer reserves on disk at once. Most ballots then need no sync of their own.
+const ROUNDS_RESERVED: u64 = 1_000;
 /// How long the founders wait for those beyond a majority, so that the first epoch includes all of them.
 const FOUNDING_PATIENCE: Duration = Duration::from_secs(2);
 
@@ -61,6 +63,8 @@ pub(super) enum Attempt {
 pub(crate) struct AcceptorState {
     chain: Chain,
     round: u64,
+    /// The stored round. A restarted node continues after it.
+    reserved: u64,
 }
 
 impl AcceptorState {
@@ -72,7 +76,7 @@ impl AcceptorState {
                 bytes.as_ref().try_into().map_err(|_| Error::corrupt("the stored Paxos round is damaged"))?,
             ),
         };
-        Ok(Self { chain: chain.unwrap_or_default(), round })
+        Ok(Self { chain: chain.unwrap_or_default(), round, reserved: round })
     }
 }
 
@@ -257,7 +261,11 @@ impl Paxos {
     async fn next_ballot(&self, outbid: Ballot, me: NodeNumber) -> Result<Ballot> {
         let mut acceptor = self.acceptor.lock().await;
         let ballot = Ballot::above(outbid.max(Ballot { round: acceptor.round, node: me }), me);
-        self.persist(ROUND, Bytes::copy_from_slice(&ballot.round.to_be_bytes())).await?;
+        if ballot.round > acceptor.reserved {
+            let reserved = ballot.round.saturating_add(ROUNDS_RESERVED);
+            self.persist(ROUND, Bytes::copy_from_slice(&reserved.to_be_bytes())).await?;
+            acceptor.reserved = reserved;
+        }
         acceptor.round = ballot.round;
         Ok(ballot)
     }

@@ -129,3 +129,33 @@ async fn the_first_key_behind_many_deleted_ones_takes_few_pages() {
     let pages = spans.traces.lock().values().flatten().filter(|seen| *seen == "scan").count();
     assert!((1..10).contains(&pages), "{pages} pages");
 }
+
+#[tokio::test]
+async fn a_long_scan_fetches_its_next_page_while_the_application_reads_one() {
+    let spans = Spans::default();
+    let _until_the_end = tracing::subscriber::set_default(spans.clone());
+    let env = Env::system(tokio::runtime::Handle::current()).unwrap();
+    let node = Node::open(crate::eventual(), env).await.unwrap();
+    let db = node.default_bucket();
+    let keys: Vec<String> = (0..2_000).map(|number| format!("{number:04}")).collect();
+    for stored in db.put_many(keys.iter().map(|key| (key.clone(), "x"))).await {
+        stored.unwrap();
+    }
+    spans.traces.lock().clear();
+    let pages = || spans.traces.lock().values().flatten().filter(|seen| *seen == "scan").count();
+    let mut scan = db.scan(ScanOptions::default());
+    let mut seen = vec![scan.next().await.unwrap().unwrap().key];
+    while pages() == 1 {
+        seen.push(scan.next().await.unwrap().unwrap().key);
+    }
+    let fetched_ahead = async {
+        while pages() == 2 {
+            tokio::task::yield_now().await;
+        }
+    };
+    tokio::time::timeout(crate::PATIENCE, fetched_ahead).await.unwrap();
+    while let Some(item) = scan.next().await.unwrap() {
+        seen.push(item.key);
+    }
+    assert_eq!(seen, keys);
+}

@@ -18,7 +18,7 @@ pub(super) struct Entries<'a> {
     newer: Vec<Arc<MemoryTable>>,
     dropped: &'a Dropped,
     chunk: std::vec::IntoIter<Entry>,
-    after: Option<Arc<[u8]>>,
+    after: Option<Bytes>,
     done: bool,
 }
 
@@ -42,7 +42,7 @@ impl Iterator for Entries<'_> {
                 if self.dropped.covers(&key) || !self.newer.is_empty() && is_replaced() {
                     continue;
                 }
-                return Some((Bytes::from_owner(key), value));
+                return Some((key, value));
             }
             if self.done {
                 return None;

@@ -13,26 +13,30 @@ use super::tables::View;
 use crate::engine::ScanPage;
 use ringkeep_base::error::Result;
 
-/// Entries read from a memtable at a time.
-const CHUNK: usize = 256;
+/// Entries read from a memtable at first, and at most at a time. Most entries of a short scan come from
+/// tables, so it needs few from memtables.
+const CHUNK: (usize, usize) = (8, 256);
 
 /// A memtable that is read in chunks, to lock its index only briefly.
 struct Source {
     table: Arc<MemoryTable>,
     chunk: VecDeque<Entry>,
-    from: Bound<Arc<[u8]>>,
+    from: Bound<Bytes>,
+    /// How many entries to read next.
+    wanted: usize,
     done: bool,
 }
 
 impl Source {
-    fn peek(&mut self, to: &[u8], wanted: usize) -> Option<&Entry> {
+    fn peek(&mut self, to: &[u8]) -> Option<&Entry> {
         while self.chunk.is_empty() && !self.done {
             let from = match &self.from {
                 Bound::Included(key) => Bound::Included(&**key),
                 Bound::Excluded(key) => Bound::Excluded(&**key),
                 Bound::Unbounded => Bound::Unbounded,
             };
-            let page = self.table.page(from, Bound::Excluded(to), wanted);
+            let page = self.table.page(from, Bound::Excluded(to), self.wanted);
+            self.wanted = (self.wanted * 4).min(CHUNK.1);
             match page.after {
                 Some(key) => self.from = Bound::Excluded(key),
                 None => self.done = true,
@@ -46,7 +50,6 @@ impl Source {
 /// Iterator over the merged entries of a range. Tombstones are returned as `None`.
 struct Merge<'a> {
     to: &'a [u8],
-    wanted: usize,
     /// Newest first.
     memory: Vec<Source>,
     /// The on-disk tables, older than all memtables.
@@ -55,20 +58,18 @@ struct Merge<'a> {
 
 impl Merge<'_> {
     fn next(&mut self) -> Result<Option<(Bytes, Option<Bytes>)>> {
-        let mut least: Option<&Arc<[u8]>> = None;
+        let mut least: Option<&Bytes> = None;
         for source in &mut self.memory {
-            if let Some((key, _)) = source.peek(self.to, self.wanted)
+            if let Some((key, _)) = source.peek(self.to)
                 && least.is_none_or(|least| key < least)
             {
                 least = Some(key);
             }
         }
         let Some(least) = least.cloned() else { return self.tables.next() };
-        let mut shared = None;
-        match self.tables.peek().map(|key| key.cmp(&least)) {
+        match self.tables.peek().map(|key| key.cmp(&least[..])) {
             Some(std::cmp::Ordering::Less) => return self.tables.next(),
-            // Use the key from the tables, because it needs no copy.
-            Some(std::cmp::Ordering::Equal) => shared = self.tables.next()?.map(|(key, _)| key),
+            Some(std::cmp::Ordering::Equal) => drop(self.tables.next()?),
             _ => {}
         }
         let mut newest = None;
@@ -79,8 +80,7 @@ impl Merge<'_> {
                 newest.get_or_insert(value);
             }
         }
-        let key = shared.unwrap_or_else(|| Bytes::copy_from_slice(&least));
-        Ok(Some((key, newest.flatten())))
+        Ok(Some((least, newest.flatten())))
     }
 }
 
@@ -93,12 +93,17 @@ pub(super) fn page(
     (from, to): (&[u8], &[u8]),
     (items_max, bytes_max): (usize, usize),
 ) -> Result<ScanPage> {
-    let source =
-        |table| Source { table, chunk: VecDeque::new(), from: Bound::Included(Arc::from(from)), done: false };
-    let wanted = CHUNK.min(items_max.saturating_add(1));
+    let wanted = CHUNK.0.min(items_max.saturating_add(1));
+    let source = |table| Source {
+        table,
+        chunk: VecDeque::new(),
+        from: Bound::Included(Bytes::copy_from_slice(from)),
+        wanted,
+        done: false,
+    };
     let mut memory: Vec<Source> = memory.into_iter().map(source).collect();
-    memory.retain_mut(|source| source.peek(to, wanted).is_some());
-    let mut merge = Merge { to, wanted, memory, tables: view.range(from, to)? };
+    memory.retain_mut(|source| source.peek(to).is_some());
+    let mut merge = Merge { to, memory, tables: view.range(from, to)? };
     let mut page = ScanPage::default();
     let mut bytes = 0;
     while let Some((key, value)) = merge.next()? {

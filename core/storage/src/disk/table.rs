@@ -25,7 +25,7 @@ const UNORDERED_MAX: usize = 256;
 const ENTRY_BYTES: usize = 112;
 
 /// A key with its value, or `None` for a tombstone.
-pub(super) type Entry = (Arc<[u8]>, Option<Bytes>);
+pub(super) type Entry = (Bytes, Option<Bytes>);
 
 /// One page of entries in key order.
 #[derive(Debug, Default)]
@@ -33,7 +33,7 @@ pub(super) struct Page {
     /// The entries. Keys removed during the read are missing, so a page may be short or empty before the end.
     pub(super) entries: Vec<Entry>,
     /// The next page continues after this key. `None` at the end of the range.
-    pub(super) after: Option<Arc<[u8]>>,
+    pub(super) after: Option<Bytes>,
 }
 
 #[derive(Debug)]
@@ -180,17 +180,29 @@ impl MemoryTable {
 
     /// Returns at most `max` entries between `from` and `to`.
     pub(super) fn page(&self, from: Bound<&[u8]>, to: Bound<&[u8]>, max: usize) -> Page {
-        let keys: Vec<Arc<[u8]>> = {
+        // One copy of all keys. References to each would take longer, as they are spread over the memory.
+        let (mut keys, mut ends) = (Vec::new(), Vec::new());
+        {
             let mut index = self.index.lock();
             index.settle_before(to);
-            index.ordered.range::<[u8], _>((from, to)).take(max).cloned().collect()
-        };
-        let after = keys.last().filter(|_| keys.len() == max).cloned();
-        let value_of = |key: Arc<[u8]>| {
-            let value = self.get(hash(&key), &key)?;
-            Some((key, value))
-        };
-        Page { entries: keys.into_iter().filter_map(value_of).collect(), after }
+            for key in index.ordered.range::<[u8], _>((from, to)).take(max) {
+                keys.extend_from_slice(key);
+                ends.push(keys.len());
+            }
+        }
+        let (keys, is_full, mut start) = (Bytes::from(keys), ends.len() == max, 0);
+        let mut page = Page { entries: Vec::with_capacity(ends.len()), after: None };
+        for end in ends {
+            let key = keys.slice(start..end);
+            start = end;
+            if is_full && end == keys.len() {
+                page.after = Some(key.clone());
+            }
+            if let Some(value) = self.get(hash(&key), &key) {
+                page.entries.push((key, value));
+            }
+        }
+        page
     }
 
     /// Removes all entries with `from <= key < to`, without tombstones.

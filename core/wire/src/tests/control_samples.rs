@@ -240,6 +240,7 @@ fn moves_and_status() -> Vec<(&'static str, Kind)> {
         down: vec![2, 4],
         incomplete: vec![5, 258],
         recovering: vec![3],
+        busy: true,
     };
     let member = proto::NodeStatus {
         number: 2,

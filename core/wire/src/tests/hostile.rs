@@ -70,7 +70,7 @@ fn a_hostile_length_is_refused_before_room_is_made() {
 
 #[test]
 fn a_page_with_a_hostile_count_makes_no_room_for_it() {
-    let mut body = vec![0; 11];
+    let mut body = vec![0; 10];
     body.extend_from_slice(&u32::MAX.to_le_bytes());
     body.extend_from_slice(&[0; 100]);
     let error = Response::decode(Kind::PageReply, body.into()).unwrap_err();

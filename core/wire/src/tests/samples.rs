@@ -177,7 +177,6 @@ pub(super) fn responses() -> Vec<(&'static str, Response)> {
                 items: vec![item("a", "record"), item("b", "")],
                 more: true,
                 counts: false,
-                busy: true,
                 now,
             },
         ),
@@ -410,8 +409,8 @@ pub(super) fn any_response() -> impl Strategy<Value = Response> {
         (any_dot(), any_time()).prop_map(|(winner, now)| Response::Applied { winner, now }),
         (option::of(any_bytes(300)), any_time()).prop_map(|(record, now)| Response::Record { record, now }),
         (option::of(any::<u128>()), any_time()).prop_map(|(hash, now)| Response::Digest { hash, now }),
-        (vec(any_item(), 0..6), any::<(bool, bool, bool)>(), any_time())
-            .prop_map(|(items, (more, counts, busy), now)| Response::Page { items, more, counts, busy, now }),
+        (vec(any_item(), 0..6), any::<(bool, bool)>(), any_time())
+            .prop_map(|(items, (more, counts), now)| Response::Page { items, more, counts, now }),
         (any_dot(), any_bytes(100), any::<(u8, u8)>(), any_time()).prop_map(
             |(dot, seen, (owners, fallbacks), now)| Response::Written { dot, seen, owners, fallbacks, now }
         ),

@@ -4,6 +4,7 @@
 use std::collections::BTreeSet;
 use std::time::Duration;
 
+use ringkeep::Consistency;
 use ringkeep_base::BucketId;
 use ringkeep_base::settings::Durability;
 use ringkeep_ring::{Stage, Topology};
@@ -14,6 +15,8 @@ use ringkeep_simulation::workload::Action;
 use ringkeep_simulation::{World, scenes};
 use ringkeep_storage::Engine;
 use ringkeep_storage::key::{DATA, split_data_key};
+
+use super::strong::{create, owners};
 
 const KEYS: usize = 40;
 /// The machine whose member leaves and is replaced by a new one.
@@ -273,5 +276,42 @@ fn a_new_member_counts_as_up_before_the_next_round_of_gossip() {
         let founder = world.cluster.node(0);
         let status = founder.status().await.expect("the node is ready");
         assert_eq!((status.health.as_str(), status.members.len()), ("healthy", 3), "{status:?}");
+    });
+}
+
+#[test]
+fn a_new_owner_has_a_complete_copy_of_a_strong_shard_before_a_former_one_deletes_its_own() {
+    World::run(Plan::new(6, 4, Durability::Sync), async |world| {
+        let (cluster, value) = (&world.cluster, vec![b'v'; 4_000]);
+        for machine in 0..MACHINE {
+            cluster.start(machine).await.expect("no fault is active");
+            cluster.node(machine).ready(Some(Duration::from_secs(60))).await.expect("the member can join");
+        }
+        let jobs = create(&cluster.node(0), "jobs", 3).await;
+        for number in 0..1_000 {
+            jobs.put(key(number), value.clone()).await.expect("all members are up");
+        }
+        let delay = Fault::Links { delay_ms: 20, jitter_ms: 0, lost_per_million: 0, reorder: false };
+        cluster.apply(&delay);
+        cluster.start(MACHINE).await.expect("no fault is active");
+        let node = cluster.node(MACHINE);
+        let number = |topology: &Topology| topology.member_with_id(node.id()).map(|member| member.number);
+        let moved = |topology: &Topology| {
+            !topology.is_moving() && number(topology).is_some_and(|number| topology.held_by(number) > 0)
+        };
+        while !node.topology().is_some_and(|topology| moved(&topology)) {
+            world.env.sleep(Duration::from_millis(10)).await;
+        }
+        (0..MACHINE).for_each(|machine| cluster.apply(&Fault::Kill { node: machine }));
+        let me = node.topology().and_then(|topology| Some(number(&topology)?.0));
+        let mut owned = 0;
+        for key in
+            (0..1_000).map(key).filter(|key| me.is_some_and(|me| owners(&node, "jobs", key).contains(&me)))
+        {
+            let found = node.bucket("jobs").get(key.clone()).consistency(Consistency::One).await;
+            assert!(matches!(found, Ok(Some(_))), "{key}: {found:?}");
+            owned += 1;
+        }
+        assert!(owned > 500, "{owned}");
     });
 }

@@ -161,6 +161,9 @@ pub struct MovesReply {
     /// The partitions in which the member's copy of the eventual buckets may lack data.
     #[prost(uint32, repeated, tag = "8")]
     pub recovering: Vec<u32>,
+    /// Whether the member has requests that moves must not delay.
+    #[prost(bool, tag = "9")]
+    pub busy: bool,
 }
 
 #[derive(Clone, Copy, PartialEq, Eq, Hash, prost::Message)]

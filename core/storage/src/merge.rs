@@ -1,0 +1,76 @@
+//! Merges sorted sources, such as the ranges of many partitions: finds the source with the smallest next key.
+
+use std::cmp::Reverse;
+use std::collections::BinaryHeap;
+use std::collections::binary_heap::PeekMut;
+
+use bytes::Bytes;
+
+/// A source's next key, after its first bytes as a number: most comparisons end there, without a look at the
+/// key in another place of the memory.
+type Next = Reverse<(u128, Bytes, usize)>;
+
+/// The next key of each source that has one.
+#[derive(Debug, Default)]
+pub struct NextKeys(BinaryHeap<Next>);
+
+impl NextKeys {
+    /// Adds the next key of a source.
+    pub fn push(&mut self, key: Bytes, source: usize) {
+        self.0.push(next(key, source));
+    }
+
+    /// The smallest key and its source. Among equal keys, the smallest source.
+    #[must_use]
+    pub fn first(&self) -> Option<(&Bytes, usize)> {
+        self.0.peek().map(|Reverse((_, key, source))| (key, *source))
+    }
+
+    /// Removes the smallest key, and adds the key that follows it in the same source.
+    pub fn replace_first(&mut self, following: Option<Bytes>) -> Option<Bytes> {
+        let mut first = self.0.peek_mut()?;
+        let Reverse((_, key, _)) = match following {
+            Some(key) => {
+                let source = first.0.2;
+                std::mem::replace(&mut *first, next(key, source))
+            }
+            None => PeekMut::pop(first),
+        };
+        Some(key)
+    }
+}
+
+fn next(key: Bytes, source: usize) -> Next {
+    let mut start = [0; 16];
+    start.iter_mut().zip(&key).for_each(|(to, from)| *to = *from);
+    Reverse((u128::from_be_bytes(start), key, source))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn merged_keys_are_in_order() {
+        let sources: [&[&str]; 4] = [
+            &["a", "a key of more than 16 bytes: 2", "c"],
+            &["a key of more than 16 bytes: 1", "a key of more than 16 bytes: 3"],
+            &[],
+            &["", "a\0", "b"],
+        ];
+        let mut rest = sources.map(|keys| keys.iter().map(|key| Bytes::from_static(key.as_bytes())));
+        let mut keys = NextKeys::default();
+        for (source, rest) in rest.iter_mut().enumerate() {
+            if let Some(key) = rest.next() {
+                keys.push(key, source);
+            }
+        }
+        let mut merged = Vec::new();
+        while let Some((_, source)) = keys.first() {
+            merged.push(keys.replace_first(rest[source].next()).unwrap());
+        }
+        let mut sorted = sources.concat();
+        sorted.sort_unstable();
+        assert_eq!(merged, sorted);
+    }
+}

@@ -1,0 +1,188 @@
+//! Applies the updates in a leader's message. Usually each of them only extends the log of its shard. Such
+//! updates share one write to the engine, because each write costs a system call.
+
+use std::sync::Arc;
+
+use parking_lot::MutexGuard;
+
+use super::Strong;
+use super::shard::{Shard, State};
+use ringkeep_base::error::{Error, Result};
+use ringkeep_base::ids::Epoch;
+use ringkeep_client::current;
+use ringkeep_storage::Engine;
+use ringkeep_storage::engine::{Batch, Lsn};
+use ringkeep_wire::strong::{Scope, Term, Update, Updated};
+
+/// The answers to the updates so far.
+#[derive(Default)]
+struct Applied {
+    answers: Vec<Updated>,
+    /// Wait for this batch according to the node's durability setting.
+    stored: Option<Lsn>,
+    /// Always wait until this batch is on disk.
+    synced: Option<Lsn>,
+    /// Full copies that are complete, with the indexes of their answers.
+    copies: Vec<(usize, Arc<Shard>, Term)>,
+}
+
+/// Updates that share the next write. Their shards stay locked until then.
+#[derive(Default)]
+struct Group<'a> {
+    batch: Batch,
+    shards: Vec<(MutexGuard<'a, State>, &'a Update)>,
+    /// The number of answers before those of this group.
+    first: usize,
+}
+
+impl<'a> Group<'a> {
+    /// Adds an update if it only extends the log of its shard.
+    fn add(&mut self, shard: &'a Shard, update: &'a Update, epoch: Epoch, applied: &mut Applied) -> bool {
+        // Do not wait for a lock here: its owner may wait for a shard of this group.
+        let Some(state) = shard.state.try_lock() else { return false };
+        let is_added = state.extend(shard.id, update, epoch, &mut self.batch);
+        if is_added {
+            applied.answers.push(Updated::Done);
+            applied.synced = applied.synced.max(state.promise_lsn);
+            self.shards.push((state, update));
+        }
+        is_added
+    }
+
+    /// Writes the group. If this fails, nothing is applied, and its answers are removed.
+    fn write(&mut self, applied: &mut Applied, engine: &dyn Engine) -> Result<()> {
+        let shards = std::mem::take(&mut self.shards);
+        if !shards.is_empty() {
+            let written = engine.apply(std::mem::take(&mut self.batch));
+            let lsn = written.inspect_err(|_| applied.answers.truncate(self.first))?;
+            applied.stored = applied.stored.max(Some(lsn));
+            shards.into_iter().for_each(|(mut state, update)| state.extended(update, lsn));
+        }
+        self.first = applied.answers.len();
+        Ok(())
+    }
+}
+
+impl Strong {
+    /// Applies updates from the leaders of some shards. The answers stop before the first update
+    /// that failed.
+    ///
+    /// # Errors
+    /// Errors from the storage engine if the first update fails.
+    pub async fn update(&self, updates: &[Update]) -> Result<Vec<Updated>> {
+        let (engine, began) = (self.engine(), self.deps.env.now());
+        let Applied { mut answers, mut stored, synced, copies } = self.apply(updates)?;
+        if updates.iter().any(|update| matches!(update.scope, Scope::Copy { .. })) {
+            self.deps.throttle.rest(began).await;
+        } else {
+            self.deps.throttle.note_request();
+        }
+        if let Some(synced) = synced {
+            engine.synced(synced).await?;
+        }
+        for (index, shard, term) in copies {
+            // The copy is on disk now, so the notes may switch to it.
+            let adopted = shard.adopt(term, engine)?;
+            stored = stored.max(adopted.stored);
+            if let Some(answer) = answers.get_mut(index) {
+                *answer = adopted.value;
+            }
+        }
+        if let Some(waiting) = stored.and_then(|stored| engine.acknowledged(stored)) {
+            waiting.await?;
+        }
+        Ok(answers)
+    }
+
+    fn apply(&self, updates: &[Update]) -> Result<Applied> {
+        // Find all shards before one is locked, because loading one takes other locks.
+        let shards: Vec<_> = updates.iter().map(|update| self.shard(update.shard)).collect();
+        let (mut applied, mut group) = (Applied::default(), Group::default());
+        let mut all = updates.iter().zip(&shards);
+        let ended = all.try_for_each(|(update, shard)| {
+            let shard = shard.as_ref().map_err(Error::clone)?;
+            self.apply_one(shard, update, &mut applied, &mut group)
+        });
+        let ended = ended.and(group.write(&mut applied, self.engine()));
+        if applied.answers.is_empty() { ended.map(|()| applied) } else { Ok(applied) }
+    }
+
+    fn apply_one<'a>(
+        &self,
+        shard: &'a Arc<Shard>,
+        update: &'a Update,
+        applied: &mut Applied,
+        group: &mut Group<'a>,
+    ) -> Result<()> {
+        if current(self.deps.source.as_ref())?.is_removed(update.term.leader) {
+            applied.answers.push(Updated::Refused { promised: update.term });
+            return Ok(());
+        }
+        let epoch = self.owners_changed(update.shard)?;
+        if group.add(shard, update, epoch, applied) {
+            return Ok(());
+        }
+        group.write(applied, self.engine())?;
+        let answer = shard.update(update, epoch, self.engine())?;
+        if answer.value == Updated::Done && matches!(update.scope, Scope::Copy { to: None, .. }) {
+            applied.copies.push((applied.answers.len(), Arc::clone(shard), update.term));
+        }
+        applied.stored = applied.stored.max(answer.stored);
+        applied.synced = applied.synced.max(answer.synced);
+        applied.answers.push(answer.value);
+        group.first = applied.answers.len();
+        Ok(())
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use bytes::Bytes;
+    use ringkeep_base::ids::{NodeNumber, Time};
+    use ringkeep_wire::strong::{BatchInfo, Position, ShardId};
+
+    use super::super::tests::{alone, shard};
+    use super::*;
+
+    /// An update that changes a key from one version to the next.
+    fn update(strong: &Strong, shard: ShardId, version: u64) -> Update {
+        let term = Term { epoch: strong.owners_changed(shard).unwrap(), round: 1, leader: NodeNumber(1) };
+        let at = |version| Position { term, version: Time(version) };
+        let key = Bytes::from_static(b"k");
+        Update {
+            shard,
+            term,
+            since: if version == 1 { Position::default() } else { at(version - 1) },
+            version: Time(version),
+            latest: true,
+            scope: Scope::Whole,
+            batches: vec![BatchInfo::new(at(version), [key.clone()].iter(), None)],
+            records: vec![(key, Some(Bytes::from_static(b"record")))],
+        }
+    }
+
+    #[tokio::test]
+    async fn updates_of_several_shards_share_a_write() {
+        let (strong, _) = alone();
+        let position = |number| {
+            let replica = strong.shard(shard(number)).unwrap();
+            let state = replica.state.lock();
+            (state.backlog.position().version, state.written)
+        };
+        let first: Vec<_> = (1..4).map(|number| update(&strong, shard(number), 1)).collect();
+        assert_eq!(strong.update(&first).await.unwrap(), vec![Updated::Done; 3]);
+        assert!(position(1).1 < position(2).1, "each replica first promises to follow the leader");
+        // A shard cannot be in the same write twice.
+        let next = [(1, 2), (2, 2), (1, 3), (3, 2)].map(|(number, to)| update(&strong, shard(number), to));
+        assert_eq!(strong.update(&next).await.unwrap(), vec![Updated::Done; 4]);
+        assert_eq!([1, 2, 3].map(|number| position(number).0), [Time(3), Time(2), Time(2)]);
+        assert!(position(2).1 < position(1).1 && position(1).1 < position(3).1);
+        let last: Vec<_> =
+            [(1, 4), (2, 3), (3, 3)].map(|(number, to)| update(&strong, shard(number), to)).into();
+        assert_eq!(strong.update(&last).await.unwrap(), vec![Updated::Done; 3]);
+        assert!(position(1).1 == position(2).1 && position(2).1 == position(3).1);
+        // Repeated updates change nothing.
+        assert_eq!(strong.update(&last).await.unwrap(), vec![Updated::Done; 3]);
+        assert_eq!(position(1).0, Time(4));
+    }
+}
