@@ -3,8 +3,9 @@
 //! `scripts/bench-setup` installs Redis and etcd. Rounds alternate between the stores; the table shows
 //! medians and the distance to the targets.
 //!
-//! - `ring [seconds] [threads] [stores] [rounds] [operations]`: throughput, latency and CPU time. `stores` and
-//!   `operations` are lists of names with commas; empty means all.
+//! - `ring [seconds] [threads] [stores] [rounds] [operations] [loads]`: throughput, latency and CPU time. The last
+//!   three are lists with commas, such as `64x1,64x16`; empty means all. `BENCH_BEFORE` names an earlier build of
+//!   this program, which then runs as the stores `before` and `before sync`.
 //! - `ring storm`: latency while a member that was down catches up.
 //! - `ring join`: latency while a new member joins.
 //! - `ring overload`: goodput at ten times the load.
@@ -160,8 +161,11 @@ fn main() {
     for round in 0..rounds {
         eprintln!("round {} of {rounds}", round + 1);
         for store in &stores {
-            let wanted = |operation: Operation| wants(&text(4), operation.name());
-            for (operation, shape) in store.loads().into_iter().filter(|(operation, _)| wanted(*operation)) {
+            let wanted = |(operation, shape): &(Operation, Shape)| {
+                let load = format!("{}x{}", shape.connections, shape.depth);
+                wants(&text(4), operation.name()) && wants(&text(5), &load)
+            };
+            for (operation, shape) in store.loads().into_iter().filter(wanted) {
                 let measured = store.measure(&runtime, &env, operation, shape, seconds);
                 report.take(store.name, operation, shape, measured);
             }
@@ -178,26 +182,32 @@ fn wants(names: &str, name: &str) -> bool {
 
 /// Starts all installed stores whose name is in the filter.
 fn start(runtime: &Runtime, threads: u64, directory: &Path, filter: &str) -> Vec<Store> {
-    let ring = |members, kind| Some(start_ring(runtime, members, kind, threads));
+    let (this, before) = (std::env::current_exe().unwrap(), std::env::var_os("BENCH_BEFORE"));
+    let ring = |members, kind| Some(start_ring(runtime, &this, members, kind, threads));
+    let earlier = |kind| Some(start_ring(runtime, before.as_ref()?.as_ref(), 3, kind, threads));
     let mut stores = Vec::new();
     for name in [
         "floor",
         "memory",
         "interval",
         "sync",
+        "before",
+        "before sync",
         "sync single",
         "redis ×3",
         "redis AOF",
         "etcd no fsync",
         "etcd",
     ] {
-        if !wants(filter, name) {
+        if !wants(filter, name) || name.starts_with("before") && before.is_none() {
             continue;
         }
         let own = directory.join(name);
         let plain = |protocol, servers: Option<Vec<Server>>| servers.map(|servers| (protocol, servers));
         let started = match name {
             "floor" => Some((Protocol::Floor, start_floor(threads))),
+            "before" => earlier("interval"),
+            "before sync" => earlier("sync"),
             "sync single" => ring(1, "sync"),
             "redis ×3" => plain(Protocol::Redis, redis::start_replicated(runtime, &own)),
             "redis AOF" => plain(Protocol::Redis, redis::start_synced(&own)),
@@ -263,12 +273,18 @@ fn start_floor(threads: u64) -> Vec<Server> {
     servers
 }
 
-fn start_ring(runtime: &Runtime, members: u8, kind: &str, threads: u64) -> (Protocol, Vec<Server>) {
+fn start_ring(
+    runtime: &Runtime,
+    program: &Path,
+    members: u8,
+    kind: &str,
+    threads: u64,
+) -> (Protocol, Vec<Server>) {
     let threads = threads.to_string();
     let mut servers: Vec<Server> = Vec::new();
     for _ in 0..members {
         let seed = servers.first().map(|server| server.address.clone()).unwrap_or_default();
-        servers.push(Server::start(&["node", kind, &threads, &seed]));
+        servers.push(Server::start_build(program, &["node", kind, &threads, &seed]));
     }
     let address = servers.first().unwrap().address.clone();
     let topology = runtime.block_on(node::seal(&address, members));

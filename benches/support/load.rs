@@ -13,7 +13,7 @@ pub(crate) const KEYS: u64 = 10_000;
 /// Pause after an error.
 pub(crate) const PAUSE: Duration = Duration::from_millis(5);
 /// Warm-up time, which is not measured.
-const WARM: Duration = Duration::from_millis(300);
+const WARM: Duration = Duration::from_millis(150);
 /// Maximum length of a recorded error message.
 const ERROR_CHARS: usize = 160;
 

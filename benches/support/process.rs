@@ -2,6 +2,7 @@
 
 use std::io::{BufRead, BufReader, Write};
 use std::net::{TcpListener, TcpStream};
+use std::path::Path;
 use std::process::{Child, ChildStdout, Command, Stdio};
 use std::time::{Duration, Instant};
 
@@ -25,7 +26,12 @@ pub(crate) fn free_port() -> u16 {
 impl Server {
     /// Starts this program with other arguments. Its first line of output is its address.
     pub(crate) fn start(arguments: &[&str]) -> Self {
-        let mut command = Command::new(std::env::current_exe().unwrap());
+        Self::start_build(&std::env::current_exe().unwrap(), arguments)
+    }
+
+    /// Like `start`, for another build of this program.
+    pub(crate) fn start_build(program: &Path, arguments: &[&str]) -> Self {
+        let mut command = Command::new(program);
         command.args(arguments).stdin(Stdio::piped()).stdout(Stdio::piped());
         let mut child = command.spawn().unwrap();
         let mut output = BufReader::new(child.stdout.take().unwrap());
