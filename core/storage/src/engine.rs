@@ -1,15 +1,15 @@
 //! The `Engine` trait: atomic batches, ordered scans, and a log sequence number (`Lsn`) for each batch. When
-//! `apply` returns, the batch has been handed to the operating system. `synced` waits until it is durable.
-//! All calls block, except for the futures that wait for durability or damage.
+//! `apply` returns, the batch has been handed to the operating system, unless it may be buffered. `synced`
+//! waits until it is durable. All calls block, except for the futures that wait for durability or damage.
 
 use std::fmt;
 use std::path::Path;
 use std::time::Duration;
 
-use bytes::Bytes;
+use bytes::{Bytes, BytesMut};
 use smallvec::SmallVec;
 
-use crate::key::{Bounds, DATA, STRONG};
+use crate::key::{Bounds, DATA, STRONG, is_own};
 use ringkeep_base::env::BoxFuture;
 use ringkeep_base::error::{Error, Result};
 use ringkeep_base::settings::Durability;
@@ -46,7 +46,10 @@ pub struct Operation {
 #[derive(Clone, PartialEq, Eq, Default, Debug)]
 pub struct Batch {
     operations: SmallVec<[Operation; 2]>,
+    /// Free space for `concat`.
+    space: BytesMut,
     frees_space: bool,
+    buffered: bool,
 }
 
 impl Batch {
@@ -61,6 +64,18 @@ impl Batch {
         self.operations.push(Operation { key, value: Some(value) });
     }
 
+    /// Joins the parts of a key or a small value for this batch. They share a few allocations.
+    pub fn concat(&mut self, parts: &[&[u8]]) -> Bytes {
+        let length = parts.iter().map(|part| part.len()).sum::<usize>();
+        if self.space.capacity() < length {
+            // Larger allocations take the slow path of the allocator.
+            let usual = if self.operations.len() < 2 { 320 } else { 1_024 };
+            self.space = BytesMut::with_capacity(length.max(usual));
+        }
+        parts.iter().for_each(|part| self.space.extend_from_slice(part));
+        self.space.split().freeze()
+    }
+
     /// Adds a delete. Deleting a missing key is not an error.
     pub fn delete(&mut self, key: Bytes) {
         self.operations.push(Operation { key, value: None });
@@ -71,6 +86,21 @@ impl Batch {
     pub fn freeing_space(mut self) -> Self {
         self.frees_space = true;
         self
+    }
+
+    /// Lets the engine keep the batch in the buffer of its log, so that several batches share a system call.
+    /// The batch is visible at once. But a crash of the process loses it until the buffer is written: by
+    /// [`Engine::write_buffered`], by a sync, or with the next batch that is not buffered.
+    #[must_use]
+    pub fn buffered(mut self) -> Self {
+        self.buffered = true;
+        self
+    }
+
+    /// Whether the batch may wait in the buffer. The node's metadata has files of its own, which must not be
+    /// ahead of the log.
+    pub(super) fn may_be_buffered(&self) -> bool {
+        self.buffered && !self.operations.iter().any(|one| is_own(&one.key))
     }
 
     /// Whether a full disk accepts the batch: it frees space, or it writes no user data (metadata and hints).
@@ -276,13 +306,20 @@ pub trait Engine: Send + Sync + fmt::Debug {
     }
 
     /// Applies a batch atomically. On return it is visible and handed to the operating system, so it survives
-    /// a crash of the process. An empty batch is a barrier: its number follows every earlier batch.
+    /// a crash of the process, unless it is [buffered](Batch::buffered). An empty batch is a barrier: its
+    /// number follows every earlier batch.
     ///
     /// # Errors
     /// - `StorageFull`: nothing was applied. Reads and batches that free space still work.
     /// - `Io` after a failed write or fsync, `Overloaded` if flushes do not keep up.
     /// - `InvalidArgument` if a key or the batch exceeds its limits, `Closed`.
     fn apply(&self, batch: Batch) -> Result<Lsn>;
+
+    /// Hands all [buffered](Batch::buffered) batches to the operating system.
+    ///
+    /// # Errors
+    /// `Io`, `StorageFull`, `Closed`. The batches stay visible, and the next write tries them again.
+    fn write_buffered(&self) -> Result<()>;
 
     /// Resolves once this batch and all earlier ones are durable, in either durability mode. Concurrent
     /// waiters share one fdatasync (group commit). The first poll is ready if the batch is already durable.

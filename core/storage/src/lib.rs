@@ -9,6 +9,7 @@ pub mod memory;
 mod merge;
 #[cfg(test)]
 mod model_tests;
+mod tree_key;
 mod unreadable;
 
 pub use disk::{DiskEngine, DiskSettings};

@@ -1,6 +1,6 @@
 //! An in-memory engine with a crash model, for tests, simulations and nodes without a disk. A `MemoryDisk`
-//! outlives its engine. Killing the process loses nothing. A machine crash loses the last batches since the
-//! last sync; a random number from the caller decides how many. The behaviour is deterministic.
+//! outlives its engine. Killing the process loses only buffered batches. A machine crash loses the last batches
+//! since the last sync; a random number from the caller decides how many. The behaviour is deterministic.
 
 use std::collections::{BTreeMap, VecDeque};
 use std::ops::Bound;
@@ -12,6 +12,7 @@ use parking_lot::{Mutex, MutexGuard};
 
 use super::engine::{Batch, Cached, Engine, EngineStats, Lsn, Opening, Operation, ScanPage, dropped};
 use super::key::Bounds;
+use super::tree_key::TreeKey;
 use ringkeep_base::env::BoxFuture;
 use ringkeep_base::error::{Detail, Error, ErrorKind, Result};
 use ringkeep_base::settings::Durability;
@@ -22,8 +23,7 @@ const DROPPED_MAX: usize = 64;
 /// Maximum number of unsynced batches. Beyond it the oldest become durable, as an operating system would do.
 const PENDING_MAX: usize = 16_384;
 
-/// Boxed keys take half of the space of `Bytes` in the tree.
-type Map = BTreeMap<Box<[u8]>, Bytes>;
+type Map = BTreeMap<TreeKey, Bytes>;
 
 /// A simulated disk, which survives crashes. Only one engine can be open on it. Clones share the disk.
 #[derive(Clone, Debug, Default)]
@@ -41,6 +41,8 @@ struct State {
     durable: Map,
     /// Changes in `current` that are not in `durable` yet, oldest first.
     pending: VecDeque<Change>,
+    /// How many of the last pending changes are buffered, and end with the process.
+    buffered: usize,
     /// The latest dropped ranges, only if `loses_unsynced`.
     dropped: VecDeque<(Lsn, Bounds)>,
     applied: Lsn,
@@ -76,18 +78,18 @@ impl Change {
                         Some(value) => {
                             came += size(&key, &value);
                             // A clone would allocate a reference counter for each value.
-                            map.insert(key.as_ref().into(), value)
+                            map.insert(TreeKey::new(&key), value)
                         }
-                        None => map.remove(&*key),
+                        None => map.remove(&TreeKey::new(&key)),
                     };
                     went += before.map_or(0, |before| size(&key, &before));
                 }
             }
             Self::Drop(from, to) => {
                 let bounds = (Bound::Included(&*from), Bound::Excluded(&*to));
-                let gone: Vec<Box<[u8]>> = map.range::<[u8], _>(bounds).map(|(key, _)| key.clone()).collect();
+                let gone: Vec<TreeKey> = map.range::<[u8], _>(bounds).map(|(key, _)| key.clone()).collect();
                 for key in gone {
-                    went += map.remove(&key).map_or(0, |value| size(&key, &value));
+                    went += map.remove(&key).map_or(0, |value| size(key.bytes(), &value));
                 }
             }
         }
@@ -100,7 +102,7 @@ fn size(key: &[u8], value: &[u8]) -> u64 {
 }
 
 fn size_of_all(map: &Map) -> u64 {
-    map.iter().map(|(key, value)| size(key, value)).sum()
+    map.iter().map(|(key, value)| size(key.bytes(), value)).sum()
 }
 
 impl Default for State {
@@ -111,6 +113,7 @@ impl Default for State {
             loses_unsynced: true,
             durable: Map::new(),
             pending: VecDeque::new(),
+            buffered: 0,
             dropped: VecDeque::new(),
             applied: Lsn(0),
             session: 0,
@@ -147,6 +150,8 @@ impl State {
                     self.dropped.pop_front();
                 }
             }
+            let is_buffered = matches!(&change, Change::Batch(batch) if batch.may_be_buffered());
+            self.buffered = if is_buffered && !self.full { self.buffered + 1 } else { 0 };
             self.pending.push_back(change);
             if self.pending.len() > PENDING_MAX {
                 self.write_back(1);
@@ -160,6 +165,29 @@ impl State {
     fn write_back(&mut self, count: usize) {
         for change in self.pending.drain(..count) {
             change.apply_to(&mut self.durable);
+        }
+        self.buffered = self.buffered.min(self.pending.len());
+    }
+
+    /// Takes back the last `count` pending changes.
+    fn lose(&mut self, count: usize) {
+        self.pending.truncate(self.pending.len() - count);
+        self.applied = Lsn(self.applied.0 - count as u64);
+        let applied = self.applied;
+        self.dropped.retain(|(lsn, _)| *lsn <= applied);
+        self.current = self.durable.clone();
+        for change in &self.pending {
+            change.clone().apply_to(&mut self.current);
+        }
+        self.bytes = size_of_all(&self.current);
+    }
+
+    /// Ends the process that has the disk open.
+    fn release(&mut self) {
+        self.held = false;
+        if self.buffered > 0 {
+            let buffered = std::mem::take(&mut self.buffered);
+            self.lose(buffered);
         }
     }
 
@@ -192,11 +220,11 @@ impl MemoryDisk {
         Self(Arc::new(Mutex::new(State { loses_unsynced: false, ..State::default() })))
     }
 
-    /// Simulates `kill -9` of the process that has the disk open. No applied batch is lost.
+    /// Simulates `kill -9` of the process that has the disk open. Only buffered batches are lost.
     pub fn kill(&self) {
         let mut state = self.0.lock();
         state.session += 1;
-        state.held = false;
+        state.release();
     }
 
     /// Simulates a power failure. The last unsynced batches are lost; `random` decides how many.
@@ -209,12 +237,7 @@ impl MemoryDisk {
         let pending = state.pending.len();
         let kept = usize::try_from(random % (pending as u64 + 1)).unwrap_or(pending);
         state.write_back(kept);
-        state.applied = state.synced();
-        state.pending.clear();
-        let applied = state.applied;
-        state.dropped.retain(|(lsn, _)| *lsn <= applied);
-        state.current = state.durable.clone();
-        state.bytes = size_of_all(&state.current);
+        state.lose(pending - kept);
         state.complete = false;
     }
 
@@ -315,7 +338,7 @@ impl Engine for MemoryEngine {
 
     fn get(&self, key: &[u8]) -> Result<Option<Bytes>> {
         let mut state = self.state()?;
-        let value = state.current.get(key).cloned();
+        let value = state.current.get(&TreeKey::new(key)).cloned();
         state.bytes_read += value.as_ref().map_or(0, Bytes::len) as u64;
         Ok(value)
     }
@@ -326,6 +349,15 @@ impl Engine for MemoryEngine {
         let mut state = self.writable(batch.uses_reserve())?;
         state.check(&batch)?;
         Ok(state.push(Change::Batch(batch)))
+    }
+
+    fn write_buffered(&self) -> Result<()> {
+        let mut state = self.state()?;
+        if state.buffered > 0 {
+            state.check_disk()?;
+            state.buffered = 0;
+        }
+        Ok(())
     }
 
     fn synced(&self, lsn: Lsn) -> BoxFuture<'_, Result<()>> {
@@ -358,8 +390,8 @@ impl Engine for MemoryEngine {
                 page.more = true;
                 break;
             }
-            bytes += key.len() + value.len();
-            page.items.push((Bytes::copy_from_slice(key), value.clone()));
+            bytes += key.bytes().len() + value.len();
+            page.items.push((Bytes::copy_from_slice(key.bytes()), value.clone()));
         }
         state.bytes_read += bytes as u64;
         Ok(page)
@@ -427,7 +459,7 @@ impl Engine for MemoryEngine {
 impl Drop for MemoryEngine {
     fn drop(&mut self) {
         if let Ok(mut state) = self.state() {
-            state.held = false;
+            state.release();
         }
     }
 }

@@ -138,6 +138,10 @@ impl Engine for Observed {
         self.inner.apply(batch)
     }
 
+    fn write_buffered(&self) -> Result<()> {
+        self.inner.write_buffered()
+    }
+
     fn synced(&self, lsn: Lsn) -> BoxFuture<'_, Result<()>> {
         if self.faults.sync_takes().is_zero() || self.inner.stats().synced >= lsn {
             return self.inner.synced(lsn);

@@ -13,6 +13,11 @@ const FRAME_BYTES: usize = 20;
 /// Identifies the log format and its version.
 const MAGIC: &[u8; 8] = b"RKLOG\0\0\x01";
 
+/// Fills a segment after its last frame. It is not zero, so that blocks that a disk has zeroed count as damage.
+pub(super) const FILLER: u8 = 0xa5;
+/// A write is torn only at a multiple of this many bytes.
+const SECTOR_BYTES: usize = 512;
+
 const PUT: u8 = 0;
 const DELETE: u8 = 1;
 
@@ -71,19 +76,21 @@ impl Framing {
         (self.header(first) == *header).then_some(first)
     }
 
-    /// Encodes a batch as a frame into `buffer`, which must be empty.
+    /// Appends a batch to `buffer` as a frame.
     pub(super) fn write(&self, buffer: &mut Vec<u8>, lsn: Lsn, synced: Lsn, batch: &Batch) {
+        let start = buffer.len();
         buffer.extend_from_slice(&[0; 8]);
         buffer.extend_from_slice(&lsn.0.to_le_bytes());
         let unsynced = u32::try_from(lsn.0 - synced.0).unwrap_or(u32::MAX);
         buffer.extend_from_slice(&unsynced.to_le_bytes());
         encode(buffer, batch);
-        let length = u32::try_from(buffer.len() - FRAME_BYTES).expect("a batch is bounded below 4 GiB");
-        if let Some(field) = buffer.get_mut(4..8) {
+        let frame = buffer.get_mut(start..).unwrap_or_default();
+        let length = u32::try_from(frame.len() - FRAME_BYTES).expect("a batch is bounded below 4 GiB");
+        if let Some(field) = frame.get_mut(4..8) {
             field.copy_from_slice(&length.to_le_bytes());
         }
-        let checksum = self.checksum(buffer.get(4..).unwrap_or_default());
-        if let Some(field) = buffer.get_mut(..4) {
+        let checksum = self.checksum(frame.get(4..).unwrap_or_default());
+        if let Some(field) = frame.get_mut(..4) {
             field.copy_from_slice(&checksum.to_le_bytes());
         }
     }
@@ -121,15 +128,23 @@ impl Framing {
         if let Some(found) = at(0).or_else(|| at(behind?)) {
             return Some(found);
         }
-        if behind == Some(bytes.len()) {
+        if behind == Some(bytes.len()) || behind == Some(without_filler(bytes).len()) {
             return None;
         }
         (1..bytes.len().saturating_sub(FRAME_BYTES - 1)).find_map(at)
     }
 
-    /// Whether the damaged frame at the end of a segment was once written completely: its stated length fits,
-    /// or only that length is damaged. A torn write is incomplete.
-    pub(super) fn is_complete(&self, bytes: &[u8]) -> bool {
+    /// Whether the damaged frame at this offset of a segment was once written completely. A torn write is
+    /// incomplete.
+    pub(super) fn was_complete(&self, segment: &[u8], offset: usize) -> bool {
+        let end = without_filler(segment).len();
+        // The frame itself may end with bytes that look like filler.
+        let ends = [end, end.next_multiple_of(SECTOR_BYTES).min(segment.len())];
+        ends.into_iter().any(|end| self.is_complete(segment.get(offset..end).unwrap_or_default()))
+    }
+
+    /// Whether the stated length of a damaged frame fits into these bytes, or only that length is damaged.
+    fn is_complete(&self, bytes: &[u8]) -> bool {
         let Some(payload) = bytes.get(FRAME_BYTES..) else { return false };
         let length = u32::try_from(payload.len()).unwrap_or(u32::MAX);
         if read_u32(bytes, 4).is_some_and(|stated| stated <= length) {
@@ -140,6 +155,11 @@ impl Framing {
         corrected.update(bytes.get(8..).unwrap_or_default());
         read_u32(bytes, 0) == Some(corrected.finalize())
     }
+}
+
+/// Removes the filler from the end of a segment.
+pub(super) fn without_filler(bytes: &[u8]) -> &[u8] {
+    bytes.split_at(bytes.iter().rposition(|byte| *byte != FILLER).map_or(0, |last| last + 1)).0
 }
 
 /// Decodes the keys of a damaged frame. Returns `None` if its length is wrong, or if an operation cannot be

@@ -9,8 +9,8 @@ use proptest::prelude::{Just, any, prop_assert, prop_assert_eq, prop_oneof, prop
 
 use super::directory::LastRun;
 use super::frame::{Frame, Framing};
-use super::log::Segment;
 use super::replay::{ExpectedLog, replay};
+use super::segment::Segment;
 use crate::engine::{Batch, Lsn};
 use ringkeep_fuzzing::any_damage;
 

@@ -1,9 +1,9 @@
-//! The write-ahead log. `append` writes each batch as one frame, in LSN order, before it returns. Concurrent
-//! waiters share one fdatasync (group commit). After a failed fdatasync the log accepts no more writes,
-//! because the kernel may have dropped the dirty pages.
+//! The write-ahead log. `append` writes each batch as one frame, in LSN order. Buffered batches share one
+//! write, and concurrent waiters share one fdatasync (group commit). After a failed fdatasync the log accepts
+//! no more writes, because the kernel may have dropped the dirty pages.
 
-use std::fs::{self, File, OpenOptions};
-use std::os::unix::fs::OpenOptionsExt;
+use std::fs::{self, File};
+use std::io;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
@@ -13,38 +13,17 @@ use parking_lot::{Condvar, Mutex};
 use tokio::sync::oneshot;
 
 use super::file::{Faults, LogFile};
-use super::frame::{Framing, HEADER_BYTES};
 use super::metadata::MetadataFiles;
 use super::reserve::Reserve;
+use super::segment::{OpenSegment, Segment};
 use super::syncing::SyncTimer;
 use crate::engine::{Batch, Lsn};
 use ringkeep_base::error::{Error, ErrorKind, Result};
 
 /// How long a sync waits for as many waiters as the previous one had: at most one fast fdatasync.
 const GATHER: Duration = Duration::from_micros(100);
-
-/// One log file.
-#[derive(Clone, Debug)]
-pub(super) struct Segment {
-    /// Rising file number; also the file name.
-    pub(super) number: u64,
-    /// LSN of the segment's first frame.
-    pub(super) first: Lsn,
-    /// Bytes written so far.
-    pub(super) bytes: u64,
-}
-
-impl Segment {
-    pub(super) fn path(&self, directory: &Path) -> PathBuf {
-        directory.join(format!("{:016x}.log", self.number))
-    }
-
-    /// Parses the segment number from a file name; `None` for other files.
-    pub(super) fn number_of(name: &str) -> Option<u64> {
-        let digits = name.strip_suffix(".log").filter(|digits| digits.len() == 16)?;
-        u64::from_str_radix(digits, 16).ok()
-    }
-}
+/// The most bytes that wait in the buffer. If the disk turns out to be full, they must fit into its reserve.
+const BUFFERED_BYTES_MAX: usize = 64 << 10;
 
 /// Whether the disk itself has failed, and not only run out of space, file descriptors or memory.
 pub(super) fn is_disk_failure(error: &Error) -> bool {
@@ -56,9 +35,10 @@ struct Writer {
     /// Finished segments, oldest first.
     sealed: Vec<Segment>,
     /// The segment being written. Created by the first batch, so that opening needs no disk space.
-    current: Option<(Segment, Arc<LogFile>, Framing)>,
+    current: Option<OpenSegment>,
     next: Lsn,
     next_number: u64,
+    /// Frames of the current segment that are not written yet.
     buffer: Vec<u8>,
     /// Files of finished segments that still need an fdatasync.
     unsynced: Vec<Arc<LogFile>>,
@@ -166,60 +146,80 @@ impl Log {
         if writer.current.is_none() {
             self.start_segment(writer)?;
         }
-        let Some((segment, file, framing)) = &mut writer.current else {
+        let Some(OpenSegment { segment, framing, .. }) = &writer.current else {
             unreachable!("a segment was started above");
         };
-        let lsn = writer.next;
-        writer.buffer.clear();
+        let (lsn, before) = (writer.next, writer.buffer.len());
         framing.write(&mut writer.buffer, lsn, self.synced(), batch);
-        if let Err(error) = file.write_all_at(&writer.buffer, segment.bytes) {
-            // Truncate the partial frame, or else let the next frame overwrite it. Its checksum is invalid.
-            let _cut = file.set_len(segment.bytes);
-            return Err(Error::io(format_args!("log {}", segment.path(&self.directory).display()), error));
+        let bytes = segment.bytes + writer.buffer.len() as u64;
+        // A disk that is known to be full or broken must refuse the batch now.
+        let waits = batch.may_be_buffered()
+            && writer.buffer.len() <= BUFFERED_BYTES_MAX
+            && !self.reserve.is_spent()
+            && !self.is_failing();
+        if !waits {
+            self.write_frames(writer).inspect_err(|_| writer.buffer.truncate(before))?;
         }
-        segment.bytes += writer.buffer.len() as u64;
         writer.next = Lsn(lsn.0 + 1);
         writer.metadata.take(lsn, batch);
         self.applied.store(lsn.0, Ordering::Release);
-        // Do not keep a buffer of many megabytes after one large batch.
-        let bytes = segment.bytes;
-        if writer.buffer.capacity() > 1 << 20 {
-            writer.buffer = Vec::new();
-        }
         Ok((lsn, bytes))
     }
 
-    fn start_segment(&self, writer: &mut Writer) -> Result<()> {
-        let segment = Segment { number: writer.next_number, first: writer.next, bytes: HEADER_BYTES as u64 };
-        let path = segment.path(&self.directory);
-        let framing = Framing::new(segment.number);
-        let created = OpenOptions::new().read(true).write(true).create_new(true).mode(0o600).open(&path);
-        let written = created.and_then(|file| {
-            let file = LogFile::new(file, self.faults.clone());
-            file.write_all_at(&framing.header(segment.first), 0)?;
-            Ok(file)
-        });
-        writer.next_number += 1;
-        match written {
-            Ok(file) => {
-                writer.unnamed = true;
-                writer.current = Some((segment, Arc::new(file), framing));
-                Ok(())
-            }
-            Err(error) => {
-                let _gone = fs::remove_file(&path);
-                Err(Error::io(format_args!("log {}", path.display()), error))
-            }
+    /// Writes the buffer to the current segment. If this fails, the frames stay in the buffer.
+    fn write_frames(&self, writer: &mut Writer) -> Result<()> {
+        let Some(current) = &mut writer.current else { return Ok(()) };
+        current.append(&writer.buffer).map_err(|error| self.error(&current.segment, error))?;
+        writer.buffer.clear();
+        // Do not keep a buffer of many megabytes after one large batch.
+        if writer.buffer.capacity() > 1 << 20 {
+            writer.buffer = Vec::new();
         }
+        Ok(())
+    }
+
+    /// Hands the buffered batches to the operating system.
+    pub(super) fn write_buffered(&self) -> Result<()> {
+        self.empty_buffer(&mut self.writer.lock())
+    }
+
+    /// The buffered batches are visible already, so they may use the reserve of a full disk.
+    fn empty_buffer(&self, writer: &mut Writer) -> Result<()> {
+        if writer.buffer.is_empty() {
+            return Ok(());
+        }
+        let written = match self.write_frames(writer) {
+            Err(error) if error.kind() == ErrorKind::StorageFull && self.reserve.spend() => {
+                self.write_frames(writer)
+            }
+            result => result,
+        };
+        self.refused.store(written.as_ref().is_err_and(is_disk_failure), Ordering::Release);
+        written
+    }
+
+    fn start_segment(&self, writer: &mut Writer) -> Result<()> {
+        let segment = Segment { number: writer.next_number, first: writer.next, bytes: 0 };
+        writer.next_number += 1;
+        let created = OpenSegment::create(&segment, &self.directory, &self.faults);
+        writer.current = Some(created.map_err(|error| self.error(&segment, error))?);
+        writer.unnamed = true;
+        Ok(())
+    }
+
+    fn error(&self, segment: &Segment, error: io::Error) -> Error {
+        Error::io(format_args!("log {}", segment.path(&self.directory).display()), error)
     }
 
     /// Finishes the current segment, so that it ends with the same batch as the sealed memtable.
-    pub(super) fn rotate(&self) {
+    pub(super) fn rotate(&self) -> Result<()> {
         let mut writer = self.writer.lock();
-        if let Some((segment, file, _)) = writer.current.take() {
+        self.empty_buffer(&mut writer)?;
+        if let Some(OpenSegment { segment, file, .. }) = writer.current.take() {
             writer.sealed.push(segment);
             writer.unsynced.push(file);
         }
+        Ok(())
     }
 
     /// Records in the metadata files that they are complete up to `lsn`. Called before a flush to tables.
@@ -243,7 +243,7 @@ impl Log {
         let mut released = Vec::new();
         {
             let mut writer = self.writer.lock();
-            let end = writer.current.as_ref().map_or(writer.next, |(segment, ..)| segment.first);
+            let end = writer.current.as_ref().map_or(writer.next, |current| current.segment.first);
             let firsts: Vec<Lsn> =
                 writer.sealed.iter().skip(1).map(|segment| segment.first).chain([end]).collect();
             // A segment is obsolete if the next one starts at or before the first batch that is still needed.
@@ -282,13 +282,13 @@ impl Log {
 
     /// Size of the current segment in bytes.
     pub(super) fn current_bytes(&self) -> u64 {
-        self.writer.lock().current.as_ref().map_or(0, |(segment, ..)| segment.bytes)
+        self.writer.lock().current.as_ref().map_or(0, |current| current.segment.bytes)
     }
 
     /// Total size in bytes and number of segments.
     pub(super) fn size(&self) -> (u64, usize) {
         let writer = self.writer.lock();
-        let current = writer.current.as_ref().map(|(segment, ..)| segment);
+        let current = writer.current.as_ref().map(|current| &current.segment);
         let bytes = writer.sealed.iter().chain(current).map(|segment| segment.bytes).sum();
         (bytes, writer.sealed.len() + usize::from(current.is_some()))
     }
@@ -354,9 +354,15 @@ impl Log {
         }
         let (target, files, directory) = {
             let mut writer = self.writer.lock();
+            self.empty_buffer(&mut writer).inspect_err(|error| self.abandon(error))?;
             let target = Lsn(writer.next.0 - 1);
             let mut files = std::mem::take(&mut writer.unsynced);
-            files.extend(writer.current.as_ref().map(|(_, file, _)| file.clone()));
+            if let Some(current) = &mut writer.current {
+                if self.synced() < target && !self.reserve.is_spent() {
+                    current.prepare_sync();
+                }
+                files.push(Arc::clone(&current.file));
+            }
             files.extend(writer.metadata.take_unsynced());
             let directory = writer.directory.clone().filter(|_| std::mem::take(&mut writer.unnamed));
             (target, files, directory)
@@ -381,15 +387,9 @@ impl Log {
     }
 
     fn fail(&self, error: &Error) {
-        let waiters = {
-            let mut waiting = self.waiting.lock();
-            waiting.failed = Some(error.clone());
-            self.broken.store(true, Ordering::Release);
-            std::mem::take(&mut waiting.waiters)
-        };
-        for (_, waiter) in waiters {
-            let _nobody_waits = waiter.send(Err(error.clone()));
-        }
+        self.waiting.lock().failed = Some(error.clone());
+        self.broken.store(true, Ordering::Release);
+        self.abandon(error);
     }
 
     fn finish_waiters(&self) {

@@ -16,7 +16,7 @@ use parking_lot::RwLock;
 use super::directory::sync_directory;
 use super::file::{Faults, LogFile};
 use super::frame::{Framing, HEADER_BYTES, Operations};
-use super::log::Segment;
+use super::segment::Segment;
 use super::tables::View;
 use crate::engine::{Batch, Lsn, Operation, ScanPage};
 use crate::key::{is_own, own_bounds};

@@ -17,6 +17,8 @@ mod fuzz;
 mod list;
 mod lock;
 mod log;
+#[cfg(test)]
+mod log_tests;
 mod manifest;
 mod metadata;
 mod reading;
@@ -27,6 +29,7 @@ mod reserve;
 mod runs;
 mod salvage;
 mod scan;
+mod segment;
 mod shared;
 mod stack;
 mod stats;
@@ -149,6 +152,11 @@ impl Engine for DiskEngine {
     fn apply(&self, batch: Batch) -> Result<Lsn> {
         batch.check()?;
         self.shared.apply(&batch)
+    }
+
+    fn write_buffered(&self) -> Result<()> {
+        self.shared.check_open()?;
+        self.shared.log.write_buffered()
     }
 
     fn synced(&self, lsn: Lsn) -> BoxFuture<'_, Result<()>> {

@@ -14,7 +14,8 @@ impl Shared {
     pub(super) fn want_reclaim(&self) {
         let last = {
             let mut stack = self.stack.write();
-            self.seal_now(&mut stack);
+            // If the disk refuses the buffered batches, the compaction takes only the older ones.
+            let _sealed = self.seal_now(&mut stack);
             stack.sealed.back().map(|table| table.last())
         };
         let after = last.unwrap_or_else(|| self.flushed());

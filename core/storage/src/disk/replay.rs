@@ -9,8 +9,8 @@ use std::path::{Path, PathBuf};
 use bytes::Bytes;
 
 use super::directory::{LastRun, sync_directory};
-use super::frame::{Frame, Framing, HEADER_BYTES, keys_in};
-use super::log::Segment;
+use super::frame::{Frame, Framing, HEADER_BYTES, keys_in, without_filler};
+use super::segment::Segment;
 use crate::engine::{Lost, Lsn};
 use crate::key::{Bounds, after, all_bounds};
 use crate::unreadable::{is_unreadable, read_damaged};
@@ -174,7 +174,7 @@ fn read_on(
             position.offset += frame.len();
             position.expected = Lsn(frame.lsn.0 + 1);
         }
-        if position.offset < segment.bytes.len() {
+        if position.offset < without_filler(&segment.bytes).len() {
             return Ok(position);
         }
         position = LogPosition { segment: position.segment + 1, offset: 0, ..position };
@@ -194,9 +194,8 @@ fn find(segments: &[Loaded], position: LogPosition) -> Option<LogPosition> {
 
 /// Whether the missing frame is damage (true) or part of a torn tail (false).
 fn is_damage(segments: &[Loaded], position: LogPosition, known: &ExpectedLog) -> bool {
-    let is_complete = |segment: &Loaded| {
-        Framing::new(segment.number).is_complete(segment.bytes.get(position.offset..).unwrap_or_default())
-    };
+    let is_complete =
+        |segment: &Loaded| Framing::new(segment.number).was_complete(&segment.bytes, position.offset);
     // A killed process leaves at most a partial frame, so a complete one was damaged later.
     let written =
         known.same_boot && position.offset > 0 && segments.get(position.segment).is_some_and(is_complete);
@@ -230,7 +229,8 @@ fn missing(directory: &Path, from: Lsn, to: Lsn) -> Lost {
 fn damaged(segments: &[Loaded], position: LogPosition, next: LogPosition) -> Lost {
     let Some(segment) = segments.get(position.segment) else { return Lost::default() };
     let end = if next.segment == position.segment { next.offset } else { usize::MAX };
-    let frame = segment.bytes.get(position.offset..end.min(segment.bytes.len())).unwrap_or_default();
+    let frame =
+        segment.bytes.get(position.offset..end.min(without_filler(&segment.bytes).len())).unwrap_or_default();
     let range = |key: &[u8]| Bounds { from: Bytes::copy_from_slice(key), to: after(key) };
     let (batches, ranges) = match next.expected.0 - position.expected.0 {
         0 => ("nothing is lost".to_owned(), Vec::new()),
@@ -267,7 +267,7 @@ fn keep(
             Some(torn) if index == torn.segment => torn.offset,
             _ => segment.bytes.len(),
         };
-        torn_bytes += (segment.bytes.len() - end) as u64;
+        torn_bytes += without_filler(&segment.bytes).len().saturating_sub(end) as u64;
         match segment.first {
             Some(first) if end >= HEADER_BYTES => {
                 // A clean shutdown has already synced everything.

@@ -130,7 +130,8 @@ impl Shared {
     /// Seals the replayed memtable if many log files would slow the next start, or if the log was damaged.
     pub(super) fn flush_old_segments(&self) {
         if self.log.size().1 > SEGMENTS_MAX || !self.found.lost.is_empty() {
-            self.seal_now(&mut self.stack.write());
+            // Nothing is buffered yet, so this cannot fail.
+            let _sealed = self.seal_now(&mut self.stack.write());
         }
     }
 
@@ -245,7 +246,8 @@ impl Shared {
         if full {
             let mut stack = self.stack.write();
             if self.is_full(&stack, 0) || self.log.current_bytes() > self.log_bytes_max() {
-                self.seal_now(&mut stack);
+                // If the disk refuses the buffered batches, the next write fails and reports it.
+                let _sealed = self.seal_now(&mut stack);
             }
             drop(stack);
             self.notify(|_| {});
@@ -262,14 +264,15 @@ impl Shared {
     }
 
     /// Seals the active memtable and its log segment. The caller's write lock on `stack` excludes writers.
-    pub(super) fn seal_now(&self, stack: &mut Stack) {
+    pub(super) fn seal_now(&self, stack: &mut Stack) -> Result<()> {
         if stack.active.last() == Lsn(0) {
-            return;
+            return Ok(());
         }
+        self.log.rotate()?;
         stack.active.cover(self.log.applied());
-        self.log.rotate();
         stack.seal();
         self.sealed.store(stack.sealed.len(), Ordering::Release);
+        Ok(())
     }
 
     /// Whether writers must wait for a flush.
@@ -331,7 +334,7 @@ impl Shared {
         self.check_open()?;
         let target = {
             let mut stack = self.stack.write();
-            self.seal_now(&mut stack);
+            self.seal_now(&mut stack)?;
             stack.sealed.back().map(|table| table.last())
         };
         let Some(target) = target else { return self.sync_log() };
@@ -391,7 +394,10 @@ impl Shared {
     pub(super) fn sync_log(&self) -> Result<()> {
         let known = self.log.failure().is_some();
         self.log.sync().inspect_err(|_| {
-            if !known && let Some(directory) = &*self.directory.lock() {
+            if !known
+                && self.log.failure().is_some()
+                && let Some(directory) = &*self.directory.lock()
+            {
                 let _best_effort = directory.mark_unknown();
             }
         })

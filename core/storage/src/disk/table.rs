@@ -4,10 +4,9 @@
 
 use std::collections::BTreeSet;
 use std::ops::Bound;
-use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 
-use bytes::Bytes;
+use bytes::{Bytes, BytesMut};
 use hashbrown::HashTable;
 use parking_lot::{Mutex, MutexGuard};
 use smallvec::SmallVec;
@@ -15,14 +14,18 @@ use xxhash_rust::xxh3::xxh3_64;
 
 use crate::engine::{Lsn, Operation};
 use crate::key::DATA;
+use crate::tree_key::TreeKey;
 
 /// Enough shards for little lock contention, few enough to keep an empty table small.
 const SHARDS: usize = 32;
 /// New keys that are collected before they are sorted. Sorting in groups saves most writes a lookup in a tree
 /// that does not fit the CPU cache. Scans sort the rest first.
 const UNORDERED_MAX: usize = 256;
-/// Estimated overhead of an entry: two references to the key, the value's header, allocations.
-const ENTRY_BYTES: usize = 112;
+/// Estimated overhead of an entry: its slot, its key in the index, and an allocation.
+const ENTRY_BYTES: usize = 144;
+/// A value up to this size is stored after its key, and readers copy it. That takes less time than a reference
+/// count, which is one more place in memory that the CPU has to fetch.
+const INLINE_BYTES_MAX: usize = 256;
 
 /// A key with its value, or `None` for a tombstone.
 pub(super) type Entry = (Bytes, Option<Bytes>);
@@ -36,28 +39,83 @@ pub(super) struct Page {
     pub(super) after: Option<Bytes>,
 }
 
+/// The newest version of a key.
 #[derive(Debug)]
 struct Slot {
-    key: Arc<[u8]>,
-    value: Option<Bytes>,
+    hash: u64,
+    /// The key, followed by the value if that is small.
+    bytes: Box<[u8]>,
+    key_bytes: usize,
+    value: Value,
+}
+
+#[derive(Debug)]
+enum Value {
+    Tombstone,
+    Inline,
+    Large(Box<Bytes>),
+}
+
+impl Slot {
+    fn new(hash: u64, key: &[u8], value: Option<&[u8]>) -> Self {
+        let (value, inline) = match value {
+            None => (Value::Tombstone, &[][..]),
+            Some(value) if value.len() <= INLINE_BYTES_MAX => (Value::Inline, value),
+            // Copy: the value may be a slice of a much larger network buffer.
+            Some(value) => (Value::Large(Box::new(Bytes::copy_from_slice(value))), &[][..]),
+        };
+        Self { hash, bytes: [key, inline].concat().into(), key_bytes: key.len(), value }
+    }
+
+    fn has_key(&self, hash: u64, key: &[u8]) -> bool {
+        self.hash == hash && self.bytes.split_at(self.key_bytes).0 == key
+    }
+
+    fn inline(&self) -> &[u8] {
+        self.bytes.split_at(self.key_bytes).1
+    }
+
+    fn value(&self) -> Option<Bytes> {
+        match &self.value {
+            Value::Tombstone => None,
+            Value::Inline => Some(Bytes::copy_from_slice(self.inline())),
+            Value::Large(value) => Some(Bytes::clone(value)),
+        }
+    }
+
+    /// Replaces the value, in place if its size stays the same.
+    fn replace(&mut self, key: &[u8], value: Option<&[u8]>) {
+        let inline = self.bytes.split_at_mut(self.key_bytes).1;
+        match (&self.value, value) {
+            (Value::Inline, Some(value)) if value.len() == inline.len() => inline.copy_from_slice(value),
+            _ => *self = Self::new(self.hash, key, value),
+        }
+    }
+
+    /// Approximate memory use in bytes.
+    fn size(&self) -> u64 {
+        let large = if let Value::Large(value) = &self.value { value.len() } else { 0 };
+        let indexed = if self.key_bytes > TreeKey::INLINE_BYTES { self.key_bytes } else { 0 };
+        (ENTRY_BYTES + self.bytes.len() + large + indexed) as u64
+    }
 }
 
 type Shard = HashTable<Slot>;
 
 #[derive(Debug, Default)]
 struct Index {
-    ordered: BTreeSet<Arc<[u8]>>,
+    ordered: BTreeSet<TreeKey>,
     /// User data keys that are not in `ordered` yet.
-    unordered: Vec<Arc<[u8]>>,
+    unordered: Vec<TreeKey>,
 }
 
 impl Index {
-    fn add(&mut self, key: Arc<[u8]>) {
+    fn add(&mut self, key: &[u8]) {
         // Metadata keys are few, and the node scans them right after it starts, so sort them at once.
-        if *key < [DATA][..] {
-            self.ordered.insert(key);
+        if key < &[DATA][..] {
+            self.ordered.insert(TreeKey::new(key));
         } else {
-            self.unordered.push(key);
+            self.unordered.push(TreeKey::new(key));
         }
     }
 
@@ -121,8 +179,12 @@ impl MemoryTable {
 
     /// Returns the value or tombstone of a key, or `None` if the table has neither.
     pub(super) fn get(&self, hash: u64, key: &[u8]) -> Option<Option<Bytes>> {
+        self.look(hash, key, Slot::value)
+    }
+
+    fn look<T>(&self, hash: u64, key: &[u8], look: impl FnOnce(&Slot) -> T) -> Option<T> {
         let shard = self.shards.get(shard_of(hash))?.lock();
-        shard.find(hash, |slot| *slot.key == *key).map(|slot| slot.value.clone())
+        shard.find(hash, |slot| slot.has_key(hash, key)).map(look)
     }
 
     /// Locks the shards of these operations, in ascending order to prevent deadlocks.
@@ -142,7 +204,7 @@ impl MemoryTable {
     pub(super) fn replay(&self, lsn: Lsn, key: &[u8], value: Option<&[u8]>) {
         let hash = hash(key);
         if let Some(shard) = self.shards.get(shard_of(hash)) {
-            self.insert(&mut shard.lock(), hash, key, value.map(Bytes::copy_from_slice));
+            self.insert(&mut shard.lock(), hash, key, value);
         }
         self.last.fetch_max(lsn.0, Ordering::AcqRel);
     }
@@ -153,17 +215,16 @@ impl MemoryTable {
     }
 
     /// Inserts a version. Returns true if it is time to sort new keys.
-    fn insert(&self, shard: &mut Shard, hash: u64, key: &[u8], value: Option<Bytes>) -> bool {
-        let size = value.as_ref().map_or(0, Bytes::len) as u64;
-        if let Some(slot) = shard.find_mut(hash, |slot| *slot.key == *key) {
-            let before = slot.value.as_ref().map_or(0, Bytes::len) as u64;
-            slot.value = value;
-            self.bytes.fetch_add(size.wrapping_sub(before), Ordering::Relaxed);
+    fn insert(&self, shard: &mut Shard, hash: u64, key: &[u8], value: Option<&[u8]>) -> bool {
+        if let Some(slot) = shard.find_mut(hash, |slot| slot.has_key(hash, key)) {
+            let before = slot.size();
+            slot.replace(key, value);
+            self.bytes.fetch_add(slot.size().wrapping_sub(before), Ordering::Relaxed);
             return false;
         }
-        let key: Arc<[u8]> = Arc::from(key);
-        self.bytes.fetch_add(size + (key.len() + ENTRY_BYTES) as u64, Ordering::Relaxed);
-        shard.insert_unique(hash, Slot { key: key.clone(), value }, |slot| self::hash(&slot.key));
+        let slot = Slot::new(hash, key, value);
+        self.bytes.fetch_add(slot.size(), Ordering::Relaxed);
+        shard.insert_unique(hash, slot, |slot| slot.hash);
         let mut index = self.index.lock();
         index.add(key);
         index.unordered.len() % UNORDERED_MAX == UNORDERED_MAX - 1
@@ -186,21 +247,28 @@ impl MemoryTable {
             let mut index = self.index.lock();
             index.settle_before(to);
             for key in index.ordered.range::<[u8], _>((from, to)).take(max) {
-                keys.extend_from_slice(key);
+                keys.extend_from_slice(key.bytes());
                 ends.push(keys.len());
             }
         }
-        let (keys, is_full, mut start) = (Bytes::from(keys), ends.len() == max, 0);
+        let keys = Bytes::from(keys);
+        let keys = ends.iter().scan(0, |start, end| Some(keys.slice(std::mem::replace(start, *end)..*end)));
         let mut page = Page { entries: Vec::with_capacity(ends.len()), after: None };
-        for end in ends {
-            let key = keys.slice(start..end);
-            start = end;
-            if is_full && end == keys.len() {
+        // Small values share allocations, too.
+        let mut space = BytesMut::new();
+        for (key, left) in keys.zip((1..=ends.len()).rev()) {
+            if left == 1 && ends.len() == max {
                 page.after = Some(key.clone());
             }
-            if let Some(value) = self.get(hash(&key), &key) {
-                page.entries.push((key, value));
-            }
+            let value = self.look(hash(&key), &key, |slot| {
+                let Value::Inline = slot.value else { return slot.value() };
+                if space.capacity() < slot.inline().len() {
+                    space = BytesMut::with_capacity(slot.inline().len() * left);
+                }
+                space.extend_from_slice(slot.inline());
+                Some(space.split().freeze())
+            });
+            page.entries.extend(value.map(|value| (key, value)));
         }
         page
     }
@@ -208,22 +276,22 @@ impl MemoryTable {
     /// Removes all entries with `from <= key < to`, without tombstones.
     pub(super) fn remove_range(&self, from: &[u8], to: &[u8]) {
         let mut removed = 0;
-        let keys: Vec<Arc<[u8]>> = {
+        let keys: Vec<TreeKey> = {
             let mut index = self.index.lock();
             index.settle();
             let bounds = (Bound::Included(from), Bound::Excluded(to));
-            let keys: Vec<_> = index.ordered.range::<[u8], _>(bounds).cloned().collect();
+            let keys = index.ordered.range::<[u8], _>(bounds).cloned();
+            let keys: Vec<_> = keys.collect();
             for key in &keys {
                 index.ordered.remove(key);
             }
             keys
         };
-        for key in keys {
-            let hash = hash(&key);
+        for key in &keys {
+            let hash = hash(key.bytes());
             let Some(shard) = self.shards.get(shard_of(hash)) else { continue };
-            if let Ok(found) = shard.lock().find_entry(hash, |slot| slot.key == key) {
-                let (slot, _) = found.remove();
-                removed += (key.len() + ENTRY_BYTES + slot.value.map_or(0, |value| value.len())) as u64;
+            if let Ok(found) = shard.lock().find_entry(hash, |slot| slot.has_key(hash, key.bytes())) {
+                removed += found.remove().0.size();
             }
         }
         self.bytes.fetch_sub(removed, Ordering::Relaxed);
@@ -239,9 +307,7 @@ impl Locked<'_> {
             let Some((_, shard)) = self.guards.iter_mut().find(|(locked, _)| *locked == number) else {
                 unreachable!("lock took the shard of every operation");
             };
-            // Copy: the value may be a slice of a much larger network buffer.
-            let value = operation.value.as_ref().map(|value| Bytes::copy_from_slice(value));
-            crowded |= self.table.insert(shard, *hash, &operation.key, value);
+            crowded |= self.table.insert(shard, *hash, &operation.key, operation.value.as_deref());
         }
         if crowded {
             // Sort twice as many keys as were added, to reduce the backlog from recovery.

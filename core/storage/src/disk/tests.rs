@@ -377,7 +377,7 @@ fn an_engine_says_when_writers_would_wait_for_its_flushes() {
     for number in 0..3 {
         assert!(!engine.is_behind());
         put(&engine, number).unwrap();
-        engine.shared.seal_now(&mut engine.shared.stack.write());
+        engine.shared.seal_now(&mut engine.shared.stack.write()).unwrap();
     }
     assert!(engine.is_behind());
     drop(flushing);
