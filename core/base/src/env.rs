@@ -13,11 +13,11 @@ use std::time::Duration;
 use parking_lot::Mutex;
 use rand::rngs::SmallRng;
 use rand::{RngCore, SeedableRng};
-use tokio_util::sync::CancellationToken;
 use tokio_util::task::TaskTracker;
 
 use super::error::{Error, ErrorKind, Result};
 use super::ids::TraceId;
+use super::latch::Latch;
 use super::pause_switch::PauseSwitch;
 
 /// A boxed future, as driver traits return it.
@@ -112,7 +112,7 @@ struct Inner {
     traces: AtomicU64,
     handle: tokio::runtime::Handle,
     tracker: TaskTracker,
-    stop: CancellationToken,
+    stop: Arc<Latch>,
     boot: String,
     pause_switch: Option<PauseSwitch>,
 }
@@ -146,7 +146,7 @@ impl Env {
             traces: AtomicU64::new(SmallRng::seed_from_u64(!seed).next_u64()),
             handle,
             tracker: TaskTracker::new(),
-            stop: CancellationToken::new(),
+            stop: Arc::default(),
             boot,
             pause_switch: None,
         });
@@ -223,21 +223,24 @@ impl Env {
 
     /// Starts a task. When the environment stops, the task is dropped at its next await.
     pub fn spawn(&self, task: impl Future<Output = ()> + Send + 'static) {
-        let stop = self.inner.stop.clone();
-        if let Some(pause_switch) = &self.inner.pause_switch {
-            let task = pause_switch.hold(task);
-            let task = async move {
-                let _ended = stop.run_until_cancelled_owned(task).await;
-            };
-            self.inner.tracker.spawn_on(task, &self.inner.handle);
-            return;
+        match &self.inner.pause_switch {
+            Some(pause_switch) => self.spawn_until_stop(pause_switch.hold(task)),
+            None => self.spawn_until_stop(task),
         }
-        self.inner.tracker.spawn_on(
-            async move {
-                let _ended = stop.run_until_cancelled_owned(task).await;
-            },
-            &self.inner.handle,
-        );
+    }
+
+    fn spawn_until_stop(&self, task: impl Future<Output = ()> + Send + 'static) {
+        let stop = Arc::clone(&self.inner.stop);
+        let task = async move {
+            if !stop.is_set() {
+                tokio::select! {
+                    biased;
+                    () = task => {}
+                    () = stop.wait() => {}
+                }
+            }
+        };
+        self.inner.tracker.spawn_on(task, &self.inner.handle);
     }
 
     /// Runs blocking work, such as disk access, on a separate thread. Returns `None` if the runtime ends. A
@@ -260,19 +263,19 @@ impl Env {
 
     /// Tells all tasks to stop and returns at once.
     pub fn stop(&self) {
-        self.inner.stop.cancel();
+        self.inner.stop.set();
         self.inner.tracker.close();
     }
 
     /// Whether `stop` was called.
     #[must_use]
     pub fn stopped(&self) -> bool {
-        self.inner.stop.is_cancelled()
+        self.inner.stop.is_set()
     }
 
     /// Waits until `stop` is called.
     pub async fn stopping(&self) {
-        self.inner.stop.cancelled().await;
+        self.inner.stop.wait().await;
     }
 
     /// Waits until all tasks have ended after `stop`.

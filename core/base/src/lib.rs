@@ -9,6 +9,7 @@ pub mod hex;
 pub mod histogram;
 pub mod hlc;
 pub mod ids;
+pub mod latch;
 pub mod pause_switch;
 pub mod planted;
 pub mod refusals;

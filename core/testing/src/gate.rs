@@ -151,6 +151,14 @@ impl FrameSender for GatedSender {
         self.sender.send(frame)
     }
 
+    fn cork(&self) {
+        self.sender.cork();
+    }
+
+    fn uncork(&self) {
+        self.sender.uncork();
+    }
+
     fn is_idle(&self) -> bool {
         self.sender.is_idle()
     }

@@ -3,15 +3,15 @@
 //! reports that the request may have been applied, unless it was never sent.
 
 use std::fmt;
+use std::pin::pin;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU32, Ordering};
-use std::task::{Context, Poll, Waker};
 use std::time::Duration;
 
 use bytes::Bytes;
+use futures_util::StreamExt;
 use parking_lot::Mutex;
 use tokio::sync::{Notify, oneshot};
-use tokio_util::sync::CancellationToken;
 
 use super::frame::{Frame, Kind, Outgoing};
 use super::grant::Grant;
@@ -28,10 +28,13 @@ use super::response::Response;
 use super::rights::Rights;
 use super::scratch::with_scratch;
 use super::transport::{Duplex, FrameReceiver, FrameSender, Transport};
+use answering::Answers;
 use ending::EndOnDrop;
 use ringkeep_base::env::{Deadline, Env};
 use ringkeep_base::error::{Error, ErrorKind, Result};
+use ringkeep_base::latch::Latch;
 
+mod answering;
 mod ending;
 
 /// Minimum time between two checks for expired deadlines, so that one check handles many of them.
@@ -60,11 +63,21 @@ pub struct Connection {
     sweep: Notify,
     open: AtomicBool,
     retired: AtomicBool,
-    closing: CancellationToken,
+    closing: Latch,
     /// The error that ended the connection, if any.
     reason: Mutex<Option<Error>>,
     /// Number of requests from the peer that are being handled.
     answering: AtomicU32,
+}
+
+/// The result of reading one frame.
+enum Taken {
+    /// A request that the handler has to answer, with its id.
+    Request(u64, Request),
+    /// A request that was refused because of overload.
+    Refused,
+    /// Nothing is left to do.
+    Done,
 }
 
 impl fmt::Debug for Connection {
@@ -127,12 +140,18 @@ impl Connection {
             sweep: Notify::new(),
             open: AtomicBool::new(true),
             retired: AtomicBool::new(false),
-            closing: CancellationToken::new(),
+            closing: Latch::default(),
             reason: Mutex::new(None),
             answering: AtomicU32::new(0),
         });
         let end = EndOnDrop(Arc::clone(&connection));
-        env.spawn(async move { end.0.read(duplex.receiver).await });
+        env.spawn(async move {
+            let mut answers = Answers::new();
+            end.0.read(duplex.receiver, &mut answers).await;
+            drop(end);
+            // Complete the requests that have begun, although their responses are lost.
+            while answers.next().await.is_some() {}
+        });
         let end = EndOnDrop(Arc::clone(&connection));
         env.spawn(async move { end.0.sweep_deadlines().await });
         connection
@@ -170,10 +189,18 @@ impl Connection {
         if wake {
             self.sweep.notify_one();
         }
+        // The leader has already collected all updates that are ready, so waiting for further frames is futile.
+        let is_batch = request.kind() == Kind::Replicate;
+        if is_batch {
+            self.sender.cork();
+        }
         let sent = with_scratch(|head| {
             let tail = request.encode(self.version, head);
             self.send(request.kind(), id, head, tail)
         });
+        if is_batch {
+            self.sender.uncork();
+        }
         if let Err(error) = sent {
             // `None` if the connection ended meanwhile. The callback has already run then.
             let done = self.pending.lock().take(id);
@@ -254,38 +281,46 @@ impl Connection {
         Err(Error::invalid(format!("a message of {bytes} bytes exceeds the frame limit of {most}")))
     }
 
-    async fn read(self: &Arc<Self>, mut receiver: Box<dyn FrameReceiver>) {
+    async fn read(self: &Arc<Self>, mut receiver: Box<dyn FrameReceiver>, answers: &mut Answers) {
         let mut frames = Vec::new();
-        let mut closing = std::pin::pin!(self.closing.cancelled());
+        let mut closing = pin!(self.closing.wait());
         let (mut deaf, mut arrivals) = (DEAF_MIN, Arrivals::default());
         let mut rights = Rights::new(self.grant.clone(), self.theirs.token.clone());
         loop {
             let received = tokio::select! {
                 biased;
-                received = receiver.receive(&mut frames) => received,
+                received = self.answer_during(answers, receiver.receive(&mut frames)) => received,
                 () = &mut closing => return,
             };
             let (mut taken, mut refused) = (0, false);
+            self.sender.cork();
             // If `receive` failed, handle the valid frames before the invalid one first.
             for frame in frames.drain(..) {
                 if !self.open.load(Ordering::Acquire) {
                     return;
                 }
                 match self.take_frame(frame, &mut arrivals, &mut rights) {
+                    Ok(Taken::Done) => taken += 1,
+                    Ok(Taken::Request(id, request)) => {
+                        taken += 1;
+                        self.answer(id, request, answers).await;
+                    }
                     // Refusals are cheap. Without a yield between them, they are sent in one write.
-                    Ok(false) => refused = true,
-                    Ok(true) => taken += 1,
+                    Ok(Taken::Refused) => refused = true,
                     Err(error) => return self.end(Some(error)),
                 }
                 if taken == TURN {
                     taken = 0;
-                    tokio::task::yield_now().await;
+                    self.sender.uncork();
+                    self.answer_during(answers, tokio::task::yield_now()).await;
+                    self.sender.cork();
                 }
             }
+            self.sender.uncork();
             match received {
                 // Pause only clients. Members also send responses and writes that others have accepted.
                 Ok(true) if refused && self.theirs.role == Role::Client => {
-                    self.env.sleep(deaf).await;
+                    self.answer_during(answers, self.env.sleep(deaf)).await;
                     deaf = (deaf * 2).min(DEAF_MAX);
                 }
                 Ok(true) => deaf = DEAF_MIN,
@@ -295,13 +330,13 @@ impl Connection {
         }
     }
 
-    /// Handles one frame. Returns false if it was a request that was refused because of overload.
+    /// Completes the request that a frame answers, or checks the request in it.
     fn take_frame(
         self: &Arc<Self>,
         frame: Frame,
         arrivals: &mut Arrivals,
         rights: &mut Rights,
-    ) -> Result<bool> {
+    ) -> Result<Taken> {
         if frame.version != self.version {
             let (found, agreed) = (frame.version, self.version);
             return Err(Error::corrupt(format!("frame of version {found} where {agreed} was agreed")));
@@ -309,34 +344,33 @@ impl Connection {
         if !frame.kind.is_response() {
             if let Some(refusal) = self.handler.as_ref().and_then(|handler| handler.overloaded(frame.kind)) {
                 // An error here closes the connection: the client does not even read refusals.
-                return self.send(refusal.kind, frame.id, &refusal.body, &EMPTY).map(|()| false);
+                return self.send(refusal.kind, frame.id, &refusal.body, &EMPTY).map(|()| Taken::Refused);
             }
             let mut request = Request::decode(frame.version, frame.kind, frame.body)?;
             let late = arrivals.late(frame.id, self.age());
             let spent = lateness::spend(&mut request, late, self.limits.control_late_max);
-            match spent.and_then(|()| self.check(&request, rights).map_err(Response::Failed)) {
-                Ok(()) => self.answer(frame.id, request),
-                Err(refusal) => self.reply(frame.id, &refusal),
-            }
+            let checked = spent.and_then(|()| self.check(&request, rights).map_err(Response::Failed));
+            let Err(refusal) = checked else { return Ok(Taken::Request(frame.id, request)) };
+            self.reply(frame.id, &refusal);
             if rights.gone {
                 // The token was revoked. Close once the refusal is sent and earlier requests are answered.
                 self.retire();
             }
-            return Ok(true);
+            return Ok(Taken::Done);
         }
         // The request may have expired. Nobody waits for the response then.
         let done = self.pending.lock().take(frame.id);
-        let Some(done) = done else { return Ok(true) };
+        let Some(done) = done else { return Ok(Taken::Done) };
         match Response::decode(frame.kind, frame.body) {
             Ok(Response::Late { ms }) => {
                 // The caller still waits, so the clocks have drifted apart. A new connection resets them.
                 self.retire();
                 done(Ok(Response::Failed(lateness::refused(ms))));
-                Ok(true)
+                Ok(Taken::Done)
             }
             Ok(response) => {
                 done(Ok(response));
-                Ok(true)
+                Ok(Taken::Done)
             }
             Err(error) => {
                 done(Err(error.clone().maybe_applied_if(true)));
@@ -356,50 +390,8 @@ impl Connection {
         checked
     }
 
-    fn answer(self: &Arc<Self>, id: u64, request: Request) {
-        let Some(handler) = &self.handler else {
-            return self.reply(id, &Response::Failed(Error::invalid("this side answers no requests")));
-        };
-        let requests_max = self.limits.requests_in_flight_max;
-        let mut answer = Answer { connection: Arc::clone(self), id, given: false };
-        if self.answering.fetch_add(1, Ordering::Relaxed) >= requests_max {
-            let text = format!("{requests_max} requests of this connection are in flight");
-            handler.refused("requests", &text);
-            return answer.give(&Response::Failed(Error::new(ErrorKind::Overloaded, text)));
-        }
-        let mut response = handler.handle(self, request);
-        // The spawned task polls again and registers its own waker, so that no wake-up is lost.
-        match response.as_mut().poll(&mut Context::from_waker(Waker::noop())) {
-            Poll::Ready(response) => answer.give(&response),
-            Poll::Pending => self.env.spawn(async move { answer.give(&response.await) }),
-        }
-    }
-
-    fn reply(&self, id: u64, response: &Response) {
-        let sent = with_scratch(|head| {
-            let tail = response.encode(head);
-            self.send(response.kind(), id, head, tail)
-        });
-        let Err(error) = sent else { return };
-        if error.kind() == ErrorKind::Closed {
-            return self.end(Some(error));
-        }
-        if let (ErrorKind::Overloaded, Some(handler)) = (error.kind(), &self.handler) {
-            handler.refused("replies", error.message());
-        }
-        // The response is too long, or the queue is full. Send a short error, or else disconnect.
-        let failed = Response::Failed(error.maybe_applied_if(true));
-        let sent = with_scratch(|head| {
-            let tail = failed.encode(head);
-            self.send(failed.kind(), id, head, tail)
-        });
-        if let Err(error) = sent {
-            self.end(Some(error));
-        }
-    }
-
     async fn sweep_deadlines(&self) {
-        let mut closing = std::pin::pin!(self.closing.cancelled());
+        let mut closing = pin!(self.closing.wait());
         loop {
             let (expired, next) = self.pending.lock().expire(self.env.deadline(Duration::ZERO));
             for done in expired {
@@ -419,33 +411,5 @@ impl Connection {
                 () = wait => {}
             }
         }
-    }
-}
-
-/// The obligation to answer one request. If it is dropped without an answer, it sends an error.
-struct Answer {
-    connection: Arc<Connection>,
-    id: u64,
-    given: bool,
-}
-
-impl Answer {
-    fn give(&mut self, response: &Response) {
-        self.given = true;
-        self.connection.reply(self.id, response);
-    }
-}
-
-impl Drop for Answer {
-    fn drop(&mut self) {
-        if !self.given && self.connection.open.load(Ordering::Acquire) {
-            let error = if std::thread::panicking() {
-                Error::new(ErrorKind::Internal, "the request caused a panic")
-            } else {
-                Error::new(ErrorKind::Io, "the node closed before it answered")
-            };
-            self.connection.reply(self.id, &Response::Failed(error.maybe_applied_if(true)));
-        }
-        self.connection.answering.fetch_sub(1, Ordering::Release);
     }
 }

@@ -14,7 +14,7 @@ use ringkeep_base::ids::BucketId;
 
 /// Answers the requests of peers.
 pub trait Handler: Send + Sync + 'static {
-    /// Answers one request. The connection polls the future once in place, and spawns it if it is not ready.
+    /// Answers one request. The future must not block for long, because it may run on the connection's task.
     fn handle(&self, peer: &Arc<Connection>, request: Request) -> BoxFuture<'static, Response>;
 
     /// Returns the refusal to send if the node is overloaded. The request is not even decoded then.

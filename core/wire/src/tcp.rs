@@ -12,7 +12,6 @@ use rustix::net::sockopt;
 use rustix::process::{Resource, getrlimit};
 use tokio::io::AsyncRead;
 use tokio::net::{TcpListener, TcpStream};
-use tokio_util::sync::CancellationToken;
 
 use super::grant::Grant;
 use super::limits::Limits;
@@ -105,8 +104,8 @@ impl TcpTransport {
         remote: String,
         grant: Option<Grant>,
     ) -> Duplex {
-        let (env, limits, unread) = (&self.env, &self.limits, CancellationToken::new());
-        let sender = outbox::open(env, writer, limits.peer_bytes_in_flight_max, &remote, unread.clone());
+        let (env, limits, unread) = (&self.env, &self.limits, Arc::default());
+        let sender = outbox::open(env, writer, limits.peer_bytes_in_flight_max, &remote, Arc::clone(&unread));
         let receiver = Box::new(inbox::open(env, reader, limits.frame_bytes_max, &remote, unread));
         Duplex { sender, receiver, remote, grant }
     }

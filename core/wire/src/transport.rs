@@ -68,6 +68,13 @@ pub trait FrameSender: Send + Sync + fmt::Debug {
     /// `Overloaded` if the queue is full, `Closed` after the end. The frame is not sent then.
     fn send(&self, frame: Outgoing<'_>) -> Result<()>;
 
+    /// Collects the frames that the calling task sends from now on, until it calls `uncork`. The task must not
+    /// wait in between.
+    fn cork(&self) {}
+
+    /// Sends the collected frames in one write.
+    fn uncork(&self) {}
+
     /// Counts later frames against a shared budget. `send` fails with `Overloaded` once it is exhausted.
     fn share(&self, _budget: &Arc<Budget>) {}
 

@@ -26,7 +26,7 @@ impl Connection {
 
     /// Waits until the connection has ended.
     pub async fn closed(&self) {
-        self.closing.cancelled().await;
+        self.closing.wait().await;
     }
 
     /// Waits until all requests of the peer are answered and the responses are sent, then closes.
@@ -51,7 +51,7 @@ impl Connection {
         }
         self.open.store(false, Ordering::Release);
         let waiting = self.pending.lock().close();
-        self.closing.cancel();
+        self.closing.set();
         self.sender.close();
         for done in waiting {
             done(Err(self.ended().maybe_applied_if(true)));

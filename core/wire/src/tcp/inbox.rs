@@ -8,7 +8,6 @@ use std::time::Duration;
 
 use bytes::BytesMut;
 use tokio::io::{AsyncRead, AsyncReadExt};
-use tokio_util::sync::CancellationToken;
 
 use super::client_time;
 use super::tls::broken;
@@ -18,6 +17,7 @@ use crate::hello::FIRST_BYTES_MAX;
 use crate::transport::FrameReceiver;
 use ringkeep_base::env::{BoxFuture, Deadline, Env};
 use ringkeep_base::error::{Error, ErrorKind, Result};
+use ringkeep_base::latch::Latch;
 
 /// Initial read size in bytes. It doubles whenever a read fills the buffer.
 const READ_BYTES_MIN: usize = 8 << 10;
@@ -61,6 +61,20 @@ impl Buffers {
         self.used.push_back(last);
     }
 
+    /// Reads available data into the current buffer. Returns false at the end of the stream.
+    async fn read(&mut self, reader: &mut (impl AsyncRead + Unpin), remote: &str) -> Result<bool> {
+        let buffer = &mut self.current;
+        let room = buffer.capacity() - buffer.len();
+        let read = reader.read_buf(buffer).await;
+        let read = read.map_err(|error| broken(format!("reading from {remote}"), error))?;
+        if read == 0 && !buffer.is_empty() {
+            let bytes = buffer.len();
+            return Err(Error::corrupt(format!("the stream ends {bytes} bytes into a frame")));
+        }
+        self.filled(read, room);
+        Ok(read > 0)
+    }
+
     /// Doubles the read size if the last read filled the buffer.
     fn filled(&mut self, read: usize, room: usize) {
         if read == room {
@@ -83,8 +97,8 @@ struct TcpReceiver<R> {
     taken: u64,
     /// When the current frame must be complete.
     deadline: Option<Deadline>,
-    /// Cancelled if the client did not read its answers in time.
-    unread: CancellationToken,
+    /// Completes if the client did not read its answers in time. Then it is `None`.
+    unread: Option<BoxFuture<'static, ()>>,
 }
 
 impl<R> Drop for TcpReceiver<R> {
@@ -108,13 +122,13 @@ impl<R> fmt::Debug for TcpReceiver<R> {
     }
 }
 
-/// Creates the receiving half of a connection. It fails once `unread` is cancelled.
+/// Creates the receiving half of a connection. It fails once `unread` is set.
 pub(super) fn open<R>(
     env: &Env,
     reader: R,
     frame_bytes_max: u32,
     remote: &str,
-    unread: CancellationToken,
+    unread: Arc<Latch>,
 ) -> impl FrameReceiver + use<R>
 where
     R: AsyncRead + Unpin + Send + 'static,
@@ -129,7 +143,7 @@ where
         budget: None,
         taken: 0,
         deadline: None,
-        unread,
+        unread: Some(Box::pin(async move { unread.wait().await })),
     }
 }
 
@@ -137,24 +151,14 @@ impl<R: AsyncRead + Unpin> TcpReceiver<R> {
     /// Reads available data. Returns false at the end of the stream.
     async fn fill(&mut self) -> Result<bool> {
         self.buffers.make_room(self.decoder.missing());
+        if self.budget.is_some() && self.deadline.is_none() && self.decoder.missing() == 0 {
+            return self.read_from_client().await;
+        }
         let Some(budget) = self.budget.clone() else { return self.read().await };
         let held = u64::try_from(self.buffers.current.len().saturating_sub(FREE_BYTES)).unwrap_or(u64::MAX);
         let more = held.saturating_sub(self.taken);
-        let deadline = match self.deadline {
-            Some(deadline) => deadline,
-            None if self.decoder.missing() == 0 => {
-                let unread = self.unread.clone();
-                return tokio::select! {
-                    biased;
-                    read = self.read() => read,
-                    () = unread.cancelled() => {
-                        let text = format!("{} did not read its answers in time", self.remote);
-                        Err(Error::new(ErrorKind::Timeout, text))
-                    }
-                };
-            }
-            None => *self.deadline.insert(self.env.deadline(client_time(self.decoder.missing()))),
-        };
+        let deadline =
+            *self.deadline.get_or_insert_with(|| self.env.deadline(client_time(self.decoder.missing())));
         let (env, remote) = (self.env.clone(), self.remote.clone());
         let arriving = async {
             while more > 0 && budget.take(more).is_err() {
@@ -169,17 +173,20 @@ impl<R: AsyncRead + Unpin> TcpReceiver<R> {
         deadline.limit(arriving).await.map_err(late)?
     }
 
-    async fn read(&mut self) -> Result<bool> {
-        let buffer = &mut self.buffers.current;
-        let room = buffer.capacity() - buffer.len();
-        let read = self.reader.read_buf(buffer).await;
-        let read = read.map_err(|error| broken(format!("reading from {}", self.remote), error))?;
-        if read == 0 && !buffer.is_empty() {
-            let bytes = buffer.len();
-            return Err(Error::corrupt(format!("the stream ends {bytes} bytes into a frame")));
+    /// Like `read`, but fails once the client is found not to read its answers.
+    async fn read_from_client(&mut self) -> Result<bool> {
+        if let Some(unread) = &mut self.unread {
+            tokio::select! {
+                biased;
+                read = self.buffers.read(&mut self.reader, &self.remote) => return read,
+                () = unread => self.unread = None,
+            }
         }
-        self.buffers.filled(read, room);
-        Ok(read > 0)
+        Err(Error::new(ErrorKind::Timeout, format!("{} did not read its answers in time", self.remote)))
+    }
+
+    async fn read(&mut self) -> Result<bool> {
+        self.buffers.read(&mut self.reader, &self.remote).await
     }
 }
 
@@ -261,7 +268,7 @@ mod tests {
     /// Returns the receiver of a client that sends the first `percent` of a 4 MB frame.
     fn sent_by_client(env: &Env, budget: &Arc<Budget>, percent: usize) -> impl FrameReceiver + use<> {
         let (mut client, server) = duplex(64 << 10);
-        let mut receiver = open(env, server, 16 << 20, "a client", CancellationToken::new());
+        let mut receiver = open(env, server, 16 << 20, "a client", Arc::default());
         receiver.share(budget);
         receiver.limit(16 << 20);
         let (mut frame, body) = (Vec::new(), vec![7; 4_000_000].into());

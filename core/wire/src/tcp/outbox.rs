@@ -1,5 +1,6 @@
 //! The send queue of a socket and the task that writes it. The first queued frame wakes the task. It yields
-//! once, so that frames of other ready tasks go into the same write.
+//! once, so that frames of other ready tasks go into the same write. A task that has corked the queue writes
+//! its frames itself when it is done, which saves the writing task's turn.
 
 use std::fmt;
 use std::io::{self, IoSlice};
@@ -10,7 +11,7 @@ use bytes::Bytes;
 use parking_lot::{Mutex, MutexGuard};
 use tokio::io::{AsyncWriteExt, WriteHalf};
 use tokio::sync::Notify;
-use tokio_util::sync::CancellationToken;
+use tokio::task;
 
 use super::client_time;
 use super::plain::Plain;
@@ -20,6 +21,7 @@ use crate::frame::Outgoing;
 use crate::transport::FrameSender;
 use ringkeep_base::env::Env;
 use ringkeep_base::error::{Error, ErrorKind, Result};
+use ringkeep_base::latch::Latch;
 
 /// From this size on, the second part of a body is written in place instead of copied.
 const COPIED_BYTES_MAX: usize = 16 << 10;
@@ -95,6 +97,10 @@ struct Queue {
     taken_writing: u64,
     /// Set while a sending thread writes its frame itself. No other thread writes then.
     direct: bool,
+    /// The task whose frames wait until it calls `uncork`.
+    corked_by: Option<task::Id>,
+    /// Whether the writing task was woken for `batch`.
+    woken: bool,
     /// For direct writes, until the writing task ends. `None` with TLS: then only the task writes.
     socket: Option<Arc<Plain>>,
     closed: bool,
@@ -108,29 +114,42 @@ struct Outbox {
 }
 
 impl Outbox {
-    /// Writes the only queued frame from a thread outside the runtime, which saves waking another thread.
-    /// Tasks leave their frames to the writing task, which batches them.
+    /// Writes the queued frames on this thread if they are small and no other write is in progress. Otherwise
+    /// leaves them to the writing task.
     fn write_directly(&self, mut queue: MutexGuard<'_, Queue>) {
-        let Some(socket) = queue.socket.clone() else { return };
-        let frame = std::mem::take(&mut queue.batch.copied);
+        let is_small = queue.batch.large.is_empty() && queue.batch.byte_len() <= FREE_BYTES;
+        let Some(socket) =
+            queue.socket.clone().filter(|_| is_small && queue.writing == 0 && queue.taken == 0)
+        else {
+            return self.wake_writer(queue);
+        };
+        let frames = std::mem::take(&mut queue.batch.copied);
         queue.direct = true;
-        queue.writing = frame.len();
+        queue.writing = frames.len();
         drop(queue);
         // The writing task sends the rest. If the socket is broken, it gets the same error.
-        let written = socket.send(&[IoSlice::new(&frame)]).unwrap_or(0);
+        let written = socket.send(&[IoSlice::new(&frames)]).unwrap_or(0);
         let mut queue = self.queue.lock();
         queue.direct = false;
         queue.writing = 0;
-        if let Some(rest) = frame.get(written..).filter(|rest| !rest.is_empty()) {
+        if let Some(rest) = frames.get(written..).filter(|rest| !rest.is_empty()) {
             queue.batch.put_back(rest);
         }
         let more = queue.closed || !queue.batch.copied.is_empty();
         if queue.batch.copied.capacity() == 0 {
-            queue.batch.copied = frame;
+            queue.batch.copied = frames;
             queue.batch.copied.clear();
         }
+        queue.woken = more;
         drop(queue);
         if more {
+            self.wake.notify_one();
+        }
+    }
+
+    fn wake_writer(&self, mut queue: MutexGuard<'_, Queue>) {
+        if !std::mem::replace(&mut queue.woken, true) {
+            drop(queue);
             self.wake.notify_one();
         }
     }
@@ -182,18 +201,30 @@ impl FrameSender for OutboxSender {
             budget.take(bytes)?;
             queue.taken += bytes;
         }
-        let first = queue.batch.copied.is_empty();
         match header {
             Some(header) => queue.batch.push_large(&header, &frame),
             None => frame.append_to(&mut queue.batch.copied),
         }
-        if queued == 0 && !large && queue.socket.is_some() && tokio::task::try_id().is_none() {
-            self.0.write_directly(queue);
-        } else if first {
-            drop(queue);
-            self.0.wake.notify_one();
+        match task::try_id() {
+            // A thread outside the runtime saves waking another thread.
+            None if queued == 0 => self.0.write_directly(queue),
+            task @ Some(_) if task == queue.corked_by => {}
+            _ => self.0.wake_writer(queue),
         }
         Ok(())
+    }
+
+    fn cork(&self) {
+        self.0.queue.lock().corked_by = task::try_id();
+    }
+
+    fn uncork(&self) {
+        let mut queue = self.0.queue.lock();
+        queue.corked_by = None;
+        // If the writing task was woken, it is about to send these frames together with others.
+        if !queue.woken && !queue.batch.copied.is_empty() {
+            self.0.write_directly(queue);
+        }
     }
 
     fn share(&self, budget: &Arc<Budget>) {
@@ -236,13 +267,13 @@ impl Socket {
     }
 }
 
-/// Starts the writing task of a socket. It cancels `unread` if a client does not read its answers in time.
+/// Starts the writing task of a socket. It sets `unread` if a client does not read its answers in time.
 pub(super) fn open(
     env: &Env,
     mut socket: Socket,
     bytes_max: u64,
     remote: &str,
-    unread: CancellationToken,
+    unread: Arc<Latch>,
 ) -> Arc<dyn FrameSender> {
     let remote = remote.to_owned();
     let plain = match &socket {
@@ -276,7 +307,7 @@ impl Drop for CloseOnDrop {
 }
 
 /// Writes until the queue is closed and empty, or the socket fails. Dropping the socket then ends the stream.
-async fn write(outbox: &Outbox, socket: &mut Socket, env: &Env, unread: &CancellationToken) {
+async fn write(outbox: &Outbox, socket: &mut Socket, env: &Env, unread: &Latch) {
     let mut batch = Batch::default();
     loop {
         let Some(closed) = take(outbox, &mut batch) else {
@@ -288,7 +319,7 @@ async fn write(outbox: &Outbox, socket: &mut Socket, env: &Env, unread: &Cancell
                 return;
             }
             outbox.wake.notified().await;
-            tokio::task::yield_now().await;
+            task::yield_now().await;
             continue;
         }
         let written = if closed {
@@ -299,7 +330,7 @@ async fn write(outbox: &Outbox, socket: &mut Socket, env: &Env, unread: &Cancell
                 biased;
                 written = socket.write(&batch) => Ok(written),
                 () = closed_for(outbox, env, CLOSE_GRACE) => return,
-                () = client_is_late(outbox, env, batch.byte_len()) => return unread.cancel(),
+                () = client_is_late(outbox, env, batch.byte_len()) => return unread.set(),
             }
         };
         // The reader detects a broken socket by itself.
@@ -318,7 +349,7 @@ fn take(outbox: &Outbox, batch: &mut Batch) -> Option<bool> {
         return None;
     }
     std::mem::swap(&mut queue.batch, batch);
-    queue.writing = batch.byte_len();
+    (queue.writing, queue.woken) = (batch.byte_len(), false);
     let taken = std::mem::take(&mut queue.taken);
     let written = std::mem::replace(&mut queue.taken_writing, taken);
     if let Some(budget) = &queue.budget {

@@ -1,6 +1,7 @@
 //! The sending half of a socket without TLS, either TCP or a Unix domain socket.
 
 use std::io::{self, IoSlice};
+use std::os::fd::{AsFd, BorrowedFd};
 
 use rustix::net::{self, SendAncillaryBuffer, SendFlags};
 use tokio::io::Interest;
@@ -21,17 +22,14 @@ impl Plain {
     /// Writes as many parts as the socket accepts. A plain vectored write to a closed peer raises SIGPIPE,
     /// which kills the process unless it is ignored. Rust, Python and Node.js ignore it; C programs may not.
     pub(super) fn send(&self, parts: &[IoSlice<'_>]) -> io::Result<usize> {
-        let mut none = SendAncillaryBuffer::default();
         match self {
             Self::Tcp(socket) => {
                 let socket = socket.as_ref();
-                let send = || Ok(net::sendmsg(socket, parts, &mut none, QUIETLY)?);
-                socket.try_io(Interest::WRITABLE, send)
+                socket.try_io(Interest::WRITABLE, || send(socket.as_fd(), parts))
             }
             Self::Local(socket) => {
                 let socket = socket.as_ref();
-                let send = || Ok(net::sendmsg(socket, parts, &mut none, QUIETLY)?);
-                socket.try_io(Interest::WRITABLE, send)
+                socket.try_io(Interest::WRITABLE, || send(socket.as_fd(), parts))
             }
         }
     }
@@ -43,4 +41,12 @@ impl Plain {
             Self::Local(socket) => socket.writable().await,
         }
     }
+}
+
+fn send(socket: BorrowedFd<'_>, parts: &[IoSlice<'_>]) -> io::Result<usize> {
+    Ok(match parts {
+        // The kernel takes longer for a list.
+        [part] => net::send(socket, part, QUIETLY)?,
+        parts => net::sendmsg(socket, parts, &mut SendAncillaryBuffer::default(), QUIETLY)?,
+    })
 }

@@ -1,0 +1,140 @@
+//! Answers the requests of the peer. Requests for single keys wait on the task that reads the connection,
+//! because a task of their own would cost more than their work. The responses that are ready at the same time
+//! share one write.
+
+use std::future::poll_fn;
+use std::panic::{AssertUnwindSafe, catch_unwind};
+use std::pin::{Pin, pin};
+use std::sync::Arc;
+use std::sync::atomic::Ordering;
+use std::task::{Context, Poll, ready};
+
+use futures_util::StreamExt;
+use futures_util::stream::FuturesUnordered;
+use tokio::task::coop::has_budget_remaining;
+
+use super::Connection;
+use crate::frame::Kind;
+use crate::request::Request;
+use crate::response::Response;
+use crate::scratch::with_scratch;
+use ringkeep_base::env::{BoxFuture, poll_once};
+use ringkeep_base::error::{Error, ErrorKind};
+
+/// The requests that wait on the task of their connection.
+pub(super) type Answers = FuturesUnordered<Answer>;
+
+/// A request in progress. The future sends the response. If it is dropped before, it sends an error.
+pub(super) struct Answer {
+    connection: Arc<Connection>,
+    id: u64,
+    /// `None` once the response is sent.
+    response: Option<BoxFuture<'static, Response>>,
+}
+
+impl Connection {
+    /// Starts to answer a request. Never waits.
+    pub(super) async fn answer(self: &Arc<Self>, id: u64, request: Request, answers: &mut Answers) {
+        let Some(handler) = &self.handler else {
+            return self.reply(id, &Response::Failed(Error::invalid("this side answers no requests")));
+        };
+        let requests_max = self.limits.requests_in_flight_max;
+        if self.answering.load(Ordering::Relaxed) >= requests_max {
+            let text = format!("{requests_max} requests of this connection are in flight");
+            handler.refused("requests", &text);
+            return self.reply(id, &Response::Failed(Error::new(ErrorKind::Overloaded, text)));
+        }
+        let is_short = is_short(request.kind());
+        let response = Some(handler.handle(self, request));
+        self.answering.fetch_add(1, Ordering::Relaxed);
+        let mut answer = Answer { connection: Arc::clone(self), id, response };
+        if is_short {
+            answers.push(answer);
+            poll_fn(|context| Poll::Ready(poll_answers(answers, context))).await;
+        } else if poll_once(Pin::new(&mut answer)).await.is_none() {
+            self.env.spawn(answer);
+        }
+    }
+
+    /// Waits for a future, and meanwhile sends the responses that become ready.
+    pub(super) async fn answer_during<T>(&self, answers: &mut Answers, future: impl Future<Output = T>) -> T {
+        let mut future = pin!(future);
+        poll_fn(|context| {
+            if !answers.is_empty() {
+                self.sender.cork();
+                poll_answers(answers, context);
+                self.sender.uncork();
+            }
+            future.as_mut().poll(context)
+        })
+        .await
+    }
+
+    pub(super) fn reply(&self, id: u64, response: &Response) {
+        let sent = with_scratch(|head| {
+            let tail = response.encode(head);
+            self.send(response.kind(), id, head, tail)
+        });
+        let Err(error) = sent else { return };
+        if error.kind() == ErrorKind::Closed {
+            return self.end(Some(error));
+        }
+        if let (ErrorKind::Overloaded, Some(handler)) = (error.kind(), &self.handler) {
+            handler.refused("replies", error.message());
+        }
+        // The response is too long, or the queue is full. Send a short error, or else disconnect.
+        let failed = Response::Failed(error.maybe_applied_if(true));
+        let sent = with_scratch(|head| {
+            let tail = failed.encode(head);
+            self.send(failed.kind(), id, head, tail)
+        });
+        if let Err(error) = sent {
+            self.end(Some(error));
+        }
+    }
+}
+
+/// Whether a request needs little CPU time. Others, such as scans, get a task that another thread can run.
+fn is_short(kind: Kind) -> bool {
+    matches!(kind, Kind::Transact | Kind::Replicate | Kind::Write | Kind::Read | Kind::Apply | Kind::Fetch)
+}
+
+/// Polls the requests that can continue, until it is the turn of other tasks.
+fn poll_answers(answers: &mut Answers, context: &mut Context<'_>) {
+    while has_budget_remaining() {
+        if answers.poll_next_unpin(context) != Poll::Ready(Some(())) {
+            return;
+        }
+    }
+    context.waker().wake_by_ref();
+}
+
+fn failed(kind: ErrorKind, text: &str) -> Response {
+    Response::Failed(Error::new(kind, text).maybe_applied_if(true))
+}
+
+impl Future for Answer {
+    type Output = ();
+
+    fn poll(mut self: Pin<&mut Self>, context: &mut Context<'_>) -> Poll<()> {
+        if let Some(response) = &mut self.response {
+            // A panic must not end the other requests of this task.
+            let response = match catch_unwind(AssertUnwindSafe(|| response.as_mut().poll(context))) {
+                Ok(polled) => ready!(polled),
+                Err(_) => failed(ErrorKind::Internal, "the request caused a panic"),
+            };
+            self.response = None;
+            self.connection.reply(self.id, &response);
+        }
+        Poll::Ready(())
+    }
+}
+
+impl Drop for Answer {
+    fn drop(&mut self) {
+        if self.response.is_some() && self.connection.open.load(Ordering::Acquire) {
+            self.connection.reply(self.id, &failed(ErrorKind::Io, "the node closed before it answered"));
+        }
+        self.connection.answering.fetch_sub(1, Ordering::Release);
+    }
+}
