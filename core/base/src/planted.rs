@@ -72,11 +72,13 @@ pub enum Bug {
     FormerOwnersVote,
     /// A leader forgets that it refused a repeated request, so the late first attempt takes effect.
     ForgetsRefusals,
+    /// A leader sends batches to followers before it has written them to its own log.
+    SendsUnwritten,
 }
 
 impl Bug {
     /// All faults.
-    pub const ALL: [Self; 33] = [
+    pub const ALL: [Self; 34] = [
         Self::AckBeforeQuorum,
         Self::ForgetfulCopyCounts,
         Self::MergeDropsSibling,
@@ -110,6 +112,7 @@ impl Bug {
         Self::OneSetCommits,
         Self::FormerOwnersVote,
         Self::ForgetsRefusals,
+        Self::SendsUnwritten,
     ];
 }
 

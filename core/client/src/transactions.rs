@@ -278,7 +278,9 @@ impl Router {
                 let text = format!("n{leader} does not lead the key yet");
                 failures.leaves(leader, Error::new(ErrorKind::QuorumUnavailable, text), None);
             }
-            self.wait_for_leader(request, topology.epoch, &mut failures, &mut pause, &mut rounds).await?;
+            // Boxed, because it is rare and would make the future of each request too large.
+            Box::pin(self.wait_for_leader(request, topology.epoch, &mut failures, &mut pause, &mut rounds))
+                .await?;
         }
     }
 

@@ -79,12 +79,11 @@ impl Backend for NodeCore {
     fn write(self: Arc<Self>, request: WriteRequest) -> BoxFuture<'static, Result<Written>> {
         Box::pin(async move {
             let _guard = self.gate.enter()?;
-            let written = match self.write_anywhere(&request, false).await {
-                Err(error) if is_own_disk(&error) && !planted::is(Bug::FullDiskRefuses) => {
-                    self.write_elsewhere(&request, error).await
-                }
-                ended => ended,
+            let refusal = match self.write_anywhere(&request, false).await {
+                Err(error) if is_own_disk(&error) && !planted::is(Bug::FullDiskRefuses) => error,
+                ended => return self.latencies.record(Operation::of(&request), request.deadline, ended),
             };
+            let written = self.write_elsewhere(&request, refusal).await;
             self.latencies.record(Operation::of(&request), request.deadline, written)
         })
     }

@@ -37,9 +37,15 @@ impl Topology {
     /// removed as dead. If none is left, the next owners take over.
     #[must_use]
     pub fn leaders(&self, partition: PartitionId, bucket: &BucketSettings) -> Nodes {
-        let mut sets = self.sets(partition, bucket);
-        sets.iter_mut().for_each(|set| set.retain(|node| !self.is_removed(*node)));
-        sets.into_iter().find(|set| !set.is_empty()).unwrap_or_default()
+        let alive = |mut owners: Nodes| {
+            owners.retain(|node| !self.is_removed(*node));
+            owners
+        };
+        let present = alive(self.present(partition, bucket));
+        if present.is_empty() && self.is_joint(partition) {
+            return alive(self.following(partition, bucket));
+        }
+        present
     }
 
     /// Returns the epoch that a node needs before it serves a request for a key. `changed` is that of

@@ -285,8 +285,8 @@ async fn fetch(
 }
 
 /// Writes a key and returns the receipt.
-async fn store(bucket: &Bucket, key: Bytes, change: Change, options: &WriteOptions) -> Result<Receipt> {
-    bucket.check_key(&key)?;
+async fn store(bucket: &Bucket, key: &Bytes, change: Change, options: &WriteOptions) -> Result<Receipt> {
+    bucket.check_key(key)?;
     if let Change::Value(value) = &change {
         bucket.check_value(value)?;
     }
@@ -301,11 +301,11 @@ async fn store(bucket: &Bucket, key: Bytes, change: Change, options: &WriteOptio
         };
         let request = strong::conditional(bucket, &resolved, step, options, deadline);
         let (version, _) = strong::transact(bucket, &resolved, request).await?;
-        let owners = strong::owners(bucket, &resolved, &key);
-        return Ok(strong::receipt(&resolved, key, owners, version));
+        let owners = strong::owners(bucket, &resolved, key);
+        return Ok(strong::receipt(&resolved, key.clone(), owners, version));
     }
     let context = match &options.context {
-        Some(context) => Some(context.open(&resolved.scope, &key)?),
+        Some(context) => Some(context.open(&resolved.scope, key)?),
         None => None,
     };
     let (level, need) = resolved.write_level(options, bucket.store.defaults.consistency)?;
@@ -334,7 +334,12 @@ async fn store(bucket: &Bucket, key: Bytes, change: Change, options: &WriteOptio
     let Written { dot, seen, owners, fallbacks, now } = written?;
     bucket.store.absorb(now);
     let seen = CausalContext { clock: seen, write: Some(dot) };
-    Ok(Receipt { context: Context::seen(resolved.scope, key, seen), owners, fallbacks, version: None })
+    Ok(Receipt {
+        context: Context::seen(resolved.scope, key.clone(), seen),
+        owners,
+        fallbacks,
+        version: None,
+    })
 }
 
 pub(super) fn expiry(ttl: Option<Ttl>) -> Expiry {
@@ -368,7 +373,7 @@ where
         let change = value.clone().map_or(Change::Tombstone, Change::Value);
         let (context, timeout) = (Some(entry.context().clone()), limit.left()?);
         let options = WriteOptions { context, timeout, ..self.options };
-        store(&self.bucket, self.key, change, &options).await?;
+        store(&self.bucket, &self.key, change, &options).await?;
         Ok(value)
     }
 }
@@ -399,7 +404,7 @@ impl IntoFuture for Put {
     type IntoFuture = BoxFuture<'static, Self::Output>;
     fn into_future(self) -> Self::IntoFuture {
         Box::pin(async move {
-            let put = store(&self.bucket, self.key, Change::Value(self.value), &self.options);
+            let put = store(&self.bucket, &self.key, Change::Value(self.value), &self.options);
             put.await.map_err(|error| self.options.after_retry(error).during("put"))
         })
     }
@@ -410,7 +415,7 @@ impl IntoFuture for Delete {
     type IntoFuture = BoxFuture<'static, Self::Output>;
     fn into_future(self) -> Self::IntoFuture {
         Box::pin(async move {
-            let delete = store(&self.bucket, self.key, Change::Tombstone, &self.options);
+            let delete = store(&self.bucket, &self.key, Change::Tombstone, &self.options);
             delete.await.map_err(|error| self.options.after_retry(error).during("delete"))
         })
     }

@@ -77,25 +77,40 @@ pub(super) fn conditional(
 }
 
 /// Runs a transaction. Returns the version of the written keys and the results of the steps.
-pub(super) async fn transact(
-    bucket: &Bucket,
+pub(super) fn transact<'a>(
+    bucket: &'a Bucket,
     resolved: &Resolved,
     request: TransactRequest,
-) -> Result<(Option<Version>, Vec<Option<FoundValue>>)> {
-    if resolved.kind != Kind::Strong {
-        return Err(only_strong("atomic updates need a strong bucket"));
-    }
-    for step in request.steps.iter().filter(|step| **step != Step::Cancel) {
-        bucket.check_key(step.key())?;
-        bucket.check_value(step.value())?;
-    }
+) -> impl Future<Output = Result<(Option<Version>, Vec<Option<FoundValue>>)>> + use<'a> {
     // Only checks can be refused, and they come first.
     let checks = request.steps.iter().take_while(|step| matches!(step, Step::Check { .. }));
     let checked: Vec<Bytes> = checks.map(|step| step.key().clone()).collect();
-    let (trace, deadline) = (request.trace, request.deadline);
-    let span = tracing::debug_span!("transact", %trace, bucket = bucket.name());
-    let doing = Arc::clone(&bucket.store.backend).transact(request).instrument(span);
-    let Transacted { outcome, now, .. } = timed(bucket, "transact", (trace, deadline), doing).await?;
+    let measured = (request.trace, request.deadline);
+    // This is no async function, because its future would hold the request twice.
+    let doing = check_steps(bucket, resolved, &request.steps).map(|()| {
+        let span = tracing::debug_span!("transact", trace = %request.trace, bucket = bucket.name());
+        Arc::clone(&bucket.store.backend).transact(request).instrument(span)
+    });
+    async move { results(bucket, timed(bucket, "transact", measured, doing?).await?, &checked) }
+}
+
+fn check_steps(bucket: &Bucket, resolved: &Resolved, steps: &[Step]) -> Result<()> {
+    if resolved.kind != Kind::Strong {
+        return Err(only_strong("atomic updates need a strong bucket"));
+    }
+    for step in steps.iter().filter(|step| **step != Step::Cancel) {
+        bucket.check_key(step.key())?;
+        bucket.check_value(step.value())?;
+    }
+    Ok(())
+}
+
+/// Converts the outcome of a transaction. `checked` are the keys of its checks.
+fn results(
+    bucket: &Bucket,
+    Transacted { outcome, now, .. }: Transacted,
+    checked: &[Bytes],
+) -> Result<(Option<Version>, Vec<Option<FoundValue>>)> {
     bucket.store.absorb(now);
     match outcome {
         Outcome::Done { version, results } => Ok((version.map(Version::from), results)),
@@ -210,10 +225,9 @@ impl IntoFuture for Incr {
     type IntoFuture = BoxFuture<'static, Self::Output>;
     fn into_future(self) -> Self::IntoFuture {
         Box::pin(async move {
-            let Self { bucket, key, by, options } = self;
-            let step = Step::Add { key, expires: expiry(options.ttl), by };
-            let sum = bucket.step(&options, step).await.and_then(|found| number(&found));
-            sum.map_err(|error| options.after_retry(error).during("incr"))
+            let step = Step::Add { key: self.key, expires: expiry(self.options.ttl), by: self.by };
+            let sum = self.bucket.step(&self.options, step).await.and_then(|found| number(&found));
+            sum.map_err(|error| self.options.after_retry(error).during("incr"))
         })
     }
 }
@@ -223,10 +237,9 @@ impl IntoFuture for Append {
     type IntoFuture = BoxFuture<'static, Self::Output>;
     fn into_future(self) -> Self::IntoFuture {
         Box::pin(async move {
-            let Self { bucket, key, value, options } = self;
-            let step = Step::Append { key, expires: expiry(options.ttl), value };
-            let length = bucket.step(&options, step).await.and_then(|found| number(&found));
-            length.map_err(|error| options.after_retry(error).during("append"))
+            let step = Step::Append { key: self.key, expires: expiry(self.options.ttl), value: self.value };
+            let length = self.bucket.step(&self.options, step).await.and_then(|found| number(&found));
+            length.map_err(|error| self.options.after_retry(error).during("append"))
         })
     }
 }

@@ -8,6 +8,8 @@ use std::collections::VecDeque;
 
 use bytes::Bytes;
 use hashbrown::HashMap;
+use rustc_hash::FxBuildHasher;
+use smallvec::SmallVec;
 
 use ringkeep_base::error::{Error, Result};
 use ringkeep_base::ids::Time;
@@ -55,11 +57,14 @@ pub(crate) enum RequestState {
     Unknown,
 }
 
+/// An encoded outcome. That of a put needs no allocation.
+type KeptOutcome = SmallVec<[u8; 16]>;
+
 /// The latest request of each slot of each client, with its outcome.
 #[derive(Clone, Debug, Default)]
 struct RecentAnswers {
     /// Only looked up by key: the order of this map is never used.
-    latest: HashMap<(u64, u32), (u32, Time, Bytes), xxhash_rust::xxh3::Xxh3DefaultBuilder>,
+    latest: HashMap<(u64, u32), (u32, Time, KeptOutcome), FxBuildHasher>,
     /// Outcomes up to this version may have been removed.
     forgotten: Time,
     /// The number of outcomes at which the next cleanup runs.
@@ -67,8 +72,8 @@ struct RecentAnswers {
 }
 
 impl RecentAnswers {
-    fn note(&mut self, version: Time, id: RequestId, outcome: Bytes) {
-        self.latest.insert((id.client, id.slot), (id.number, version, outcome));
+    fn note(&mut self, version: Time, id: RequestId, outcome: &[u8]) {
+        self.latest.insert((id.client, id.slot), (id.number, version, SmallVec::from_slice(outcome)));
         if self.latest.len() >= self.crowded.max(ANSWERS) {
             let least = Time::from_unix_ms(version.unix_ms().saturating_sub(ANSWERS_KEPT_MS));
             self.latest.retain(|_, (_, version, _)| *version > least);
@@ -196,17 +201,17 @@ impl Backlog {
     /// Removes the batches after a position that `since` knows, and the outcomes of their requests.
     pub(crate) fn truncate(&mut self, position: Position) {
         while self.batches.back().is_some_and(|last| last.position() > position) {
-            let taken = self.batches.pop_back().and_then(|batch| batch.request());
+            let taken = self.batches.pop_back().and_then(|batch| Some(batch.request()?.0));
             self.next -= 1;
-            if let Some((id, _)) = taken {
+            if let Some(id) = taken {
                 // An earlier batch may have canceled the same request.
                 let canceled = self.batches.iter().rev().find_map(|batch| {
                     let (earlier, outcome) = batch.request()?;
-                    (earlier == id).then(|| (id.number, batch.position().version, outcome))
+                    (earlier == id).then(|| (id.number, batch.position().version, outcome.into()))
                 });
                 // A client reuses a slot only after it has the answer to the slot's previous
                 // request.
-                let before = (id.number.wrapping_sub(1), position.version, Bytes::new());
+                let before = (id.number.wrapping_sub(1), position.version, KeptOutcome::new());
                 self.answers.latest.insert((id.client, id.slot), canceled.unwrap_or(before));
             }
         }
@@ -221,7 +226,7 @@ impl Backlog {
         }
         match self.answers.latest.get(&(id.client, id.slot)) {
             Some((number, version, outcome)) if *number == id.number && *version > seen => {
-                RequestState::Answered(*version, outcome.clone())
+                RequestState::Answered(*version, Bytes::copy_from_slice(outcome))
             }
             Some((number, ..)) if *number > id.number => RequestState::Over,
             Some(_) => RequestState::New,
@@ -236,11 +241,7 @@ pub(crate) fn bytes_of(info: &BatchInfo) -> usize {
     RECORD_BYTES + info.encoded().len()
 }
 
-/// Encodes a batch for the disk.
-pub(crate) fn encode(number: u64, info: &BatchInfo) -> Bytes {
-    [&number.to_le_bytes()[..], info.encoded()].concat().into()
-}
-
+/// Decodes an entry on disk: its number, then the batch.
 fn decode(bytes: &Bytes) -> Result<(u64, BatchInfo)> {
     let number = bytes.first_chunk::<8>().map(|bytes| u64::from_le_bytes(*bytes));
     let number = number.ok_or_else(|| Error::corrupt("a batch of a shard is damaged"))?;
@@ -255,7 +256,15 @@ pub(crate) fn slot(number: u64) -> u16 {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use ringkeep_wire::strong::Term;
+    use ringkeep_base::ids::{BucketId, PartitionId};
+    use ringkeep_storage::Batch;
+    use ringkeep_wire::strong::{ShardId, Term};
+
+    fn encode(number: u64, info: &BatchInfo) -> Bytes {
+        let (mut batch, shard) = (Batch::new(), ShardId { partition: PartitionId(0), bucket: BucketId(0) });
+        crate::keys::put_entry(&mut batch, shard, 0, number, info);
+        batch.operations()[0].value.clone().unwrap()
+    }
 
     fn position(round: u32, version: u64) -> Position {
         Position { term: Term { round, ..Term::default() }, version: Time(version) }
@@ -266,8 +275,7 @@ mod tests {
     }
 
     fn entry(round: u32, version: u64, request: (RequestId, &'static [u8])) -> BatchInfo {
-        let request = (request.0, Bytes::from_static(request.1));
-        BatchInfo::new(position(round, version), [Bytes::from(version.to_string())].iter(), Some(&request))
+        BatchInfo::new(position(round, version), [Bytes::from(version.to_string())].iter(), Some(request))
     }
 
     fn info(round: u32, version: u64) -> BatchInfo {

@@ -16,6 +16,7 @@ use futures_util::stream::FuturesUnordered;
 
 use super::Strong;
 use super::backlog::Backlog;
+use super::execute::Changes;
 use super::keys::Notes;
 use super::leading::Leading;
 use super::shard::{Answer, Shard, has_space};
@@ -72,6 +73,14 @@ impl Electorate {
         let epoch = topology.changed_for(id.partition, bucket);
         Self { epoch, needed, owners }
     }
+}
+
+/// The state of a shard according to its owners.
+pub(crate) struct Survey {
+    /// No batch was ever committed. A majority of the owners also knows the current topology then.
+    pub(crate) is_unused: bool,
+    /// An owner leads the shard in a term of the current owners.
+    pub(crate) has_leader: bool,
 }
 
 /// The owners' answers to a ballot.
@@ -184,21 +193,21 @@ impl Strong {
         Ok(poll)
     }
 
-    /// Whether no batch of a shard was ever committed. If so, a majority of its owners also knows
-    /// the current topology.
-    pub(crate) async fn is_unused(
+    /// Asks the present owners of a shard about its state.
+    pub(crate) async fn survey(
         &self,
         id: ShardId,
         topology: &Topology,
         bucket: &BucketSettings,
         deadline: Deadline,
-    ) -> Result<bool> {
+    ) -> Result<Survey> {
         let electorate = Electorate::of(id, topology, bucket);
         let poll = self.poll(&*self.polled(id)?, topology, &electorate, None, deadline).await?;
         let unused = |vote: &&Vote| {
             vote.position == Position::default() && vote.granted && vote.replica_state == ReplicaState::Whole
         };
-        Ok(poll.votes.values().filter(unused).count() >= electorate.needed)
+        let is_unused = poll.votes.values().filter(unused).count() >= electorate.needed;
+        Ok(Survey { is_unused, has_leader: poll.votes.values().any(|vote| vote.leads) })
     }
 
     /// Requests votes in a new term and becomes the leader if a majority grants them.
@@ -310,7 +319,7 @@ impl Strong {
         state.leading = Some(leading);
         let due_ms = state.next_expiry_ms();
         self.plan_sweep(shard.id, due_ms, due_ms);
-        let written = self.write(shard.id, state, first, BTreeMap::new(), None);
+        let written = self.write(shard.id, state, first, Changes::default(), None);
         // Without a batch of its own term, a leader cannot commit.
         let (lsn, position) = written.inspect_err(|_| state.leading = None)?;
         if let Some(leading) = &mut state.leading {
@@ -348,9 +357,10 @@ impl Strong {
     /// # Errors
     /// Errors from the storage engine.
     pub async fn vote(&self, ballot: &Ballot) -> Result<Vote> {
-        let epoch = self.owners_changed(ballot.shard)?;
+        let topology = current(self.deps.source.as_ref())?;
+        let epoch = self.owners_changed(ballot.shard, &topology);
         let candidate = ballot.term.leader;
-        if current(self.deps.source.as_ref())?.is_removed(candidate) {
+        if topology.is_removed(candidate) {
             return Err(Error::invalid(format!("n{candidate} was removed from the cluster")));
         }
         let shard = if ballot.trial { self.polled(ballot.shard)? } else { self.shard(ballot.shard)? };
@@ -361,17 +371,16 @@ impl Strong {
         Ok(value)
     }
 
-    /// The epoch that last changed the owners of a shard. Leaders of earlier terms are refused.
-    pub(crate) fn owners_changed(&self, shard: ShardId) -> Result<Epoch> {
-        let topology = current(self.deps.source.as_ref())?;
+    /// The epoch that last changed the owners of a shard. Candidates of earlier terms are refused.
+    pub(crate) fn owners_changed(&self, shard: ShardId, topology: &Topology) -> Epoch {
         let bucket = topology.buckets.get(&shard.bucket);
         if planted::is(Bug::FormerOwnersVote)
             && bucket.is_none_or(|one| !topology.owners(shard.partition, one).contains(&self.deps.number))
         {
-            return Ok(Epoch::default());
+            return Epoch::default();
         }
         // A dropped bucket needs no leader, so refuse all earlier terms.
-        Ok(bucket.map_or(topology.epoch, |bucket| topology.changed_for(shard.partition, bucket)))
+        bucket.map_or(topology.epoch, |bucket| topology.changed_for(shard.partition, bucket))
     }
 }
 

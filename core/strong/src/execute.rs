@@ -1,8 +1,6 @@
 //! Executes the steps of a transaction against the current values. Pure: the caller supplies the
 //! records and stores the changes.
 
-use std::collections::BTreeMap;
-
 use bytes::Bytes;
 
 use super::record::{Expiry, ExpiryPolicy, Record};
@@ -28,6 +26,38 @@ pub(crate) struct Draft {
     pub(crate) value: Bytes,
 }
 
+/// The new values of a transaction, sorted by key. `None` deletes the key. Most transactions change one key, for
+/// which a tree would allocate a kilobyte.
+#[derive(PartialEq, Eq, Default, Debug)]
+pub(crate) struct Changes(pub(crate) Vec<(Bytes, Option<Draft>)>);
+
+impl Changes {
+    fn find(&self, key: &Bytes) -> Result<usize, usize> {
+        self.0.binary_search_by(|(other, _)| other.cmp(key))
+    }
+
+    fn get(&self, key: &Bytes) -> Option<&Option<Draft>> {
+        self.0.get(self.find(key).ok()?).map(|(_, draft)| draft)
+    }
+
+    fn insert(&mut self, key: Bytes, draft: Option<Draft>) {
+        match self.find(&key) {
+            Ok(at) => drop(self.0.splice(at..=at, [(key, draft)])),
+            Err(at) => self.0.insert(at, (key, draft)),
+        }
+    }
+
+    /// Deletes the keys that have no other change.
+    fn with_deletions(mut self, keys: Vec<Bytes>) -> Self {
+        for key in keys {
+            if self.find(&key).is_err() {
+                self.insert(key, None);
+            }
+        }
+        self
+    }
+}
+
 /// The result of executing a transaction.
 #[derive(PartialEq, Eq, Debug)]
 pub(crate) enum Effect {
@@ -35,8 +65,8 @@ pub(crate) enum Effect {
     Done {
         /// A result for each step, with version 0 for values that the transaction itself writes.
         results: Vec<Option<FoundValue>>,
-        /// The changes by key. `None` deletes the key.
-        changes: BTreeMap<Bytes, Option<Draft>>,
+        /// The new values.
+        changes: Changes,
     },
     /// A check failed.
     Refused {
@@ -46,7 +76,7 @@ pub(crate) enum Effect {
         found: Option<FoundValue>,
         /// Deletions of values that turned out to have expired. The failed check may depend on
         /// them.
-        changes: BTreeMap<Bytes, Option<Draft>>,
+        changes: Changes,
     },
 }
 
@@ -55,7 +85,7 @@ struct Run<'a> {
     expiry_policy: ExpiryPolicy,
     rules: Rules,
     read: &'a mut dyn FnMut(&[u8]) -> Result<Option<Record>>,
-    changes: BTreeMap<Bytes, Option<Draft>>,
+    changes: Changes,
     /// Keys whose value has expired. The transaction deletes them explicitly, so that a later
     /// leader with another clock does not see them again.
     expired: Vec<Bytes>,
@@ -72,7 +102,7 @@ pub(crate) fn execute(
     rules: Rules,
     read: &mut dyn FnMut(&[u8]) -> Result<Option<Record>>,
 ) -> Result<Effect> {
-    let mut run = Run { expiry_policy, rules, read, changes: BTreeMap::new(), expired: Vec::new() };
+    let mut run = Run { expiry_policy, rules, read, changes: Changes::default(), expired: Vec::new() };
     let (mut results, mut room) = (Vec::with_capacity(steps.len()), rules.results_bytes_max);
     for (step, number) in steps.iter().zip(0..) {
         match run.step(step)? {
@@ -81,15 +111,12 @@ pub(crate) fn execute(
                 results.push(result);
             }
             Err(found) => {
-                let changes = run.expired.into_iter().map(|key| (key, None)).collect();
+                let changes = Changes::default().with_deletions(run.expired);
                 return Ok(Effect::Refused { step: number, found, changes });
             }
         }
     }
-    for key in run.expired {
-        run.changes.entry(key).or_insert(None);
-    }
-    Ok(Effect::Done { results, changes: run.changes })
+    Ok(Effect::Done { results, changes: run.changes.with_deletions(run.expired) })
 }
 
 /// Takes the size of a step's result from the room that is left in the answer. Many steps may return the same
@@ -236,7 +263,7 @@ fn found(expiry: Option<Expiry>, value: &Bytes) -> FoundValue {
 fn integer(key: &[u8], value: &[u8]) -> Result<i64> {
     let parsed = std::str::from_utf8(value).ok().and_then(|text| text.parse::<i64>().ok());
     parsed
-        .filter(|number| number.to_string().as_bytes() == value)
+        .filter(|_| !matches!(value, [b'+', ..] | [b'0', _, ..] | [b'-', b'0', ..]))
         .ok_or_else(|| Error::invalid(format!("the value of {:?} is not a 64-bit integer", shown(key))))
 }
 
@@ -280,7 +307,7 @@ mod tests {
         match run(steps).unwrap() {
             Effect::Done { results, changes } => (
                 results.into_iter().map(|found| found.map(|found| found.value)).collect(),
-                changes.into_iter().map(|(key, draft)| (key, draft.map(|draft| draft.value))).collect(),
+                changes.0.into_iter().map(|(key, draft)| (key, draft.map(|draft| draft.value))).collect(),
             ),
             refused @ Effect::Refused { .. } => panic!("{refused:?}"),
         }
@@ -312,7 +339,7 @@ mod tests {
         assert_eq!(done(&[check(Expected::Version(Time(5))), check(Expected::Present)]).1, []);
         for expected in [Expected::Absent, Expected::Version(Time(4))] {
             match run(&[add("b", 1), check(expected)]).unwrap() {
-                Effect::Refused { step: 1, found: Some(found), changes } if changes.is_empty() => {
+                Effect::Refused { step: 1, found: Some(found), changes } if changes.0.is_empty() => {
                     assert_eq!((found.version, found.value), (Time(5), key("1")));
                 }
                 other => panic!("{other:?}"),
@@ -326,7 +353,7 @@ mod tests {
         assert_eq!(done(&[add("old", 1)]), (vec![Some(key("1"))], vec![(key("old"), Some(key("1")))]));
         let present = Step::Check { key: key("old"), expected: Expected::Present };
         match run(&[present]).unwrap() {
-            Effect::Refused { found: None, changes, .. } => assert_eq!(changes.len(), 1),
+            Effect::Refused { found: None, changes, .. } => assert_eq!(changes.0.len(), 1),
             other => panic!("{other:?}"),
         }
         let expire = Step::Expire { key: key("old"), expires: Never };
@@ -338,7 +365,7 @@ mod tests {
         let rules = Rules { ttl_ms: Some(50), ..RULES };
         let expiry =
             |steps: &[Step]| match execute(steps, POLICY, rules, &mut |name| Ok(stored(name))).unwrap() {
-                Effect::Done { changes, .. } => changes.values().next().unwrap().as_ref().unwrap().expiry,
+                Effect::Done { changes, .. } => changes.0[0].1.as_ref().unwrap().expiry,
                 refused @ Effect::Refused { .. } => panic!("{refused:?}"),
             };
         let put = |expires| Step::Put { key: key("b"), expires, value: key("1") };
@@ -363,6 +390,8 @@ mod tests {
         for (steps, text) in [
             (vec![put("x"), add("b", 1)], "not a 64-bit integer"),
             (vec![put("+1"), add("b", 1)], "not a 64-bit integer"),
+            (vec![put("01"), add("b", 1)], "not a 64-bit integer"),
+            (vec![put("-0"), add("b", 1)], "not a 64-bit integer"),
             (vec![put(""), add("b", 1)], "not a 64-bit integer"),
             (vec![add("a", i64::MAX)], "exceeds 64 bits"),
             (vec![put("123456789")], "the limit is 8"),

@@ -8,8 +8,8 @@ use parking_lot::MutexGuard;
 use super::Strong;
 use super::shard::{Shard, State};
 use ringkeep_base::error::{Error, Result};
-use ringkeep_base::ids::Epoch;
 use ringkeep_client::current;
+use ringkeep_ring::Topology;
 use ringkeep_storage::Engine;
 use ringkeep_storage::engine::{Batch, Lsn};
 use ringkeep_wire::strong::{Scope, Term, Update, Updated};
@@ -36,17 +36,23 @@ struct Group<'a> {
 }
 
 impl<'a> Group<'a> {
-    /// Adds an update if it only extends the log of its shard.
-    fn add(&mut self, shard: &'a Shard, update: &'a Update, epoch: Epoch, applied: &mut Applied) -> bool {
+    /// Adds an update if it only extends the log of its shard, or changes nothing.
+    fn add(&mut self, shard: &'a Shard, update: &'a Update, applied: &mut Applied) -> bool {
         // Do not wait for a lock here: its owner may wait for a shard of this group.
         let Some(state) = shard.state.try_lock() else { return false };
-        let is_added = state.extend(shard.id, update, epoch, &mut self.batch);
-        if is_added {
-            applied.answers.push(Updated::Done);
-            applied.synced = applied.synced.max(state.promise_lsn);
+        if !state.continues(update) {
+            return false;
+        }
+        applied.answers.push(Updated::Done);
+        applied.synced = applied.synced.max(state.promise_lsn);
+        if update.batches.is_empty() {
+            // The update only confirms a read. The last batch may not be on disk yet.
+            applied.stored = applied.stored.max(state.written);
+        } else {
+            state.add_update(shard.id, update, &mut self.batch);
             self.shards.push((state, update));
         }
-        is_added
+        true
     }
 
     /// Writes the group. If this fails, nothing is applied, and its answers are removed.
@@ -98,10 +104,12 @@ impl Strong {
         // Find all shards before one is locked, because loading one takes other locks.
         let shards: Vec<_> = updates.iter().map(|update| self.shard(update.shard)).collect();
         let (mut applied, mut group) = (Applied::default(), Group::default());
+        applied.answers.reserve(updates.len());
+        let topology = current(self.deps.source.as_ref())?;
         let mut all = updates.iter().zip(&shards);
         let ended = all.try_for_each(|(update, shard)| {
             let shard = shard.as_ref().map_err(Error::clone)?;
-            self.apply_one(shard, update, &mut applied, &mut group)
+            self.apply_one(shard, update, &topology, &mut applied, &mut group)
         });
         let ended = ended.and(group.write(&mut applied, self.engine()));
         if applied.answers.is_empty() { ended.map(|()| applied) } else { Ok(applied) }
@@ -111,18 +119,19 @@ impl Strong {
         &self,
         shard: &'a Arc<Shard>,
         update: &'a Update,
+        topology: &Topology,
         applied: &mut Applied,
         group: &mut Group<'a>,
     ) -> Result<()> {
-        if current(self.deps.source.as_ref())?.is_removed(update.term.leader) {
+        if topology.is_removed(update.term.leader) {
             applied.answers.push(Updated::Refused { promised: update.term });
             return Ok(());
         }
-        let epoch = self.owners_changed(update.shard)?;
-        if group.add(shard, update, epoch, applied) {
+        if group.add(shard, update, applied) {
             return Ok(());
         }
         group.write(applied, self.engine())?;
+        let epoch = || Ok(self.owners_changed(update.shard, &*current(self.deps.source.as_ref())?));
         let answer = shard.update(update, epoch, self.engine())?;
         if answer.value == Updated::Done && matches!(update.scope, Scope::Copy { to: None, .. }) {
             applied.copies.push((applied.answers.len(), Arc::clone(shard), update.term));
@@ -146,7 +155,11 @@ mod tests {
 
     /// An update that changes a key from one version to the next.
     fn update(strong: &Strong, shard: ShardId, version: u64) -> Update {
-        let term = Term { epoch: strong.owners_changed(shard).unwrap(), round: 1, leader: NodeNumber(1) };
+        let term = Term {
+            epoch: strong.owners_changed(shard, &strong.deps.source.current().unwrap()),
+            round: 1,
+            leader: NodeNumber(1),
+        };
         let at = |version| Position { term, version: Time(version) };
         let key = Bytes::from_static(b"k");
         Update {

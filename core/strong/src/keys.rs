@@ -9,9 +9,9 @@ use bytes::{BufMut, Bytes, BytesMut};
 use super::backlog;
 use ringkeep_base::error::{Error, Result};
 use ringkeep_base::ids::{BucketId, Epoch, NodeNumber, PartitionId};
-use ringkeep_storage::Engine;
 use ringkeep_storage::key::{self, Bounds, STRONG};
-use ringkeep_wire::strong::{ReplicaState, ShardId, Term};
+use ringkeep_storage::{Batch, Engine};
+use ringkeep_wire::strong::{BatchInfo, ReplicaState, ShardId, Term};
 
 const BACKLOG: u8 = 0;
 const RECORDS: u8 = 1;
@@ -32,21 +32,42 @@ pub(crate) struct Notes {
     pub(crate) replica_state: ReplicaState,
 }
 
-fn prefix(shard: ShardId, generation: u64, part: u8, room: usize) -> BytesMut {
-    let mut bytes = BytesMut::with_capacity(PREFIX_BYTES + room);
+fn prefix(shard: ShardId, generation: u64, part: u8) -> [u8; PREFIX_BYTES] {
+    let mut prefix = [0; PREFIX_BYTES];
+    let mut bytes = &mut prefix[..];
     bytes.put_u8(STRONG);
     bytes.put_u16(shard.partition.0);
     bytes.put_u32(shard.bucket.0);
     bytes.put_u64(generation);
     bytes.put_u8(part);
-    bytes
+    prefix
 }
 
 /// The engine key of a record.
 pub(crate) fn record(shard: ShardId, generation: u64, user: &[u8]) -> Bytes {
-    let mut bytes = prefix(shard, generation, RECORDS, user.len());
-    bytes.put_slice(user);
-    bytes.freeze()
+    [&prefix(shard, generation, RECORDS), user].concat().into()
+}
+
+/// Adds a record to an engine batch. `None` deletes the key.
+pub(crate) fn put_record(
+    batch: &mut Batch,
+    shard: ShardId,
+    generation: u64,
+    user: &[u8],
+    record: Option<Bytes>,
+) {
+    let key = batch.concat(&[&prefix(shard, generation, RECORDS), user]);
+    match record {
+        Some(record) => batch.put(key, record),
+        None => batch.delete(key),
+    }
+}
+
+/// Adds the backlog entry with this number to an engine batch.
+pub(crate) fn put_entry(batch: &mut Batch, shard: ShardId, generation: u64, number: u64, info: &BatchInfo) {
+    let key = batch.concat(&[&prefix(shard, generation, BACKLOG), &backlog::slot(number).to_be_bytes()]);
+    let entry = batch.concat(&[&number.to_le_bytes(), info.encoded()]);
+    batch.put(key, entry);
 }
 
 /// The user's key within the engine key of a record.
@@ -56,30 +77,28 @@ pub(crate) fn user_key(key: &Bytes) -> Bytes {
 
 /// The key range of all records.
 pub(crate) fn records(shard: ShardId, generation: u64) -> Bounds {
-    key::prefix_bounds(&prefix(shard, generation, RECORDS, 0))
+    key::prefix_bounds(&prefix(shard, generation, RECORDS))
 }
 
 /// The engine key of a batch in the backlog.
 pub(crate) fn batch(shard: ShardId, generation: u64, number: u64) -> Bytes {
-    let mut bytes = prefix(shard, generation, BACKLOG, 2);
-    bytes.put_u16(backlog::slot(number));
-    bytes.freeze()
+    [&prefix(shard, generation, BACKLOG)[..], &backlog::slot(number).to_be_bytes()].concat().into()
 }
 
 /// The key range of all batches in the backlog.
 pub(crate) fn batches(shard: ShardId, generation: u64) -> Bounds {
-    key::prefix_bounds(&prefix(shard, generation, BACKLOG, 0))
+    key::prefix_bounds(&prefix(shard, generation, BACKLOG))
 }
 
 /// The key range of one generation.
 pub(crate) fn generation(shard: ShardId, generation: u64) -> Bounds {
-    let whole = prefix(shard, generation, BACKLOG, 0);
+    let whole = prefix(shard, generation, BACKLOG);
     key::prefix_bounds(whole.get(..PREFIX_BYTES - 1).unwrap_or_default())
 }
 
 /// The key range of a whole shard.
 pub(crate) fn shard(shard: ShardId) -> Bounds {
-    let whole = prefix(shard, 0, BACKLOG, 0);
+    let whole = prefix(shard, 0, BACKLOG);
     key::prefix_bounds(whole.get(..SHARD_BYTES).unwrap_or_default())
 }
 

@@ -14,9 +14,10 @@ use smallvec::SmallVec;
 use tokio::sync::oneshot;
 
 use super::backlog;
-use super::replicate::Lane;
+use super::channel::Lane;
 use ringkeep_base::ids::{NodeNumber, Time};
 use ringkeep_base::planted::{self, Bug};
+use ringkeep_ring::majority;
 use ringkeep_ring::preference::Nodes;
 use ringkeep_wire::strong::{Position, Term};
 
@@ -34,12 +35,17 @@ pub(crate) struct Leading {
     /// A majority of each set must agree. There are two sets while the owners change (joint
     /// consensus).
     sets: SmallVec<[Nodes; 1]>,
-    me: NodeNumber,
     /// The version up to which the leader's own replica is durable.
     stored: Time,
     followers: SmallVec<[Follower; 2]>,
+    /// The version up to which all batches are committed.
+    committed: Time,
     /// The last ticket drawn.
     ticket: u64,
+    /// The last ticket that a majority has confirmed.
+    confirmed: u64,
+    /// The last ticket that all followers have to confirm, not only a majority.
+    probed: u64,
     /// Waiting requests, in the order in which they can be answered.
     waiting: VecDeque<Waiting>,
 }
@@ -114,8 +120,20 @@ impl Leading {
                 });
             }
         }
-        let (stored, ticket, waiting) = (Time(0), 0, VecDeque::new());
-        Self { term, first, began, full: false, sets, me, stored, followers, ticket, waiting }
+        Self {
+            term,
+            first,
+            began,
+            full: false,
+            sets,
+            stored: Time(0),
+            committed: Time(0),
+            ticket: 0,
+            confirmed: if followers.is_empty() { u64::MAX } else { 0 },
+            probed: 0,
+            followers,
+            waiting: VecDeque::new(),
+        }
     }
 
     pub(crate) fn followers(&mut self) -> &mut [Follower] {
@@ -141,30 +159,16 @@ impl Leading {
         Some((known, if copies { backlog::KEPT_COPYING } else { backlog::KEPT }))
     }
 
-    /// The version up to which all batches are committed.
-    pub(crate) fn committed(&self) -> Time {
-        self.agreed(self.stored, |follower| follower.stored)
-    }
-
-    /// The last ticket that a majority has confirmed.
-    fn confirmed(&self) -> u64 {
-        self.agreed(u64::MAX, |follower| follower.ticket)
-    }
-
     /// The greatest value that a majority of each set has reached.
     fn agreed<T: Ord + Copy>(&self, own: T, of: impl Fn(&Follower) -> T) -> T {
         let reached = |set: &Nodes| {
             let value = |node: &NodeNumber| {
-                if *node == self.me {
-                    Some(own)
-                } else {
-                    self.followers.iter().find(|one| one.node == *node).map(&of)
-                }
+                self.followers.iter().find(|follower| follower.node == *node).map_or(own, &of)
             };
-            let mut values: SmallVec<[T; 8]> = set.iter().filter_map(value).collect();
-            values.sort_unstable();
-            // The median: more than half of the nodes have reached at least this value.
-            values.get((values.len().max(1) - 1) / 2).copied()
+            let values = || set.iter().map(value);
+            let is_agreed =
+                |least: &T| values().filter(|value| value >= least).count() >= majority(set.len());
+            values().filter(is_agreed).max()
         };
         let count = if planted::is(Bug::OneSetCommits) { 1 } else { self.sets.len() };
         self.sets.iter().take(count).filter_map(reached).min().unwrap_or(own)
@@ -175,16 +179,27 @@ impl Leading {
         self.ticket += u64::from(!planted::is(Bug::OldConfirmations));
     }
 
+    /// Draws a ticket that is sent to all followers, to find out whether one of them lacks data.
+    pub(crate) fn probe(&mut self) {
+        self.ticket += 1;
+        self.probed = self.ticket;
+    }
+
     /// The last ticket drawn.
     pub(crate) fn ticket(&self) -> u64 {
         self.ticket
     }
 
+    /// The last ticket that each follower should confirm. Others are not worth a message any more.
+    pub(crate) fn awaited_ticket(&self) -> u64 {
+        if self.confirmed < self.ticket { self.ticket } else { self.probed }
+    }
+
     /// Whether everything up to this version is committed and a majority has confirmed the last
     /// ticket.
     pub(crate) fn is_settled(&self, version: Time) -> bool {
-        let committed = self.committed() >= version || planted::is(Bug::AnswersUncommitted);
-        committed && (self.confirmed() >= self.ticket || planted::is(Bug::ReadsUnconfirmed))
+        let committed = self.committed >= version || planted::is(Bug::AnswersUncommitted);
+        committed && (self.confirmed >= self.ticket || planted::is(Bug::ReadsUnconfirmed))
     }
 
     /// Returns a receiver that completes once `is_settled` holds for this version and the current
@@ -220,10 +235,9 @@ impl Leading {
 
     /// Completes all requests whose conditions are met. Versions and tickets rise along the queue.
     fn release(&mut self) {
-        if self.waiting.is_empty() {
-            return;
-        }
-        let (committed, confirmed) = (self.committed(), self.confirmed());
+        let committed = self.agreed(self.stored, |follower| follower.stored);
+        let confirmed = self.agreed(u64::MAX, |follower| follower.ticket);
+        (self.committed, self.confirmed) = (committed, confirmed);
         let is_committed = |version| version <= committed || planted::is(Bug::AnswersUncommitted);
         while self.waiting.front().is_some_and(|one| is_committed(one.version) && one.ticket <= confirmed) {
             if let Some(Waiting { done, .. }) = self.waiting.pop_front() {
@@ -255,11 +269,11 @@ mod tests {
         joint.stored(Time(5));
         let at = |version| Position { term: Term::default(), version: Time(version) };
         joint.followed(NodeNumber(2), at(5), 0);
-        assert_eq!(joint.committed(), Time(0), "the next owners have confirmed nothing");
+        assert_eq!(joint.committed, Time(0), "the next owners have confirmed nothing");
         joint.followed(NodeNumber(4), at(3), 0);
-        assert_eq!(joint.committed(), Time(3));
+        assert_eq!(joint.committed, Time(3));
         joint.followed(NodeNumber(3), at(4), 0);
-        assert_eq!(joint.committed(), Time(4));
+        assert_eq!(joint.committed, Time(4));
     }
 
     #[tokio::test]

@@ -13,6 +13,7 @@
 //!   changes to the other owners, and `follow` applies them there.
 
 mod backlog;
+mod channel;
 mod elect;
 mod execute;
 mod follow;
@@ -34,10 +35,11 @@ use std::time::Duration;
 
 use hashbrown::HashMap;
 use parking_lot::{Mutex, RwLock};
+use rustc_hash::FxBuildHasher;
 
+use channel::{Channel, Lane};
 use execute::reserve;
 use keys::Notes;
-use replicate::{Channel, Lane};
 use ringkeep_base::Env;
 use ringkeep_base::error::{Error, Result};
 use ringkeep_base::hlc::Hlc;
@@ -61,7 +63,7 @@ pub struct Strong {
     deps: StrongDeps,
     limits: Limits,
     /// The replicas that are in use. The others are on disk. The order of this map is never used.
-    shards: RwLock<HashMap<ShardId, Arc<Shard>, xxhash_rust::xxh3::Xxh3DefaultBuilder>>,
+    shards: RwLock<HashMap<ShardId, Arc<Shard>, FxBuildHasher>>,
     /// The send queues for each peer that follows a shard led by this node.
     channels: RwLock<BTreeMap<(NodeNumber, Lane), Arc<Channel>>>,
     /// Shards without a working leader after the last background round.
@@ -126,11 +128,17 @@ impl Strong {
             update_bytes_max: (settings.limits.frame_bytes as usize / 2)
                 .min(UPDATE_PARTS_MAX * backlog::RECORD_BYTES),
         };
-        let (shards, channels) = (RwLock::default(), RwLock::default());
-        let (unsettled, agreed) = (AtomicUsize::new(0), Mutex::default());
-        let (damaged_shards, incomplete, sweeps) = (Mutex::default(), Mutex::default(), Mutex::default());
-        let strong =
-            Self { deps, limits, shards, channels, unsettled, agreed, damaged_shards, incomplete, sweeps };
+        let strong = Self {
+            deps,
+            limits,
+            shards: RwLock::default(),
+            channels: RwLock::default(),
+            unsettled: AtomicUsize::new(0),
+            agreed: Mutex::default(),
+            damaged_shards: Mutex::default(),
+            incomplete: Mutex::default(),
+            sweeps: Mutex::default(),
+        };
         if strong.deps.engine.opening().may_have_lost() {
             for shard in strong.stored()? {
                 strong.shard(shard)?.doubt(ReplicaState::Doubted, strong.engine())?;

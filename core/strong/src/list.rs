@@ -112,7 +112,7 @@ impl Strong {
             let Some(leading) = state.leading.as_ref().filter(|leading| leading.term.epoch == epoch) else {
                 continue;
             };
-            let (term, expiry_policy) = (leading.term, self.expiry_policy(leading));
+            let (term, expiry_policy) = (leading.term, self.expiry_policy(leading, self.now()));
             let generation = state.notes.generation;
             let start = listing.after.clone().max(listing.prefix.clone());
             let from = keys::record(id, generation, &start);

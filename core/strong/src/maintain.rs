@@ -203,7 +203,8 @@ impl Strong {
         for _ in 0..HOPS {
             let ShardId { partition, bucket } = shard;
             let trace = TraceId::default();
-            let epoch = topology.required_epoch(self.owners_changed(shard)?);
+            let epoch =
+                topology.required_epoch(self.owners_changed(shard, &*current(self.deps.source.as_ref())?));
             let route = Route { bucket, partition, epoch, sloppy: false, trace };
             let timeout_ms = u32::try_from(self.limits.peer_timeout.as_millis()).unwrap_or(u32::MAX);
             let ask = Request::Transact { route, id, again: false, seen, timeout_ms, steps: Vec::new() };
@@ -218,8 +219,9 @@ impl Strong {
 
     /// Ensures that new owners of a partition can take over. While the owners change, every strong
     /// shard in the partition needs a leader that commits with a majority of both the old and the
-    /// new owners, and copies the shard to the new ones. This node checks all shards of the partition if it is the first healthy owner in
-    /// any of the buckets, and reports the result for all of them. Returns whether all checks succeeded.
+    /// new owners, and copies the shard to the new ones. This node checks all shards of the partition if
+    /// it is the first healthy owner in any of the buckets, and reports the result for all of them.
+    /// Returns whether all checks succeeded.
     async fn agree_on_moves(self: &Arc<Self>, topology: &Topology) -> bool {
         let joint = topology.moves.iter().filter(|(_, stage)| **stage == Stage::Joint);
         let joint: BTreeMap<_, _> =
@@ -255,14 +257,15 @@ impl Strong {
         bucket: &BucketSettings,
     ) -> Result<()> {
         let deadline = self.deps.env.deadline(self.limits.peer_timeout);
-        if planted::is(Bug::MovesEarly) || self.is_unused(id, topology, bucket, deadline).await? {
+        let survey = self.survey(id, topology, bucket, deadline).await?;
+        if survey.is_unused || planted::is(Bug::MovesEarly) {
             // A majority already knows the new topology, so the first leader will use it, too.
             return Ok(());
         }
         let since = topology.changed_for(id.partition, bucket);
         let votes = self.votes_of_new_owners(id, topology, bucket, deadline).await?;
-        if votes.iter().any(|vote| vote.promised.epoch >= since && vote.position.term.epoch < since) {
-            // A leader is copying the shard.
+        let is_copied = |vote: &Vote| vote.promised.epoch >= since && vote.position.term.epoch < since;
+        if survey.has_leader && votes.iter().any(is_copied) {
             return Err(behind());
         }
         self.barrier(id, topology, deadline).await?;

@@ -7,17 +7,17 @@
 //! its present data when complete. Copies have a queue of their own, so that no request waits for
 //! them, and the node's throttle sets their pace.
 
-use std::collections::{BTreeSet, VecDeque};
+use std::collections::BTreeSet;
 use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
 use hashbrown::HashMap;
-use parking_lot::Mutex;
-use tokio::sync::Notify;
+use rustc_hash::FxBuildHasher;
 
 use super::Strong;
 use super::backlog::{self, Backlog};
+use super::channel::{Channel, Lane, Queued};
 use super::keys;
 use super::leading::{Follower, Leading};
 use super::shard::{Shard, State};
@@ -39,69 +39,6 @@ const MESSAGE_BYTES: usize = 256 << 10;
 const PAGE: (usize, usize) = (256, 128 << 10);
 /// The first and the longest pause after a peer failed to answer. The pause doubles each time.
 const PAUSES: (Duration, Duration) = (Duration::from_millis(20), Duration::from_secs(1));
-
-/// The queues for each peer. A message is answered as a whole, so slow updates must not share one with others.
-#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
-pub(crate) enum Lane {
-    /// Recent changes. Requests wait for them.
-    Changes,
-    /// The first updates of a leader. The follower syncs its promise to follow the term before it answers.
-    Promises,
-    /// Full copies of shards, one page in each message.
-    Copies,
-}
-
-/// The queue of shards whose updates are to be sent to one peer.
-#[derive(Debug, Default)]
-pub(crate) struct Channel {
-    /// Each entry has the term in which this node leads the shard. Entries of earlier terms are
-    /// ignored.
-    shards: Mutex<VecDeque<(Arc<Shard>, Term)>>,
-    filled: Notify,
-}
-
-impl Channel {
-    fn push(&self, shard: Arc<Shard>, term: Term) {
-        self.insert(|shards| shards.push_back((shard, term)));
-    }
-
-    /// Puts a shard first, so that its copy is completed before the next one begins.
-    fn push_first(&self, shard: Arc<Shard>, term: Term) {
-        self.insert(|shards| shards.push_front((shard, term)));
-    }
-
-    fn insert(&self, push: impl FnOnce(&mut VecDeque<(Arc<Shard>, Term)>)) {
-        let mut shards = self.shards.lock();
-        push(&mut shards);
-        let first = shards.len() == 1;
-        drop(shards);
-        // A sender takes all shards at once, so wake only one.
-        if first {
-            self.filled.notify_one();
-        }
-    }
-
-    async fn take(&self, most: usize) -> Vec<(Arc<Shard>, Term)> {
-        loop {
-            // Let other tasks that are ready add their shards, because a message costs far more than an
-            // update in it.
-            tokio::task::yield_now().await;
-            let taken: Vec<_> = {
-                let mut shards = self.shards.lock();
-                let count = shards.len().min(most);
-                let taken = shards.drain(..count).collect();
-                if !shards.is_empty() {
-                    self.filled.notify_one();
-                }
-                taken
-            };
-            if !taken.is_empty() {
-                return taken;
-            }
-            self.filled.notified().await;
-        }
-    }
-}
 
 /// An update in flight.
 struct Sent {
@@ -147,65 +84,102 @@ impl Strong {
         let mut pause = PAUSES.0;
         let most = if lane == Lane::Copies { 1 } else { UPDATES_MAX };
         loop {
-            let (mut sent, mut updates, mut unread, mut bytes) = (Vec::new(), Vec::new(), Vec::new(), 0);
             let taken = channel.take(most).await;
-            let began = self.deps.env.now();
-            for (shard, term) in taken {
-                if bytes > MESSAGE_BYTES {
-                    channel.push(shard, term);
-                    continue;
-                }
-                match self.prepare(&shard, term, node) {
-                    Ok(Some((one, update))) => {
-                        let batches = update.batches.iter().map(backlog::bytes_of);
-                        bytes += batches.chain(update.records.iter().map(bytes_of)).sum::<usize>();
-                        sent.push(one);
-                        updates.push(update);
-                    }
-                    Ok(None) => {}
-                    // A damaged replica stops leading. Other errors may be temporary, so try again.
-                    Err(_) => unread.push((shard, term)),
-                }
-            }
-            if !unread.is_empty() {
-                self.deps.env.sleep(pause).await;
-                unread.into_iter().for_each(|(shard, term)| channel.push(shard, term));
-            }
-            if sent.is_empty() {
-                continue;
-            }
-            if lane == Lane::Copies {
-                self.deps.throttle.rest(began).await;
-            }
-            let changed = updates.iter().map(|update| update.term.epoch).max().unwrap_or_default();
-            let topology = self.deps.source.current();
-            let epoch = topology.map_or(changed, |topology| topology.required_epoch(changed));
-            let request = Request::Replicate { epoch, updates };
-            let deadline = self.deps.env.deadline(self.limits.peer_timeout);
-            let answers = match self.deps.peers.call(node, request, deadline).await {
-                Ok(Response::Replicated(answers)) => answers,
-                _ => Vec::new(),
-            };
-            pause = if answers.is_empty() { pause } else { PAUSES.0 };
-            let mut sent = sent.into_iter();
-            for (one, answer) in sent.by_ref().take(answers.len()).zip(answers) {
-                match self.answered(node, &one, answer) {
-                    Some(Lane::Copies) => self.channel(node, Lane::Copies).push_first(one.shard, one.term),
-                    Some(lane) => self.channel(node, lane).push(one.shard, one.term),
-                    None => {}
-                }
-            }
-            if let Some(refused) = sent.next() {
-                // Put the refused update last, so that the others are not delayed by it again.
+            let failed = self.send_message(node, lane, taken, &channel).await;
+            if failed.is_empty() {
+                pause = PAUSES.0;
+            } else {
                 self.deps.env.sleep(pause).await;
                 pause = (pause * 2).min(PAUSES.1);
-                sent.chain([refused]).for_each(|one| channel.push(one.shard, one.term));
+                failed.into_iter().for_each(|(shard, term)| channel.push(shard, term));
             }
         }
     }
 
+    /// Sends the updates of some shards and processes the answers. Returns the shards to try again after a
+    /// pause.
+    async fn send_message(
+        self: &Arc<Self>,
+        node: NodeNumber,
+        lane: Lane,
+        shards: Vec<Queued>,
+        channel: &Channel,
+    ) -> Vec<Queued> {
+        let began = self.deps.env.now();
+        let (sent, updates, mut failed) = self.prepare_all(shards, node, channel);
+        if sent.is_empty() || !self.write_batches(&sent) {
+            return failed;
+        }
+        if lane == Lane::Copies {
+            self.deps.throttle.rest(began).await;
+        }
+        let changed = updates.iter().map(|update| update.term.epoch).max().unwrap_or_default();
+        let topology = self.deps.source.current();
+        let epoch = topology.map_or(changed, |topology| topology.required_epoch(changed));
+        let request = Request::Replicate { epoch, updates };
+        let deadline = self.deps.env.deadline(self.limits.peer_timeout);
+        let answers = match self.deps.peers.call(node, request, deadline).await {
+            Ok(Response::Replicated(answers)) => answers,
+            _ => Vec::new(),
+        };
+        let mut sent = sent.into_iter();
+        for (one, answer) in sent.by_ref().take(answers.len()).zip(answers) {
+            match self.answered(node, &one, answer) {
+                Some(Lane::Copies) => self.channel(node, Lane::Copies).push_first(one.shard, one.term),
+                Some(lane) => self.channel(node, lane).push(one.shard, one.term),
+                None => {}
+            }
+        }
+        // Put the refused update last, so that the others are not delayed by it again.
+        let refused = sent.next();
+        failed.extend(sent.chain(refused).map(|one| (one.shard, one.term)));
+        failed
+    }
+
+    /// Prepares the updates that fit into one message, and queues the other shards again. Also returns the
+    /// shards that could not be read.
+    fn prepare_all(
+        self: &Arc<Self>,
+        shards: Vec<Queued>,
+        node: NodeNumber,
+        channel: &Channel,
+    ) -> (Vec<Sent>, Vec<Update>, Vec<Queued>) {
+        let (mut sent, mut updates) = (Vec::with_capacity(shards.len()), Vec::with_capacity(shards.len()));
+        let (mut unread, mut bytes) = (Vec::new(), 0);
+        for (shard, term) in shards {
+            if bytes > MESSAGE_BYTES {
+                channel.push(shard, term);
+                continue;
+            }
+            match self.prepare(&shard, term, node) {
+                Ok(Some((one, update))) => {
+                    let batches = update.batches.iter().map(backlog::bytes_of);
+                    bytes += batches.chain(update.records.iter().map(bytes_of)).sum::<usize>();
+                    sent.push(one);
+                    updates.push(update);
+                }
+                Ok(None) => {}
+                // A damaged replica stops leading. Other errors may be temporary, so try again.
+                Err(_) => unread.push((shard, term)),
+            }
+        }
+        (sent, updates, unread)
+    }
+
+    /// Writes the leader's buffered batches to its log. A follower's answer commits them, so this must happen
+    /// before they are sent. If it fails, this node steps down and returns false.
+    fn write_batches(&self, sent: &[Sent]) -> bool {
+        let is_written = planted::is(Bug::SendsUnwritten) || self.engine().write_buffered().is_ok();
+        if !is_written {
+            for one in sent {
+                one.shard.state.lock().leading.take_if(|leading| leading.term == one.term);
+            }
+        }
+        is_written
+    }
+
     /// Prepares the next update of a shard for one follower. `None` if this node no longer leads the
-    /// shard, or the follower needs a full copy, which is then queued.
+    /// shard, if the follower needs none any more, or if it needs a full copy, which is then queued.
     fn prepare(
         self: &Arc<Self>,
         shard: &Arc<Shard>,
@@ -216,8 +190,12 @@ impl Strong {
         let mut guard = shard.state.lock();
         let State { notes, backlog, leading, .. } = &mut *guard;
         let Some(leading) = leading.as_mut().filter(|leading| leading.term == term) else { return Ok(None) };
-        let ticket = leading.ticket();
+        let (ticket, awaited) = (leading.ticket(), leading.awaited_ticket());
         let Some(follower) = leading.follower(node) else { return Ok(None) };
+        follower.busy = follower.lacks(backlog.position(), awaited);
+        if !follower.busy {
+            return Ok(None);
+        }
         let source = Source { id, generation: notes.generation, backlog, engine: self.engine() };
         let part = match &follower.copied {
             None => match source.changes(follower, self.limits.update_bytes_max)? {
@@ -276,9 +254,9 @@ impl Strong {
                 }
             }
         }
-        let ticket = current.ticket();
+        let awaited = current.awaited_ticket();
         let follower = current.follower(node)?;
-        follower.busy = follower.lacks(backlog.position(), ticket);
+        follower.busy = follower.lacks(backlog.position(), awaited);
         follower.busy.then(|| follower.lane())
     }
 }
@@ -303,8 +281,9 @@ type Records = Vec<(Bytes, Option<Bytes>)>;
 
 impl Source<'_> {
     /// Adds the current record of a key, and its size to `bytes`.
-    fn add(&self, key: &Bytes, records: &mut Records, bytes: &mut usize) -> Result<()> {
-        let record = (key.clone(), self.engine.get(&keys::record(self.id, self.generation, key))?);
+    fn add(&self, key: &[u8], records: &mut Records, bytes: &mut usize) -> Result<()> {
+        let stored = keys::record(self.id, self.generation, key);
+        let record = (Bytes::copy_from_slice(key), self.engine.get(&stored)?);
         *bytes += bytes_of(&record);
         records.push(record);
         Ok(())
@@ -319,13 +298,13 @@ impl Source<'_> {
             // The usual case.
             let (mut records, mut bytes) = (Vec::with_capacity(1), 0);
             for key in info.keys() {
-                self.add(&key, &mut records, &mut bytes)?;
+                self.add(key, &mut records, &mut bytes)?;
             }
             let batches = vec![info.clone()];
             return Ok(Some(Part { since: follower.position, scope: Scope::Whole, batches, records }));
         }
         // Only looked up by key: the order of this map is never used.
-        let mut last: HashMap<Bytes, usize, xxhash_rust::xxh3::Xxh3DefaultBuilder> = HashMap::default();
+        let mut last: HashMap<&[u8], usize, FxBuildHasher> = HashMap::default();
         for (number, info) in since.clone().enumerate() {
             last.extend(info.keys().map(|key| (key, number)));
         }
@@ -334,7 +313,7 @@ impl Source<'_> {
         // every key that it contains.
         let (mut open, mut end) = (0, None);
         for key in &follower.diverged {
-            open = open.max(last.remove(key).unwrap_or(0));
+            open = open.max(last.remove(&**key).unwrap_or(0));
             self.add(key, &mut records, &mut bytes)?;
         }
         if bytes > bytes_max && records.len() > 1 {
@@ -342,9 +321,9 @@ impl Source<'_> {
         }
         for (number, info) in since.enumerate() {
             for key in info.keys() {
-                if let Some(last) = last.remove(&key) {
+                if let Some(last) = last.remove(key) {
                     open = open.max(last);
-                    self.add(&key, &mut records, &mut bytes)?;
+                    self.add(key, &mut records, &mut bytes)?;
                 }
             }
             bytes += backlog::bytes_of(info);
@@ -380,9 +359,9 @@ impl Source<'_> {
                 let scope = Scope::Copy { to: Some(from.clone()), from };
                 return Ok(Part { since, scope, batches, records });
             }
-            for key in info.keys().filter(|key| *key < from) {
-                if changed.insert(key.clone()) {
-                    self.add(&key, &mut records, &mut bytes)?;
+            for key in info.keys().filter(|key| **key < *from) {
+                if changed.insert(key) {
+                    self.add(key, &mut records, &mut bytes)?;
                 }
             }
             bytes += backlog::bytes_of(info);
@@ -409,34 +388,4 @@ impl Source<'_> {
 /// The approximate size of a record in a message.
 fn bytes_of((key, record): &(Bytes, Option<Bytes>)) -> usize {
     backlog::RECORD_BYTES + key.len() + record.as_ref().map_or(0, Bytes::len)
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-    use ringkeep_base::Env;
-    use ringkeep_base::ids::{BucketId, PartitionId};
-    use ringkeep_base::settings::Durability;
-    use ringkeep_storage::{MemoryDisk, MemoryEngine};
-
-    #[tokio::test]
-    async fn shards_that_change_at_the_same_time_share_a_message() {
-        let env = Env::system(tokio::runtime::Handle::current()).unwrap();
-        let engine = MemoryEngine::open(&MemoryDisk::new(), Durability::Sync).unwrap();
-        let shard = |partition| {
-            let id = ShardId { partition: PartitionId(partition), bucket: BucketId(1) };
-            Arc::new(Shard::load(id, &engine).unwrap())
-        };
-        let (channel, (sender, taken)) = (Arc::new(Channel::default()), tokio::sync::oneshot::channel());
-        let taking = Arc::clone(&channel);
-        env.spawn(async move { sender.send(taking.take(UPDATES_MAX).await.len()).unwrap() });
-        // The other task waits for the first shard afterwards.
-        for _ in 0..4 {
-            tokio::task::yield_now().await;
-        }
-        channel.push(shard(1), Term::default());
-        let second = shard(2);
-        env.spawn(async move { channel.push(second, Term::default()) });
-        assert_eq!(taken.await.unwrap(), 2);
-    }
 }

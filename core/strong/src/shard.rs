@@ -15,11 +15,14 @@ use super::record::Record;
 use ringkeep_base::error::{Error, ErrorKind, Result};
 use ringkeep_base::ids::Epoch;
 use ringkeep_base::planted::{self, Bug};
+use ringkeep_base::settings::Durability;
 use ringkeep_storage::engine::{Batch, Engine, Lsn};
 use ringkeep_storage::key::after;
 use ringkeep_wire::strong::{
     Ballot, BatchInfo, Position, ReplicaState, Scope, ShardId, Term, Update, Updated, Vote,
 };
+
+mod following;
 
 /// A replica of one shard.
 #[derive(Debug)]
@@ -211,7 +214,8 @@ impl Shard {
         Ok(vote)
     }
 
-    /// Applies an update from the leader, or answers what this replica lacks.
+    /// Applies an update from the leader, or answers what this replica lacks. `epoch` looks up the last
+    /// change of the shard's owners.
     ///
     /// # Errors
     /// Errors from the storage engine. Nothing was applied then, or the disk has failed
@@ -219,14 +223,15 @@ impl Shard {
     pub(crate) fn update(
         &self,
         update: &Update,
-        epoch: Epoch,
+        epoch: impl FnOnce() -> Result<Epoch>,
         engine: &dyn Engine,
     ) -> Result<Answer<Updated>> {
         let mut state = self.writable()?;
         // A replica without batches may have confirmed that the shard is unused, so it refuses leaders from
         // before the last change of the owners. Others follow such a leader until the next one is elected.
+        // The lookup happens under the lock, because another thread may just have given that confirmation.
         let unused = state.backlog.position() == Position::default();
-        let least = Term { epoch: if unused { epoch } else { Epoch::default() }, ..Term::default() };
+        let least = Term { epoch: if unused { epoch()? } else { Epoch::default() }, ..Term::default() };
         let promised = state.notes.promised.max(least);
         if update.term < promised && !planted::is(Bug::FollowsOldLeaders) {
             return Ok(Answer::now(Updated::Refused { promised }));
@@ -305,125 +310,6 @@ impl State {
         Ok(())
     }
 
-    fn follow(&mut self, id: ShardId, update: &Update, engine: &dyn Engine) -> Result<Updated> {
-        let position = self.backlog.position();
-        let has_it = position.term == update.term && position.version >= update.version;
-        match self.notes.replica_state {
-            ReplicaState::Incomplete => return Ok(Updated::Behind { ends: Vec::new() }),
-            ReplicaState::Whole if has_it => return Ok(Updated::Done),
-            _ => {}
-        }
-        let checked = self.check(update);
-        if checked != Updated::Done {
-            return Ok(checked);
-        }
-        let mut batch = Batch::new();
-        // The leader has every committed batch. A replica that has caught up with it lacks nothing.
-        let replica_state = if update.latest { ReplicaState::Whole } else { self.notes.replica_state };
-        let notes = Notes { replica_state, ..self.notes };
-        if self.notes != notes {
-            batch.put(keys::notes(id), notes.encode());
-        }
-        self.apply(id, update, batch, engine)?;
-        self.notes = notes;
-        Ok(if replica_state == ReplicaState::Doubted { Updated::Doubted } else { Updated::Done })
-    }
-
-    /// Whether an update can be applied to the state of this replica.
-    fn check(&self, update: &Update) -> Updated {
-        if planted::is(Bug::SkipsBatches) && self.backlog.since(update.since).is_none() {
-            return Updated::Done;
-        }
-        let Some(later) = self.backlog.since(update.since) else {
-            return Updated::Behind { ends: self.backlog.ends() };
-        };
-        let brought = |key: &Bytes| update.records.iter().any(|(brought, _)| brought == key);
-        let mut keys: Vec<Bytes> = later.flat_map(BatchInfo::keys).filter(|key| !brought(key)).collect();
-        keys.sort_unstable();
-        keys.dedup();
-        if keys.is_empty() || planted::is(Bug::DivergedKeysStay) {
-            Updated::Done
-        } else {
-            Updated::Diverged { keys }
-        }
-    }
-
-    /// Stores the records and batches of an update that passed `check`. Removes the batches that it replaces.
-    fn apply(&mut self, id: ShardId, update: &Update, mut batch: Batch, engine: &dyn Engine) -> Result<()> {
-        let generation = self.notes.generation;
-        let taken_back = self.backlog.since(update.since).map_or(0, Iterator::count) as u64;
-        let first = self.backlog.next() - taken_back;
-        let count = update.batches.len() as u64;
-        for number in first + count..self.backlog.next() {
-            batch.delete(keys::batch(id, generation, number));
-        }
-        put_update(id, generation, first, update, &mut batch);
-        let frees = update.records.iter().all(|(_, record)| record.is_none());
-        let lsn = engine.apply(if frees { batch.freeing_space() } else { batch })?;
-        self.backlog.truncate(update.since);
-        self.extended(update, lsn);
-        Ok(())
-    }
-
-    /// Adds an update to a batch if it only extends the log of this replica, and needs space on the disk.
-    pub(crate) fn extend(&self, id: ShardId, update: &Update, epoch: Epoch, batch: &mut Batch) -> bool {
-        let position = self.backlog.position();
-        let extends = !self.dropped
-            && self.notes.replica_state == ReplicaState::Whole
-            && update.scope == Scope::Whole
-            && update.term == self.notes.promised
-            && update.term.epoch >= epoch
-            && update.since == position
-            && update.version > position.version
-            && update.records.iter().any(|(_, record)| record.is_some());
-        if extends {
-            put_update(id, self.notes.generation, self.backlog.next(), update, batch);
-        }
-        extends
-    }
-
-    /// Records that an update is stored.
-    pub(crate) fn extended(&mut self, update: &Update, lsn: Lsn) {
-        self.written = Some(lsn);
-        // The next leader sweeps the shard to find out when these values expire.
-        self.due_ms = 0;
-        update.batches.iter().for_each(|info| self.backlog.push(info.detached()));
-        self.backlog.trim(None);
-    }
-
-    /// Stores the next page of a full copy.
-    fn copy(
-        &mut self,
-        id: ShardId,
-        update: &Update,
-        from: &Bytes,
-        to: Option<&Bytes>,
-        engine: &dyn Engine,
-    ) -> Result<Updated> {
-        if from.is_empty() {
-            let generation = keys::new_generation(engine);
-            // An interrupted copy may have left some data.
-            keys::drop_generations(id, Some(self.notes.generation), generation, engine)?;
-            let backlog = Backlog::after(update.since);
-            self.copying = Some(Copying { generation, term: update.term, backlog, to: Some(Bytes::new()) });
-        }
-        let fits = |copying: &&mut Copying| {
-            copying.term == update.term
-                && copying.to.as_ref() == Some(from)
-                && copying.backlog.position() == update.since
-        };
-        let Some(copying) = self.copying.as_mut().filter(fits) else {
-            return Ok(Updated::Behind { ends: self.backlog.ends() });
-        };
-        let mut batch = Batch::new();
-        put_update(id, copying.generation, copying.backlog.next(), update, &mut batch);
-        self.written = Some(engine.apply(batch)?);
-        update.batches.iter().for_each(|info| copying.backlog.push(info.detached()));
-        copying.backlog.trim(None);
-        copying.to = to.cloned();
-        Ok(Updated::Done)
-    }
-
     /// Stores a batch that this node creates as the leader: the changed records, and the entry in
     /// the backlog.
     ///
@@ -441,17 +327,17 @@ impl State {
         for (key, record) in changes {
             self.note_expiry(record.as_ref());
             frees &= record.is_none();
-            let key = keys::record(id, generation, &key);
-            match record {
-                Some(record) => batch.put(key, record.encode()),
-                None => batch.delete(key),
-            }
+            keys::put_record(&mut batch, id, generation, &key, record.as_ref().map(Record::encode));
         }
-        let number = self.backlog.next();
-        batch.put(keys::batch(id, generation, number), backlog::encode(number, &info));
+        keys::put_entry(&mut batch, id, generation, self.backlog.next(), &info);
         // A full disk still accepts deletes. The batch entry overwrites an old one, so it needs no
         // new space.
-        let lsn = engine.apply(if frees { batch.freeing_space() } else { batch })?;
+        let batch = if frees { batch.freeing_space() } else { batch };
+        // No request is answered before the next message to a follower, or before the next sync. Both write
+        // the buffer.
+        let has_followers = self.leading.as_mut().is_some_and(|leading| !leading.followers().is_empty());
+        let is_buffered = has_followers || engine.durability() == Durability::Sync;
+        let lsn = engine.apply(if is_buffered { batch.buffered() } else { batch })?;
         self.backlog.push(info);
         self.backlog.trim(self.leading.as_ref().and_then(Leading::backlog_needed));
         Ok(lsn)
@@ -482,23 +368,6 @@ impl State {
 pub(crate) fn has_space(engine: &dyn Engine) -> bool {
     let stats = engine.stats();
     !stats.is_full && !stats.is_failing && !engine.is_hanging()
-}
-
-/// Adds the records and batches of an update to an engine batch. `first` is the number of its first
-/// shard batch.
-fn put_update(id: ShardId, generation: u64, first: u64, update: &Update, batch: &mut Batch) {
-    for (key, record) in &update.records {
-        let key = keys::record(id, generation, key);
-        match record {
-            Some(record) => batch.put(key, record.clone()),
-            None => batch.delete(key),
-        }
-    }
-    let count = update.batches.len();
-    let skipped = count.saturating_sub(backlog::STORED);
-    for (number, info) in (first..).zip(&update.batches).skip(skipped) {
-        batch.put(keys::batch(id, generation, number), backlog::encode(number, info));
-    }
 }
 
 #[cfg(test)]

@@ -11,6 +11,10 @@ fn term(round: u32) -> Term {
     Term { epoch: Epoch::default(), round, leader: NodeNumber(round) }
 }
 
+fn first_epoch() -> Result<Epoch> {
+    Ok(Epoch::default())
+}
+
 fn at(version: u64) -> Position {
     Position { term: term(1), version: Time(version) }
 }
@@ -41,7 +45,7 @@ fn update(shard: &Shard, since: Position, version: u64, scope: Scope) -> Update 
 fn copied() -> (Shard, MemoryEngine) {
     let (shard, engine) = empty();
     let update = update(&shard, at(4), 5, Scope::Copy { from: Bytes::new(), to: None });
-    assert_eq!(shard.update(&update, Epoch::default(), &engine).unwrap().value, Updated::Done);
+    assert_eq!(shard.update(&update, first_epoch, &engine).unwrap().value, Updated::Done);
     (shard, engine)
 }
 
@@ -63,11 +67,11 @@ fn a_replica_on_disk_can_be_copied_and_deleted_again_and_again() {
         // The first copy ends after one page. The leader begins again.
         for to in [Some(Bytes::from_static(b"m")), None] {
             let page = update(&shard, at(version), version + 1, Scope::Copy { from: Bytes::new(), to });
-            assert_eq!(shard.update(&page, Epoch::default(), &engine).unwrap().value, Updated::Done);
+            assert_eq!(shard.update(&page, first_epoch, &engine).unwrap().value, Updated::Done);
         }
         assert_eq!(shard.adopt(term(1), &engine).unwrap().value, Updated::Done);
         let next = update(&shard, at(version + 1), version + 2, Scope::Whole);
-        assert_eq!(shard.update(&next, Epoch::default(), &engine).unwrap().value, Updated::Done);
+        assert_eq!(shard.update(&next, first_epoch, &engine).unwrap().value, Updated::Done);
     }
     assert_eq!(Shard::load(id, &engine).unwrap().state.lock().backlog.position(), at(9));
     for _ in 0..2 {
@@ -75,7 +79,7 @@ fn a_replica_on_disk_can_be_copied_and_deleted_again_and_again() {
         let shard = Shard::load(id, &engine).unwrap();
         assert_eq!(shard.state.lock().backlog.position(), Position::default());
         let first = update(&shard, Position::default(), 5, Scope::Whole);
-        assert_eq!(shard.update(&first, Epoch::default(), &engine).unwrap().value, Updated::Done);
+        assert_eq!(shard.update(&first, first_epoch, &engine).unwrap().value, Updated::Done);
     }
 }
 
@@ -107,7 +111,7 @@ fn only_the_latest_position_ends_doubt() {
     let (shard, engine) = empty();
     shard.doubt(ReplicaState::Doubted, &engine).unwrap();
     let part = Update { latest: false, ..update(&shard, Position::default(), 5, Scope::Whole) };
-    let result = |update| shard.update(update, Epoch::default(), &engine).unwrap().value;
+    let result = |update| shard.update(update, first_epoch, &engine).unwrap().value;
     assert_eq!(result(&part), Updated::Doubted);
     assert_eq!(shard.state.lock().notes.replica_state, ReplicaState::Doubted);
     assert_eq!(result(&update(&shard, at(5), 6, Scope::Whole)), Updated::Done);
@@ -118,8 +122,8 @@ fn only_the_latest_position_ends_doubt() {
 fn a_repeated_update_is_answered_once_the_first_is_on_disk() {
     let (shard, engine) = empty();
     let update = update(&shard, Position::default(), 5, Scope::Whole);
-    let first = shard.update(&update, Epoch::default(), &engine).unwrap();
-    let again = shard.update(&update, Epoch::default(), &engine).unwrap();
+    let first = shard.update(&update, first_epoch, &engine).unwrap();
+    let again = shard.update(&update, first_epoch, &engine).unwrap();
     assert_eq!((again.value, again.stored), (Updated::Done, first.stored));
     assert!(first.stored.is_some());
 }
@@ -131,7 +135,7 @@ fn an_update_is_answered_once_the_vote_for_its_leader_is_on_disk() {
     let ballot = Ballot { epoch, shard: shard.id, term: term(1), position, trial: false };
     let vote = shard.vote(&ballot, epoch, &engine).unwrap();
     let update = update(&shard, position, 5, Scope::Whole);
-    let answer = shard.update(&update, epoch, &engine).unwrap();
+    let answer = shard.update(&update, || Ok(epoch), &engine).unwrap();
     assert!(vote.synced.is_some() && vote.synced == answer.synced);
 }
 
@@ -140,7 +144,7 @@ fn a_deleted_replica_takes_no_update() {
     let (shard, engine) = empty();
     shard.end();
     let update = update(&shard, Position::default(), 5, Scope::Whole);
-    assert!(shard.update(&update, Epoch::default(), &engine).unwrap_err().retryable());
+    assert!(shard.update(&update, first_epoch, &engine).unwrap_err().retryable());
 }
 
 #[test]

@@ -63,7 +63,7 @@ impl Strong {
             let Some(leading) = state.leading.as_ref().filter(|leading| leading.term == term) else {
                 return Ok(None);
             };
-            let expiry_policy = self.expiry_policy(leading);
+            let expiry_policy = self.expiry_policy(leading, self.now());
             if from.is_empty() {
                 (state.due_ms, state.noted_ms) = (0, u64::MAX);
             }

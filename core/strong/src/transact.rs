@@ -2,15 +2,15 @@
 //! then waits until a majority of the owners has stored it. A read waits until a majority has
 //! confirmed the leader, so that it never returns an outdated value.
 
-use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use bytes::Bytes;
 use tokio::sync::oneshot;
+use tokio::time::Instant;
 
 use super::Strong;
 use super::backlog::{RECORD_BYTES, RequestState};
-use super::execute::{Draft, Effect, Rules, execute};
+use super::execute::{Changes, Draft, Effect, Rules, execute};
 use super::leading::Leading;
 use super::record::{ExpiryPolicy, Record};
 use super::shard::{Shard, State};
@@ -59,6 +59,13 @@ pub enum Answer {
     Outcome(Outcome, Time),
     /// Another owner leads the shard, or should lead it.
     Leader(NodeNumber),
+}
+
+/// The time on both clocks. A request reads them once.
+#[derive(Clone, Copy, Debug)]
+pub(crate) struct Now {
+    instant: Instant,
+    unix_ms: u64,
 }
 
 /// The state of a transaction after the leader has executed it on its own replica.
@@ -130,8 +137,9 @@ impl Strong {
         let mut guard = shard.state.lock();
         let state = &mut *guard;
         // The client may have seen a version that an earlier leader issued with a wrong clock.
-        let ahead_ms = request.seen.unix_ms().saturating_sub(self.deps.env.unix_ms());
-        let known = state.backlog.position().version.max(self.deps.hlc.read(self.deps.env.unix_ms()));
+        let now = self.now();
+        let ahead_ms = request.seen.unix_ms().saturating_sub(now.unix_ms);
+        let known = state.backlog.position().version.max(self.deps.hlc.read(now.unix_ms));
         if ahead_ms > self.limits.clock_skew_max_ms && request.seen > known {
             let text = format!("the client's clock is {ahead_ms} ms ahead of this node's");
             return Err(Error::new(ErrorKind::ClockSkew, text));
@@ -141,13 +149,16 @@ impl Strong {
         let epoch = topology.changed_for(shard.id.partition, bucket);
         let leads = |leading: &&Leading| !request.steps.is_empty() || leading.term.epoch == epoch;
         let Some(leading) = state.leading.as_ref().filter(leads) else { return Ok(Started::Follows) };
-        let writes = request.steps.iter().any(Step::writes);
+        let (expiry_policy, writes) =
+            (self.expiry_policy(leading, now), request.steps.iter().any(Step::writes));
+        if let (Some(leading), []) = (&mut state.leading, request.steps) {
+            leading.probe();
+        }
         // Requests without an id are never retried.
         let identified = writes && request.id != RequestId::default();
         if identified && let Some(known) = Self::recognise(state, request)? {
-            return Ok(self.wait(shard, state, Ok(known), None));
+            return Ok(self.wait(shard, state, Ok(known), None, now));
         }
-        let expiry_policy = self.expiry_policy(leading);
         let rules = Rules {
             ttl_ms: bucket.ttl_ms,
             value_bytes_max: self.limits.value_bytes_max,
@@ -160,7 +171,7 @@ impl Strong {
         let effect = match effect.and_then(|effect| self.check_size(effect)) {
             // The error depends on what was read, so it needs the same confirmation as a read.
             Err(error) if error.kind() == ErrorKind::InvalidArgument => {
-                return Ok(self.wait_to_read(shard, state, Err(error)));
+                return Ok(self.wait_to_read(shard, state, Err(error), now));
             }
             effect => effect?,
         };
@@ -168,18 +179,19 @@ impl Strong {
             Effect::Done { results, changes } => (Outcome::Done { version: None, results }, changes),
             Effect::Refused { step, found, changes } => (Outcome::Refused { step, found }, changes),
         };
-        if changes.is_empty() && (!(writes && request.again) || planted::is(Bug::ForgetsRefusals)) {
-            return Ok(self.wait_to_read(shard, state, Ok(outcome)));
+        if changes.0.is_empty() && (!(writes && request.again) || planted::is(Bug::ForgetsRefusals)) {
+            return Ok(self.wait_to_read(shard, state, Ok(outcome), now));
         }
         let floor = state.backlog.position().version.max(request.seen);
         let version = match self.next_version(floor) {
             Ok(version) => version,
             Err(needed) => return Ok(Started::Lease(needed.0)),
         };
-        date(&mut outcome, version, changes.is_empty() && !request.cancels());
-        let kept = if identified { Some((request.id, kept(request, &outcome))) } else { None };
-        let written = self.write(shard.id, state, version, changes, kept.as_ref())?;
-        Ok(self.wait(shard, state, Ok(outcome), Some(written)))
+        date(&mut outcome, version, changes.0.is_empty() && !request.cancels());
+        let kept = identified.then(|| kept(request, &outcome));
+        let kept = kept.as_deref().map(|outcome| (request.id, outcome));
+        let written = self.write(shard.id, state, version, changes, kept)?;
+        Ok(self.wait(shard, state, Ok(outcome), Some(written), now))
     }
 
     /// A version after `floor`. The node's clock does not adopt `floor`, which may come from a wrong clock.
@@ -191,11 +203,11 @@ impl Strong {
     /// Refuses changes that would not fit into a message to the other owners. A single value always does.
     fn check_size(&self, effect: Effect) -> Result<Effect> {
         let (Effect::Done { changes, .. } | Effect::Refused { changes, .. }) = &effect;
-        let size = |(key, draft): (&Bytes, &Option<Draft>)| {
+        let size = |(key, draft): &(Bytes, Option<Draft>)| {
             RECORD_BYTES + key.len() + draft.as_ref().map_or(0, |draft| draft.value.len())
         };
-        let (bytes, most) = (changes.iter().map(size).sum::<usize>(), self.limits.update_bytes_max);
-        if changes.len() > 1 && bytes > most {
+        let (bytes, most) = (changes.0.iter().map(size).sum::<usize>(), self.limits.update_bytes_max);
+        if changes.0.len() > 1 && bytes > most {
             let text = format!("the transaction writes {bytes} bytes; the limit is {most}");
             return Err(Error::invalid(text));
         }
@@ -208,11 +220,12 @@ impl Strong {
         shard: &Arc<Shard>,
         state: &mut State,
         outcome: Result<Outcome>,
+        now: Now,
     ) -> Started {
         if let Some(leading) = &mut state.leading {
             leading.draw();
         }
-        self.wait(shard, state, outcome, None)
+        self.wait(shard, state, outcome, None, now)
     }
 
     /// The outcome of an earlier attempt of this request, if there was one.
@@ -241,13 +254,13 @@ impl Strong {
         id: ShardId,
         state: &mut State,
         version: Time,
-        changes: BTreeMap<Bytes, Option<Draft>>,
-        request: Option<&(RequestId, Bytes)>,
+        changes: Changes,
+        request: Option<(RequestId, &[u8])>,
     ) -> Result<(Lsn, Position)> {
         let position = Position { term: state.notes.promised, version };
-        let info = BatchInfo::new(position, changes.keys(), request);
+        let info = BatchInfo::new(position, changes.0.iter().map(|(key, _)| key), request);
         let record = |Draft { expiry, value }| Record { version, expiry, value };
-        let changes = changes.into_iter().map(|(key, draft)| (key, draft.map(record)));
+        let changes = changes.0.into_iter().map(|(key, draft)| (key, draft.map(record)));
         let before_ms = state.next_expiry_ms();
         let stored = state.lead(id, info, changes, self.engine());
         if state.next_expiry_ms() < before_ms {
@@ -284,14 +297,15 @@ impl Strong {
         state: &mut State,
         outcome: Result<Outcome>,
         written: Option<(Lsn, Position)>,
+        now: Now,
     ) -> Started {
         let version = state.backlog.position().version;
-        let now = self.deps.hlc.read(self.deps.env.unix_ms()).max(version);
+        let (since, now) = (now.instant, self.deps.hlc.read(now.unix_ms).max(version));
         let Some(leading) = &mut state.leading else { return Started::Follows };
         if leading.is_settled(version) {
             return Started::Done(outcome, now);
         }
-        let settled = leading.wait(version, self.deps.env.now());
+        let settled = leading.wait(version, since);
         self.notify(shard, leading);
         let written = written.filter(|_| self.engine().durability() == Durability::Sync);
         Started::Waiting { outcome, now, settled, written }
@@ -362,10 +376,14 @@ impl Strong {
         Ok(())
     }
 
-    pub(crate) fn expiry_policy(&self, leading: &Leading) -> ExpiryPolicy {
-        let led = self.deps.env.now().saturating_duration_since(leading.began);
+    pub(crate) fn now(&self) -> Now {
+        Now { instant: self.deps.env.now(), unix_ms: self.deps.env.unix_ms() }
+    }
+
+    pub(crate) fn expiry_policy(&self, leading: &Leading, now: Now) -> ExpiryPolicy {
+        let led = now.instant.saturating_duration_since(leading.began);
         ExpiryPolicy {
-            now_ms: self.deps.env.unix_ms(),
+            now_ms: now.unix_ms,
             first: leading.first,
             led_ms: u64::try_from(led.as_millis()).unwrap_or(u64::MAX),
             skew_ms: self.limits.clock_skew_max_ms,
@@ -404,7 +422,7 @@ fn date(outcome: &mut Outcome, batch: Time, unchanged: bool) {
 
 /// Encodes an outcome for later retries. If it is too large, only the fact that the request was
 /// executed is kept, or `Unknown`.
-fn kept(request: &Transaction<'_>, outcome: &Outcome) -> Bytes {
+fn kept(request: &Transaction<'_>, outcome: &Outcome) -> Vec<u8> {
     if request.cancels() {
         // A canceled attempt is refused if it arrives late.
         return Outcome::Refused { step: 0, found: None }.encode();
@@ -412,7 +430,7 @@ fn kept(request: &Transaction<'_>, outcome: &Outcome) -> Bytes {
     let bytes = outcome.encode();
     match outcome {
         _ if bytes.len() <= OUTCOME_BYTES_MAX => bytes,
-        Outcome::Done { .. } => Bytes::new(),
+        Outcome::Done { .. } => Vec::new(),
         _ => Outcome::Unknown.encode(),
     }
 }

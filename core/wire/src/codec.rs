@@ -24,10 +24,10 @@ impl Reader {
     }
 
     /// Reads a value, and also returns its encoded bytes.
-    pub(super) fn spanned<T>(&mut self, read: impl FnOnce(&mut Self) -> Result<T>) -> Result<(T, Bytes)> {
+    pub(super) fn spanned<T>(&mut self, read: impl FnOnce(&mut Self) -> Result<T>) -> Result<(T, &[u8])> {
         let start = self.at;
         let value = read(self)?;
-        Ok((value, self.body.slice(start..self.at)))
+        Ok((value, self.body.get(start..self.at).unwrap_or_default()))
     }
 
     fn fixed<const N: usize>(&mut self) -> Result<[u8; N]> {

@@ -2,11 +2,13 @@
 //! owners of a shard. A shard is the part of a bucket in one partition. Its leader orders all
 //! changes, and the other owners apply them in that order. docs/FORMATS.md has the layouts.
 
-use bytes::{BufMut, Bytes};
+use bytes::{Buf, BufMut, Bytes};
+use smallvec::SmallVec;
 
 use super::codec::{Reader, flag, put_epoch, put_length, put_long_bytes, put_short_bytes, read_flags};
 use super::merkle::{put_count, read_list};
 use super::message::{EMPTY, KEY_BYTES_MAX};
+use super::scratch::with_scratch;
 use ringkeep_base::error::{Error, Result};
 use ringkeep_base::ids::{BucketId, Epoch, NodeNumber, PartitionId, Time};
 
@@ -17,6 +19,10 @@ pub const UPDATE_PARTS_MAX: usize = 1 << 16;
 
 /// Bytes of a log entry without keys and request.
 const INFO_BYTES_MIN: usize = 33;
+/// Bytes of a log entry before its keys: the position and their number.
+const INFO_HEAD_BYTES: usize = 32;
+/// Bytes of a request in a log entry before its outcome: a flag, the id and a length.
+const REQUEST_HEAD_BYTES: usize = 21;
 
 /// Identifies a shard: the part of a strong bucket in one partition. Each of its owners has one
 /// replica.
@@ -55,7 +61,8 @@ pub struct Position {
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct BatchInfo {
     position: Position,
-    encoded: Bytes,
+    /// The entry of one short key needs no allocation.
+    encoded: SmallVec<[u8; 112]>,
 }
 
 /// Whether an update extends a replica's log or is part of a full copy.
@@ -212,21 +219,20 @@ impl BatchInfo {
     #[must_use]
     pub fn new<'a>(
         position: Position,
-        keys: impl ExactSizeIterator<Item = &'a Bytes> + Clone,
-        request: Option<&(RequestId, Bytes)>,
+        keys: impl ExactSizeIterator<Item = &'a Bytes>,
+        request: Option<(RequestId, &[u8])>,
     ) -> Self {
-        let key_bytes = keys.clone().map(|key| 2 + key.len()).sum::<usize>();
-        let request_bytes = request.map_or(0, |(_, outcome)| 20 + outcome.len());
-        let mut out = Vec::with_capacity(INFO_BYTES_MIN + key_bytes + request_bytes);
-        position.put(&mut out);
-        put_count(&mut out, keys.len());
-        keys.for_each(|key| put_short_bytes(&mut out, key));
-        out.put_u8(u8::from(request.is_some()));
-        if let Some((id, outcome)) = request {
-            id.put(&mut out);
-            put_long_bytes(&mut out, outcome);
-        }
-        Self { position, encoded: out.into() }
+        with_scratch(|out| {
+            position.put(out);
+            put_count(out, keys.len());
+            keys.for_each(|key| put_short_bytes(out, key));
+            out.put_u8(u8::from(request.is_some()));
+            if let Some((id, outcome)) = request {
+                id.put(out);
+                put_long_bytes(out, outcome);
+            }
+            Self { position, encoded: SmallVec::from_slice(out) }
+        })
     }
 
     /// The log position of the batch.
@@ -236,29 +242,31 @@ impl BatchInfo {
     }
 
     /// The keys that the batch changed.
-    pub fn keys(&self) -> impl Iterator<Item = Bytes> {
-        let mut reader = Reader::new(self.encoded.clone());
-        let count = Position::read(&mut reader).and_then(|_| reader.u32()).unwrap_or_default();
-        (0..count).map_while(move |_| reader.short_bytes(KEY_BYTES_MAX).ok())
+    pub fn keys(&self) -> impl Iterator<Item = &[u8]> {
+        let (head, mut rest) = self.encoded.split_at(INFO_HEAD_BYTES);
+        let count = head.last_chunk().map_or(0, |count| u32::from_le_bytes(*count));
+        (0..count).map_while(move |_| {
+            let (length, after) = rest.split_first_chunk()?;
+            let (key, after) = after.split_at_checked(u16::from_le_bytes(*length).into())?;
+            rest = after;
+            Some(key)
+        })
     }
 
     /// The request that created the batch, with its encoded outcome. The outcome is empty if it was too large
     /// to keep.
     #[must_use]
-    pub fn request(&self) -> Option<(RequestId, Bytes)> {
-        Self::parse(&mut Reader::new(self.encoded.clone())).ok()?.1
+    pub fn request(&self) -> Option<(RequestId, &[u8])> {
+        let start = INFO_HEAD_BYTES + self.keys().map(|key| 2 + key.len()).sum::<usize>();
+        let (head, outcome) = self.encoded.get(start..)?.split_at_checked(REQUEST_HEAD_BYTES)?;
+        let mut id = head.get(1..)?;
+        Some((RequestId { client: id.get_u64_le(), slot: id.get_u32_le(), number: id.get_u32_le() }, outcome))
     }
 
     /// The encoded entry. Messages and the disk use the same layout.
     #[must_use]
-    pub fn encoded(&self) -> &Bytes {
+    pub fn encoded(&self) -> &[u8] {
         &self.encoded
-    }
-
-    /// A copy that does not keep the network message in memory from which this entry was decoded.
-    #[must_use]
-    pub fn detached(&self) -> Self {
-        Self { position: self.position, encoded: Bytes::copy_from_slice(&self.encoded) }
     }
 
     /// Decodes an entry.
@@ -273,18 +281,19 @@ impl BatchInfo {
     }
 
     fn read(reader: &mut Reader) -> Result<Self> {
-        let ((position, _), encoded) = reader.spanned(Self::parse)?;
-        Ok(Self { position, encoded })
+        let (position, encoded) = reader.spanned(Self::check)?;
+        Ok(Self { position, encoded: SmallVec::from_slice(encoded) })
     }
 
-    fn parse(reader: &mut Reader) -> Result<(Position, Option<(RequestId, Bytes)>)> {
+    /// Reads past an entry, so that the other methods can rely on its layout. Returns its position.
+    fn check(reader: &mut Reader) -> Result<Position> {
         let position = Position::read(reader)?;
         read_list(reader, UPDATE_PARTS_MAX, 2, |reader| reader.short_bytes(KEY_BYTES_MAX).map(drop))?;
-        let request = match reader.bool()? {
-            true => Some((RequestId::read(reader)?, reader.long_bytes(usize::MAX)?)),
-            false => None,
-        };
-        Ok((position, request))
+        if reader.bool()? {
+            RequestId::read(reader)?;
+            reader.long_bytes(usize::MAX)?;
+        }
+        Ok(position)
     }
 }
 

@@ -256,11 +256,12 @@ pub(super) fn read_steps(reader: &mut Reader) -> Result<Vec<Step>> {
 impl Outcome {
     /// Encodes the outcome for storage in the replicas.
     #[must_use]
-    pub fn encode(&self) -> Bytes {
-        let mut bytes = Vec::new();
+    pub fn encode(&self) -> Vec<u8> {
+        // Enough for a put or a counter.
+        let mut bytes = Vec::with_capacity(64);
         let last = self.put(&mut bytes);
         bytes.extend_from_slice(last);
-        bytes.into()
+        bytes
     }
 
     /// Decodes the output of `encode`.

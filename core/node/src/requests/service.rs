@@ -38,7 +38,7 @@ impl Handler for Service {
             let answer = async move {
                 core.answer_transaction(&request, from_member).await.unwrap_or_else(Response::Failed)
             };
-            return Box::pin(answer.instrument(span));
+            return boxed(answer, span);
         }
         let answer = async move {
             match core.answer(request, &peer).await {
@@ -46,7 +46,7 @@ impl Handler for Service {
                 Err(error) => Response::Failed(error),
             }
         };
-        Box::pin(answer.instrument(span))
+        boxed(answer, span)
     }
 
     fn overloaded(&self, kind: Kind) -> Option<Arc<Prepared>> {
@@ -80,6 +80,14 @@ impl Handler for Service {
         let topology = self.core.upgrade()?.topology.current()?;
         topology.buckets.get(&bucket).map(|settings| settings.name.clone())
     }
+}
+
+/// Boxes the future of a request. Without a span, it is small enough for the allocator's fast path.
+fn boxed(
+    answer: impl Future<Output = Response> + Send + 'static,
+    span: Span,
+) -> BoxFuture<'static, Response> {
+    if span.is_disabled() { Box::pin(answer) } else { Box::pin(answer.instrument(span)) }
 }
 
 /// Whether a node coordinates this kind of request for others.
@@ -121,7 +129,7 @@ impl NodeCore {
             Request::Apply { route, key, captured, record } => {
                 self.topology.catch_up(route.epoch).await;
                 self.handshakes.check_sender(from_member, self.handshakes.speaker(hello))?;
-                self.replicas.apply(route, &key, captured, &record).await
+                Box::pin(self.replicas.apply(route, &key, captured, &record)).await
             }
             Request::Fetch { route, key, full } => {
                 self.topology.catch_up(route.epoch).await;

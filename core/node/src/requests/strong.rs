@@ -53,8 +53,10 @@ impl NodeCore {
             Box::pin(self.agreement.propose(&Change::Seal, request.deadline)).await?;
         }
         let answer = |message: Request| -> BoxFuture<'_, Result<Response>> {
-            let core = Arc::clone(self);
-            Box::pin(async move { Ok(core.transact_here(&message).await.unwrap_or_else(Response::Failed)) })
+            Box::pin(async move {
+                let deadline = self.deadline_of(&message)?;
+                Ok(self.transact_here(&message, &deadline).await.unwrap_or_else(Response::Failed))
+            })
         };
         self.router.transact(request, Some(&LocalReplica { number, answer: &answer })).await
     }
@@ -89,9 +91,17 @@ impl NodeCore {
         self.engine.is_behind() || !request.steps.iter().all(is_in_memory) && self.engine.stats().tables > 0
     }
 
+    /// The deadline of a transaction that arrives now.
+    fn deadline_of(&self, request: &Request) -> Result<Deadline> {
+        match request {
+            Request::Transact { timeout_ms, .. } => Ok(self.limit(*timeout_ms)),
+            _ => Err(Error::invalid("not a transaction")),
+        }
+    }
+
     /// Runs a transaction as an owner of its keys.
-    pub(crate) async fn transact_here(self: &Arc<Self>, request: &Request) -> Result<Response> {
-        let Request::Transact { route, id, again, seen, timeout_ms, steps } = request else {
+    async fn transact_here(&self, request: &Request, deadline: &Deadline) -> Result<Response> {
+        let Request::Transact { route, id, again, seen, steps, .. } = request else {
             return Err(Error::invalid("not a transaction"));
         };
         let (id, again, seen) = (*id, *again, *seen);
@@ -128,8 +138,7 @@ impl NodeCore {
         // other owners have them, too.
         let wrong = if steps.is_empty() { None } else { self.clock.check().err() };
         let steps = if wrong.is_some() { &[][..] } else { steps };
-        let deadline = self.limit(*timeout_ms);
-        let transaction = Transaction { shard, id, again, seen, steps, deadline };
+        let transaction = Transaction { shard, id, again, seen, steps, deadline: *deadline };
         Ok(match (serving.strong.transact(&transaction).await?, wrong) {
             // Retryable, because another owner takes over.
             (Answer::Outcome(..), Some(error)) => {
@@ -202,11 +211,11 @@ impl NodeCore {
         // The bucket may have been created a moment ago.
         self.topology.catch_up_or_refuse(route.epoch).await?;
         if from_member {
-            return self.transact_here(request).await;
+            return self.transact_here(request, &deadline).await;
         }
         let shard = ShardId { partition: route.partition, bucket: route.bucket };
         let leads = self.topology.sealed() && self.serving()?.strong.leads(shard);
-        let here = if leads { Some(self.transact_here(request).await) } else { None };
+        let here = if leads { Some(self.transact_here(request, &deadline).await) } else { None };
         // If this node fails, another owner may be able to lead the shard, for example if this disk is full.
         let tried = match &here {
             Some(Ok(Response::Transacted { .. })) => None,

@@ -429,7 +429,10 @@ impl NodeTopology {
     /// # Errors
     /// `QuorumUnavailable` if the topology could not be fetched.
     pub(crate) async fn catch_up_or_refuse(&self, epoch: Epoch) -> Result<()> {
-        self.catch_up(epoch).await;
+        if !self.is_behind(epoch) {
+            return Ok(());
+        }
+        Box::pin(self.look_for(epoch)).await;
         if self.is_behind(epoch) {
             return Err(Error::new(
                 ErrorKind::QuorumUnavailable,
@@ -440,7 +443,7 @@ impl NodeTopology {
     }
 
     fn is_behind(&self, epoch: Epoch) -> bool {
-        self.current().is_some_and(|topology| topology.epoch < epoch)
+        self.current.look(|current| current.as_ref().is_some_and(|topology| topology.epoch < epoch))
     }
 
     async fn look_for(&self, epoch: Epoch) {

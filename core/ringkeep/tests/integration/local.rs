@@ -250,3 +250,19 @@ async fn a_slow_forwarded_request_is_logged_by_both_members_with_one_id() {
     assert!(lines.len() == 2 && lines[0].contains("coordinated by this node"), "{lines:?}");
     assert!(id(&lines[0]).is_some() && id(&lines[0]) == id(&lines[1]), "{lines:?}");
 }
+
+/// From a kilobyte on, glibc takes its slow path, and first merges all small blocks that are free.
+#[tokio::test]
+async fn the_futures_of_frequent_operations_are_small() {
+    let env = Env::system(tokio::runtime::Handle::current()).unwrap();
+    let node = Node::open(Settings::default(), env.clone()).await.unwrap();
+    let (bucket, deadline) = (node.default_bucket(), env.deadline(Duration::from_secs(1)));
+    let request = ringkeep_client::TransactRequest::new(BucketId(0), Vec::new(), deadline, env.trace());
+    let sizes = [
+        size_of_val(&*bucket.get("k").into_future()),
+        size_of_val(&*bucket.put("k", "v").into_future()),
+        size_of_val(&*bucket.incr("k", 1).into_future()),
+        size_of_val(&*Arc::clone(node.backend()).transact(request)),
+    ];
+    assert!(sizes.iter().all(|bytes| *bytes <= 1_000), "{sizes:?}");
+}

@@ -41,7 +41,7 @@ fn steps() -> Vec<Step> {
 }
 
 fn batch(version: u64) -> BatchInfo {
-    BatchInfo::new(at(version), [bytes("user:1")].iter(), Some(&(ID, bytes("done"))))
+    BatchInfo::new(at(version), [bytes("user:1")].iter(), Some((ID, b"done")))
 }
 
 fn update(since: Position, scope: Scope) -> Update {

@@ -1,0 +1,107 @@
+//! The queue of shards that have an update for one peer. Each message takes all of them, so the number of
+//! messages does not grow with the load.
+
+use std::collections::VecDeque;
+use std::sync::Arc;
+
+use parking_lot::Mutex;
+use tokio::sync::Notify;
+
+use super::shard::Shard;
+use ringkeep_wire::strong::Term;
+
+/// The queues for each peer. A message is answered as a whole, so slow updates must not share one with others.
+#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
+pub(crate) enum Lane {
+    /// Recent changes. Requests wait for them.
+    Changes,
+    /// The first updates of a leader. The follower syncs its promise to follow the term before it answers.
+    Promises,
+    /// Full copies of shards, one page in each message.
+    Copies,
+}
+
+/// A shard, and the term in which this node leads it. Entries of earlier terms are ignored.
+pub(crate) type Queued = (Arc<Shard>, Term);
+
+/// The queue of shards whose updates are to be sent to one peer.
+#[derive(Debug, Default)]
+pub(crate) struct Channel {
+    shards: Mutex<VecDeque<Queued>>,
+    filled: Notify,
+}
+
+impl Channel {
+    pub(crate) fn push(&self, shard: Arc<Shard>, term: Term) {
+        self.insert(|shards| shards.push_back((shard, term)));
+    }
+
+    /// Puts a shard first, so that its copy is completed before the next one begins.
+    pub(crate) fn push_first(&self, shard: Arc<Shard>, term: Term) {
+        self.insert(|shards| shards.push_front((shard, term)));
+    }
+
+    fn insert(&self, push: impl FnOnce(&mut VecDeque<Queued>)) {
+        let mut shards = self.shards.lock();
+        push(&mut shards);
+        let first = shards.len() == 1;
+        drop(shards);
+        // A sender takes all shards at once, so wake only one.
+        if first {
+            self.filled.notify_one();
+        }
+    }
+
+    /// Waits for shards, and takes at most this many.
+    pub(crate) async fn take(&self, most: usize) -> Vec<Queued> {
+        loop {
+            // Let other tasks that are ready add their shards, because a message costs far more than an
+            // update in it.
+            tokio::task::yield_now().await;
+            let taken: Vec<_> = {
+                let mut shards = self.shards.lock();
+                let count = shards.len().min(most);
+                let taken = shards.drain(..count).collect();
+                if !shards.is_empty() {
+                    self.filled.notify_one();
+                }
+                taken
+            };
+            if !taken.is_empty() {
+                return taken;
+            }
+            self.filled.notified().await;
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use ringkeep_base::Env;
+    use ringkeep_base::ids::{BucketId, PartitionId};
+    use ringkeep_base::settings::Durability;
+    use ringkeep_storage::{MemoryDisk, MemoryEngine};
+    use ringkeep_wire::strong::ShardId;
+
+    #[tokio::test]
+    async fn shards_that_change_at_the_same_time_share_a_message() {
+        let env = Env::system(tokio::runtime::Handle::current()).unwrap();
+        let engine = MemoryEngine::open(&MemoryDisk::new(), Durability::Sync).unwrap();
+        let shard = |partition| {
+            let id = ShardId { partition: PartitionId(partition), bucket: BucketId(1) };
+            Arc::new(Shard::load(id, &engine).unwrap())
+        };
+        let (channel, (sender, taken)) = (Arc::new(Channel::default()), tokio::sync::oneshot::channel());
+        let taking = Arc::clone(&channel);
+        env.spawn(async move { sender.send(taking.take(usize::MAX).await.len()).unwrap() });
+        // The other task waits for the first shard afterwards.
+        for _ in 0..4 {
+            tokio::task::yield_now().await;
+        }
+        channel.push(shard(1), Term::default());
+        let second = shard(2);
+        env.spawn(async move { channel.push(second, Term::default()) });
+        assert_eq!(taken.await.unwrap(), 2);
+    }
+}
