@@ -155,6 +155,17 @@ pub async fn deletes_by_an_old_context(world: &World) -> Key {
     Key { space: Space::Siblings, number: 0 }
 }
 
+/// Deletes a key without a context, at an owner that has missed its value. Returns the key.
+pub async fn delete_at_an_owner_without_the_value(world: &World) -> Key {
+    let key = Key { space: Space::Siblings, number: 0 };
+    world.cluster.apply(&Fault::Cut { from: 1, to: 0 });
+    write(world, 1, Action::PutBlind(key)).await;
+    world.cluster.apply(&Fault::Heal);
+    write(world, 0, Action::DeleteBlind(key)).await;
+    world.settle().await;
+    key
+}
+
 /// Delivers a write to one owner only after a delete that covers it, but within the maximum age of a record.
 pub async fn late_record(world: &World) -> Key {
     let key = key_where(world, Space::Siblings, |owners| owners.first() == Some(&1));

@@ -303,11 +303,8 @@ fn a_new_owner_has_a_complete_copy_of_a_strong_shard_before_a_former_one_deletes
             world.env.sleep(Duration::from_millis(10)).await;
         }
         (0..MACHINE).for_each(|machine| cluster.apply(&Fault::Kill { node: machine }));
-        let me = node.topology().and_then(|topology| Some(number(&topology)?.0));
         let mut owned = 0;
-        for key in
-            (0..1_000).map(key).filter(|key| me.is_some_and(|me| owners(&node, "jobs", key).contains(&me)))
-        {
+        for key in (0..1_000).map(key).filter(|key| owners(&node, "jobs", key).contains(&MACHINE)) {
             let found = node.bucket("jobs").get(key.clone()).consistency(Consistency::One).await;
             assert!(matches!(found, Ok(Some(_))), "{key}: {found:?}");
             owned += 1;

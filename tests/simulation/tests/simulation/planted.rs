@@ -7,6 +7,7 @@ use ringkeep_base::settings::Durability;
 use ringkeep_simulation::checkers::check;
 use ringkeep_simulation::cluster::Plan;
 use ringkeep_simulation::run::converged;
+use ringkeep_simulation::workload::Action;
 use ringkeep_simulation::{Scale, World, run, scenes};
 
 use super::seeds::{number, on_all_threads};
@@ -18,12 +19,11 @@ const COMES_BACK: &str = "superseded and deleted values do not come back";
 const PILES_UP: &str = "siblings that no reader sees do not pile up";
 
 /// The bugs that random faults reveal, each with the promise that it breaks.
-const BUGS: [(Bug, &str); 11] = [
+const BUGS: [(Bug, &str); 10] = [
     (Bug::AckBeforeQuorum, GOES_BACK),
     (Bug::ForgetfulCopyCounts, GOES_BACK),
     (Bug::NoWriteBack, GOES_BACK),
     (Bug::ScansRepairNothing, GOES_BACK),
-    (Bug::DeleteCoversOwnCopy, COMES_BACK),
     (Bug::MergeDropsSibling, "no acked write is lost"),
     (Bug::ReceiptCoversRecord, "a sibling leaves only if a later write's context covers it"),
     (Bug::TreeMissesMerge, "a Merkle tree is what its copy holds"),
@@ -94,6 +94,15 @@ fn is_caught_in(nodes: u32, bug: Bug, scene: &impl AsyncFn(&World)) {
     let found = broken(Some(bug));
     assert!(found.iter().any(|violation| violation.promise == COMES_BACK), "{found:?}");
     assert_eq!(broken(None), []);
+}
+
+/// Hinted handoff is so fast that random runs rarely delete a key at an owner that lacks it.
+#[test]
+fn a_delete_that_covers_only_its_own_copy_is_caught() {
+    is_caught_in(3, Bug::DeleteCoversOwnCopy, &async |world| {
+        let key = scenes::delete_at_an_owner_without_the_value(world).await;
+        scenes::act(world, 2, Action::Read(key)).await;
+    });
 }
 
 #[test]

@@ -8,7 +8,8 @@ use ringkeep_simulation::cluster::Plan;
 use ringkeep_simulation::faults::Fault;
 use ringkeep_simulation::history::{Key, Outcome, Space};
 use ringkeep_simulation::scenes::{
-    LONG, act, begin, deletes_by_an_old_context, held, key_where, play, shows, start_cluster, write,
+    LONG, act, begin, delete_at_an_owner_without_the_value, deletes_by_an_old_context, held, key_where, play,
+    shows, start_cluster, write,
 };
 use ringkeep_simulation::workload::Action;
 
@@ -125,12 +126,7 @@ fn two_of_three_serve_after_a_loss_of_power_everywhere() {
 #[test]
 fn a_blind_delete_deletes_what_was_acked_before_it() {
     play(plan(Durability::Sync), async |world| {
-        let key = Key { space: Space::Siblings, number: 0 };
-        world.cluster.apply(&Fault::Cut { from: 1, to: 0 });
-        write(world, 1, Action::PutBlind(key)).await;
-        world.cluster.apply(&Fault::Heal);
-        write(world, 0, Action::DeleteBlind(key)).await;
-        world.settle().await;
+        let key = delete_at_an_owner_without_the_value(world).await;
         shows(world, 2, key, 0).await;
     });
 }

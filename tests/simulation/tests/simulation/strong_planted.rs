@@ -1,5 +1,7 @@
 //! Planted bugs of strong buckets, as in `planted`.
 
+use std::sync::Arc;
+use std::sync::atomic::{AtomicI64, Ordering};
 use std::time::Duration;
 
 use ringkeep::{Bucket, BucketChanges, ErrorKind, Replicas};
@@ -164,9 +166,52 @@ fn owners_that_take_over_too_early_are_caught() {
     is_caught_in(Bug::MovesEarly, Durability::Sync, &async |world| new_owners_lack_a_value(world).await);
 }
 
+/// The only owner counts while two more machines become owners. Its messages reach them slowly, and it is cut off
+/// once they have taken over.
 #[test]
 fn a_commit_by_the_present_owners_alone_is_caught() {
-    is_caught_in(Bug::OneSetCommits, Durability::Sync, &async |world| new_owners_lack_a_value(world).await);
+    is_caught_in(Bug::OneSetCommits, Durability::Sync, &async |world| {
+        let World { cluster, env, .. } = world;
+        let node = cluster.node(0);
+        let jobs = create(&node, "jobs", 1).await;
+        let key = key_of(&node, &jobs, 2);
+        let counted = Arc::new(AtomicI64::new(jobs.incr(key.clone(), 1).await.unwrap()));
+        let counter = (bucket(cluster, 2, "jobs"), key.clone(), Arc::clone(&counted), env.clone());
+        env.spawn(async move {
+            let (jobs, key, counted, env) = counter;
+            while let Ok(sum) = jobs.incr(key.clone(), 1).await {
+                counted.store(sum, Ordering::Relaxed);
+                env.sleep(Duration::from_millis(10)).await;
+            }
+        });
+        for to in [0, 1] {
+            cluster.apply(&Fault::Link { from: 2, to, delay_ms: 150, lost_per_million: 0 });
+        }
+        resize(world, &key, 3).await;
+        cluster.apply(&Fault::Isolate { node: 2 });
+        let acknowledged = counted.load(Ordering::Relaxed);
+        jobs.incr(key, 0).timeout(SETTLED).await.is_ok_and(|sum| sum < acknowledged)
+    });
+}
+
+/// The leader commits a write with one follower. Then both are killed, and only the leader returns.
+#[test]
+fn a_batch_that_is_sent_before_it_is_written_is_caught() {
+    is_caught_in(Bug::SendsUnwritten, Durability::Interval, &async |world| {
+        let World { cluster, env, .. } = world;
+        let node = cluster.node(0);
+        let jobs = create(&node, "jobs", 3).await;
+        let key = key_of(&node, &jobs, 0);
+        jobs.put(key.clone(), "1").await.unwrap();
+        env.sleep(Duration::from_secs(1)).await;
+        cluster.apply(&Fault::Isolate { node: 2 });
+        jobs.put(key.clone(), "2").await.unwrap();
+        [0, 1].into_iter().for_each(|node| cluster.apply(&Fault::Kill { node }));
+        cluster.apply(&Fault::Heal);
+        cluster.apply(&Fault::Restart { node: 0 });
+        env.sleep(SETTLED).await;
+        bucket(cluster, 2, "jobs").get(key).await.unwrap().as_deref() != Some(&b"2"[..])
+    });
 }
 
 /// Machine 0 becomes the only owner. Machine 1 does not hear of it, and asks machine 2 for its vote.
