@@ -162,23 +162,40 @@ class Bucket {
   async putMany(items, o) {
     if (o?.context !== undefined) throw invalid('putMany takes no context: one belongs to one key')
     const [signal, began, errors] = [signalOf(o), performance.now(), new Map()]
-    let json = options.writeOptions(o)
+    const json = options.writeOptions(o)
     let [keys, values, bytes, count, failed] = [[], [], 0, 0, 0]
-    const store = async () => {
-      const results = await run((id) => native.bucketPutMany(this.#native, id, keys, values, json), signal)
-      failed += addErrors(errors, keys, results)
-      count += keys.length
-      ;[keys, values, bytes] = [[], [], 0]
-      // The timeout covers the whole call. Once it has passed, the other items fail at once.
-      if (o?.timeout !== undefined) json = options.writeOptions({ ...o, timeout: Math.max(1, rest(o, began)) })
-    }
-    for await (const item of iterable('putMany takes an iterable of [key, value]', items, Symbol.asyncIterator)) {
+    /** Adds an item. Returns whether the batch is full. */
+    const add = (item) => {
       const [key, value] = checkItem(item)
       keys.push(checkKey(key))
       values.push(this.#view.codec.encode(value))
       bytes += key.length + values.at(-1).length
-      if (keys.length >= BATCH_ITEMS || bytes >= BATCH_BYTES) await store()
-      if (failed >= FAILURES_MAX) break
+      return keys.length >= BATCH_ITEMS || bytes >= BATCH_BYTES
+    }
+    const send = () => {
+      // The timeout covers the whole call, also the time that a generator takes.
+      const timeout = o?.timeout === undefined ? undefined : rest(o, began)
+      if (timeout <= 0) {
+        const error = new TimeoutError('put: the deadline passed', { operation: 'put', retryable: true })
+        return keys.map(() => ({ error }))
+      }
+      const given = timeout === undefined ? json : options.writeOptions({ ...o, timeout })
+      return run((id) => native.bucketPutMany(this.#native, id, keys, values, given), signal)
+    }
+    /** Stores the batch. Returns whether to read more items. */
+    const store = async () => {
+      failed += addErrors(errors, keys, await send())
+      count += keys.length
+      ;[keys, values, bytes] = [[], [], 0]
+      return failed < FAILURES_MAX
+    }
+    iterable('putMany takes an iterable of [key, value]', items, Symbol.asyncIterator)
+    if (Symbol.iterator in items) {
+      // Copy a collection, because the caller may change it as soon as this call has returned its promise.
+      const isCollection = Array.isArray(items) || items instanceof Map || items instanceof Set
+      for (const item of isCollection ? [...items] : items) if (add(item) && !(await store())) break
+    } else {
+      for await (const item of items) if (add(item) && !(await store())) break
     }
     if (keys.length > 0 || count === 0) await store()
     if (failed > 0) throw partialFailure('putMany', errors, count, [])

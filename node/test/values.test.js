@@ -211,6 +211,26 @@ describe('many', () => {
     assert.equal(await db.clear({ prefix: 'load:' }), count)
   })
 
+  test('put_many_stores_an_array_that_the_caller_empties_at_once', async () => {
+    const items = Array.from({ length: 10_000 }, (_, i) => [`load:${i}`, 'v'])
+    const stored = db.putMany(items)
+    items.length = 0
+    await stored
+    assert.equal(await db.clear({ prefix: 'load:' }), 10_000)
+  })
+
+  test('the_timeout_of_put_many_covers_a_slow_generator', async () => {
+    async function* slow() {
+      yield ['load:late', 'v']
+      await new Promise((resolve) => setTimeout(resolve, 50))
+    }
+    await assert.rejects(db.putMany(slow(), { timeout: 10 }), (error) => {
+      assert.equal(error.errors.get('load:late').code, 'TIMEOUT')
+      return true
+    })
+    assert.equal(await db.get('load:late'), undefined)
+  })
+
   test('put_many_ends_after_many_failures', async () => {
     function* endless() {
       yield ['load:good', 'v']

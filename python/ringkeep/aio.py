@@ -234,7 +234,7 @@ class Bucket(Generic[T]):
                 if puts.read((item,)):
                     await store()
         else:
-            pairs = iter(items.items() if isinstance(items, Mapping) else items)
+            pairs = iter(items.items() if hasattr(items, "items") else items)
             while puts.read(pairs):
                 await store()
         await store(last=True)

@@ -10,6 +10,7 @@ import os
 import time
 from collections.abc import AsyncIterator, Awaitable, Callable, Coroutine
 from pathlib import Path
+from types import SimpleNamespace
 from typing import Any
 
 import pytest
@@ -113,6 +114,15 @@ def test_a_local_operation_ends_at_its_first_step(kind: ringkeep.BucketKind) -> 
     assert step(db.put_many({"l": "w"})) is None
     assert step(db.delete("k")).owners == 1
     asyncio.run(db.close())
+
+
+def test_put_many_takes_any_object_with_items() -> None:
+    async def main() -> bytes | None:
+        async with aio.open() as db:
+            await db.put_many(SimpleNamespace(items={"k": "v"}.items))
+            return await db.get("k")
+
+    assert asyncio.run(main()) == b"v"
 
 
 def test_put_many_takes_asynchronous_items() -> None:
