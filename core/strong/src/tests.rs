@@ -125,10 +125,10 @@ async fn a_poll_does_not_load_unused_shards() {
     let topology = strong.deps.source.current().unwrap();
     let (bucket, deadline) =
         (&topology.buckets[&BucketId(0)], strong.deps.env.deadline(Duration::from_secs(20)));
-    assert!(strong.is_unused(shard(1), &topology, bucket, deadline).await.unwrap());
+    assert!(strong.survey(shard(1), &topology, bucket, deadline).await.unwrap().is_unused);
     assert!(strong.shards.read().is_empty());
     put(&strong, "k", Expiry::Never).await;
-    assert!(!strong.is_unused(shard(1), &topology, bucket, deadline).await.unwrap());
+    assert!(!strong.survey(shard(1), &topology, bucket, deadline).await.unwrap().is_unused);
 }
 
 #[tokio::test]

@@ -66,8 +66,8 @@ define_settings! {
 }
 
 define_settings! {
-    /// How nodes repair replicas that lack writes. Within a data centre, repair needs no rate limit: it slows
-    /// down by itself while a node has requests.
+    /// How nodes repair replicas that lack writes. Within a data centre, repair needs no rate limit:
+    /// it slows down by itself while a node has requests.
     pub struct RepairSettings {
         /// Maximum number of keys with pending hints. Beyond it, whole partitions are compared instead. The
         /// default covers some minutes of writes; after a longer outage, a comparison costs less than hints.

@@ -434,10 +434,8 @@ impl NodeTopology {
         }
         Box::pin(self.look_for(epoch)).await;
         if self.is_behind(epoch) {
-            return Err(Error::new(
-                ErrorKind::QuorumUnavailable,
-                "this node could not fetch the latest topology yet",
-            ));
+            let text = "this node could not fetch the latest topology yet";
+            return Err(Error::new(ErrorKind::QuorumUnavailable, text));
         }
         Ok(())
     }

@@ -21,6 +21,7 @@ mod log;
 mod log_tests;
 mod manifest;
 mod metadata;
+mod progress;
 mod reading;
 mod reclaim;
 mod recovery;

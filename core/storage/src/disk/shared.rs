@@ -13,8 +13,9 @@ use super::damage::Damage;
 use super::directory::Directory;
 use super::dropped::Dropped;
 use super::entries::Entries;
-use super::log::{Log, is_disk_failure};
+use super::log::Log;
 use super::metadata::NodeMetadata;
+use super::progress::Progress;
 use super::reading::Reading;
 use super::scan;
 use super::stack::Stack;
@@ -42,26 +43,6 @@ pub(super) enum Status {
     Open = 0,
     Closed = 1,
     Failed = 2,
-}
-
-/// Signals between callers and background threads, guarded by one mutex.
-#[derive(Debug, Default)]
-pub(super) struct Progress {
-    pub(super) stop: bool,
-    pub(super) merge_failed: bool,
-    pub(super) merge_requested: bool,
-    /// A full compaction was requested; it starts once this batch is in tables.
-    pub(super) reclaim_after: Option<Lsn>,
-    /// Error of the last flush; cleared by the next success.
-    failure: Option<Error>,
-    pub(super) failures: u64,
-}
-
-impl Progress {
-    /// Whether flushes fail because the disk does.
-    pub(super) fn is_refused(&self) -> bool {
-        self.failure.as_ref().is_some_and(is_disk_failure)
-    }
 }
 
 /// Findings from opening the directory.

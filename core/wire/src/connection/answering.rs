@@ -50,7 +50,11 @@ impl Connection {
         let mut answer = Answer { connection: Arc::clone(self), id, response };
         if is_short {
             answers.push(answer);
-            poll_fn(|context| Poll::Ready(poll_answers(answers, context))).await;
+            poll_fn(|context| {
+                poll_answers(answers, context);
+                Poll::Ready(())
+            })
+            .await;
         } else if poll_once(Pin::new(&mut answer)).await.is_none() {
             self.env.spawn(answer);
         }
