@@ -225,7 +225,7 @@ describe('many', () => {
       await new Promise((resolve) => setTimeout(resolve, 50))
     }
     await assert.rejects(db.putMany(slow(), { timeout: 10 }), (error) => {
-      assert.equal(error.errors.get('load:late').code, 'TIMEOUT')
+      assert.equal(error.errors.get('load:late').code, 'RINGKEEP_TIMEOUT')
       return true
     })
     assert.equal(await db.get('load:late'), undefined)
