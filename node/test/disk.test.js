@@ -44,10 +44,12 @@ test('a_cold_read_leaves_the_event_loop_to_others', async (t) => {
   t.after(() => fs.rmSync(dir, { recursive: true, force: true }))
   const config = { storage: { memtable_bytes: 65536 } }
   const before = await open(dir, { config })
-  await before.putMany(Array.from({ length: 100 }, (_, i) => [`k${i}`, Buffer.alloc(4096, i)]))
+  await before.put('cold', Buffer.alloc(4096, 7))
+  // Writers wait while several full memtables are not flushed. So after 16 of them, the first key is in a table.
+  for (let i = 0; i < 256; i++) await before.put(`k${i}`, Buffer.alloc(4096, i))
   await before.close()
   const db = await open(dir, { config })
-  const { settled, value } = await atOnce(db.get('k7'))
+  const { settled, value } = await atOnce(db.get('cold'))
   assert.equal(settled, false)
   assert.ok(value.equals(Buffer.alloc(4096, 7)))
   await db.close()

@@ -199,13 +199,15 @@ def test_a_store_that_is_dropped_gives_its_directory_back(run: Run, tmp_path: os
     )
 
 
-@pytest.mark.parametrize("call", ['db.get("k", timeout=3600)', "db.ready(3600)", "next(db.cluster.events())"])
+@pytest.mark.parametrize("call", ['db.get("k", timeout=3600)', "db.ready(3600)", "next(cluster.events())"])
 def test_ctrl_c_is_noticed_while_an_operation_waits(call: str) -> None:
     code = f"""
 import signal, ringkeep
 # A shell has its background jobs ignore it, and these tests may be one.
 signal.signal(signal.SIGINT, signal.default_int_handler)
 with ringkeep.open({OUTSIDE}) as db:
+    # This imports a module. After Ctrl-C in an `exec` there, CPython exits with SIGINT even if it is caught.
+    cluster = db.cluster
     try:
         print("ready", flush=True)
         {call}
