@@ -2,10 +2,11 @@
 //! partitions that move.
 //!
 //! Background work is done in short units, so that requests wait for at most one of them. While the node has
-//! requests, it rests after each unit for several times as long as the unit took. This gives background work a
-//! fixed share of the node's time. On a busy machine the units take longer, so there is less work. Both nodes
-//! of a transfer rest, and the slower one sets the pace. A node without requests never rests.
+//! requests, it rests after each unit for several times as long as the unit took. It rests longer if the p99
+//! latency of its requests rises, and less if it stays low. Both nodes of a transfer rest, and the slower one
+//! sets the pace. A node without requests never rests.
 
+use std::collections::VecDeque;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 
@@ -13,9 +14,22 @@ use parking_lot::Mutex;
 use tokio::time::Instant;
 
 use super::env::Env;
+use super::histogram::Distribution;
 
-/// Time to rest for each unit of work, as a multiple of its duration.
-const REST: u32 = 4;
+/// Time to rest for each unit of work, as a multiple of its duration, until the latencies suggest another.
+const FACTOR_FIRST: f64 = 4.0;
+/// The least and the greatest such multiple. Background work must go on even if requests are slow for other reasons.
+const FACTORS: (f64, f64) = (1.0, 128.0);
+/// The least and the greatest change of the multiple in one step.
+const STEPS: (f64, f64) = (0.7, 3.0);
+/// The p99 latency to aim at, as a multiple of that without background work. It leaves room below the limit of 2.
+const SLOWDOWN: f64 = 1.4;
+/// The least number of requests that give a p99.
+const REQUESTS_MIN: u64 = 100;
+/// With less background work than this between two adjustments, the latencies count as undisturbed.
+const WORK_MIN: Duration = Duration::from_millis(2);
+/// The number of undisturbed latencies whose median is the usual one.
+const REMEMBERED: usize = 15;
 /// A node without requests for this time has nothing to protect. So single requests cost background work little,
 /// and a steady load of a hundred a second limits it.
 const QUIET: Duration = Duration::from_millis(10);
@@ -41,20 +55,63 @@ struct State {
     quiet_at: Instant,
     /// When all units so far have been rested for.
     free_at: Instant,
+    /// Time to rest for each unit of work, as a multiple of its duration.
+    factor: f64,
+    /// The latencies at the last adjustment, and the duration of all units since.
+    latencies: Distribution,
+    worked: Duration,
+    /// The latest p99 latencies without background work.
+    undisturbed: VecDeque<Duration>,
 }
 
 impl Throttle {
     /// Creates the throttle of a node.
     #[must_use]
     pub fn new(env: Env) -> Self {
-        let now = env.now();
-        let state = Mutex::new(State { seen: 0, quiet_at: now, free_at: now });
-        Self { env, requests: AtomicU64::new(0), state }
+        let state = State {
+            seen: 0,
+            quiet_at: env.now(),
+            free_at: env.now(),
+            factor: FACTOR_FIRST,
+            latencies: Distribution::default(),
+            worked: Duration::ZERO,
+            undisturbed: VecDeque::new(),
+        };
+        Self { env, requests: AtomicU64::new(0), state: Mutex::new(state) }
     }
 
     /// Counts a request that background work must not delay.
     pub fn note_request(&self) {
         self.requests.fetch_add(1, Ordering::Relaxed);
+    }
+
+    /// Adjusts the pace to the latencies of all requests since the start. Call it about once a second.
+    pub fn adjust(&self, latencies: Distribution) {
+        let mut state = self.state.lock();
+        let recent = latencies.since(&state.latencies);
+        let Some(p99) = recent.quantile(0.99).filter(|_| recent.count() >= REQUESTS_MIN) else {
+            // Too few requests would suffer to justify a slow pace.
+            state.factor = state.factor.min(FACTOR_FIRST);
+            return;
+        };
+        state.latencies = latencies;
+        if std::mem::take(&mut state.worked) < WORK_MIN {
+            state.undisturbed.truncate(REMEMBERED - 1);
+            state.undisturbed.push_front(p99);
+            return;
+        }
+        let mut undisturbed = Vec::from(state.undisturbed.clone());
+        undisturbed.sort_unstable();
+        if let Some(usual) = undisturbed.get(undisturbed.len() / 2) {
+            let step = (p99.div_duration_f64(*usual) / SLOWDOWN).clamp(STEPS.0, STEPS.1);
+            state.factor = (state.factor * step).clamp(FACTORS.0, FACTORS.1);
+        }
+    }
+
+    /// The share of its time that the node gives to background work while it has requests, from 0 to 1.
+    #[must_use]
+    pub fn share(&self) -> f64 {
+        1.0 / (1.0 + self.state.lock().factor)
     }
 
     /// Rests after a unit of background work that began at this time. Call it after at most half a millisecond
@@ -86,11 +143,12 @@ impl Throttle {
     /// Counts a unit of work. Returns how long to rest.
     fn spend(&self, began: Instant, now: Instant) -> Duration {
         let mut state = self.state.lock();
+        let took = now.saturating_duration_since(began);
+        state.worked += took;
         if self.look(&mut state, now) {
             return Duration::ZERO;
         }
-        let rest = now.saturating_duration_since(began) * REST;
-        state.free_at = (state.free_at.max(now) + rest).min(now + REST_MAX);
+        state.free_at = (state.free_at.max(now) + took.mul_f64(state.factor)).min(now + REST_MAX);
         state.free_at - now
     }
 }
@@ -98,12 +156,27 @@ impl Throttle {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::histogram::Histogram;
 
     const UNIT: Duration = Duration::from_millis(2);
 
+    fn throttle() -> Throttle {
+        Throttle::new(Env::system(tokio::runtime::Handle::current()).unwrap())
+    }
+
+    /// Lets so many seconds pass, each with 200 requests of this latency, and perhaps with background work.
+    fn serve(throttle: &Throttle, histogram: &Histogram, seconds: u32, latency_us: u64, works: bool) {
+        for _ in 0..seconds {
+            (0..200).for_each(|_| histogram.note(Duration::from_micros(latency_us)));
+            let now = throttle.env.now();
+            throttle.spend(now, if works { now + UNIT } else { now });
+            throttle.adjust(histogram.read());
+        }
+    }
+
     #[tokio::test]
-    async fn background_work_gets_a_fixed_share_while_there_are_requests() {
-        let throttle = Throttle::new(Env::system(tokio::runtime::Handle::current()).unwrap());
+    async fn background_work_gets_its_share_while_there_are_requests() {
+        let throttle = throttle();
         let began = throttle.env.now();
         let (mut now, mut worked) = (began, Duration::ZERO);
         for _ in 0..100 {
@@ -112,7 +185,7 @@ mod tests {
             worked += UNIT;
             now += throttle.spend(now - UNIT, now);
         }
-        assert_eq!(now - began, worked * (REST + 1));
+        assert_eq!(now - began, worked * 5);
         // Tasks that work at the same time share the rest.
         let rest = throttle.spend(now - UNIT, now);
         assert_eq!(throttle.spend(now - UNIT, now), rest * 2);
@@ -120,12 +193,33 @@ mod tests {
 
     #[tokio::test]
     async fn a_node_without_requests_never_rests() {
-        let throttle = Throttle::new(Env::system(tokio::runtime::Handle::current()).unwrap());
+        let throttle = throttle();
         let began = throttle.env.now();
         let later = began + UNIT;
         assert_eq!(throttle.spend(began, later), Duration::ZERO);
         throttle.note_request();
-        assert_eq!(throttle.spend(began, later), UNIT * REST);
+        assert_eq!(throttle.spend(began, later), UNIT * 4);
         assert_eq!(throttle.spend(later + QUIET - UNIT, later + QUIET), Duration::ZERO);
+    }
+
+    #[tokio::test]
+    async fn the_share_follows_the_latency_of_requests_within_limits() {
+        let (throttle, histogram) = (throttle(), Histogram::default());
+        serve(&throttle, &histogram, 5, 500, false);
+        serve(&throttle, &histogram, 1, 1_000, true);
+        assert!(throttle.share() < 0.2, "requests take twice as long");
+        serve(&throttle, &histogram, 20, 5_000, true);
+        assert_eq!(throttle.share(), 1.0 / 129.0);
+        serve(&throttle, &histogram, 20, 500, true);
+        assert_eq!(throttle.share(), 0.5);
+    }
+
+    #[tokio::test]
+    async fn slow_requests_without_background_work_do_not_lower_the_share() {
+        let (throttle, histogram) = (throttle(), Histogram::default());
+        serve(&throttle, &histogram, 15, 500, false);
+        serve(&throttle, &histogram, 15, 5_000, false);
+        serve(&throttle, &histogram, 5, 5_000, true);
+        assert!(throttle.share() > 0.2, "{}", throttle.share());
     }
 }

@@ -19,7 +19,7 @@ enum Kind {
 }
 
 /// The metrics of the core: name, type and help text.
-const METRICS: [(&str, Kind, &str); 46] = [
+const METRICS: [(&str, Kind, &str); 47] = [
     ("anti_entropy_bytes", Counter, "Bytes sent and received to compare replicas"),
     ("anti_entropy_compared", Counter, "Keys that were compared with another owner's"),
     ("anti_entropy_equal", Counter, "Comparisons of replicas that found no difference"),
@@ -30,6 +30,7 @@ const METRICS: [(&str, Kind, &str); 46] = [
     ),
     ("anti_entropy_pulled", Counter, "Records that comparisons copied to this node"),
     ("anti_entropy_pushed", Counter, "Records that comparisons copied from this node to other owners"),
+    ("background_share", Gauge, "Share of its time that a node with requests gives to repairs and moves"),
     (
         "clock_lead_ms",
         Gauge,

@@ -72,7 +72,7 @@ pub(crate) struct Latencies {
     topology: Arc<NodeTopology>,
     /// Operations that take this long are logged. Zero: none.
     slow: Duration,
-    throttle: Arc<Throttle>,
+    pub(super) throttle: Arc<Throttle>,
     /// Successful and failed operations, in the order of `Operation::ALL`.
     histograms: [(Histogram, Histogram); 4],
 }
@@ -116,6 +116,12 @@ impl Latencies {
         }
     }
 
+    /// Lets the throttle adjust the pace of background work. Scans are left out, because they are always slow.
+    pub(super) fn adjust_throttle(&self) {
+        let short = [Operation::Read, Operation::Put, Operation::Delete];
+        self.throttle.adjust(Distribution::from_counts(&self.sum(&short)));
+    }
+
     /// The latencies of each kind of operation.
     pub(super) fn by_operation(&self) -> Vec<(Operation, OperationLatency)> {
         let read = |(done, failed): &(Histogram, Histogram)| OperationLatency {
@@ -127,12 +133,18 @@ impl Latencies {
 
     /// The latency histogram of all successful operations, and the number of failed ones.
     pub(crate) fn all(&self) -> (Vec<u64>, u64) {
+        let failed = self.histograms.iter().map(|(_, failed)| failed.read().count());
+        (self.sum(&Operation::ALL), failed.sum())
+    }
+
+    /// The latency histogram of the successful operations of some kinds.
+    fn sum(&self, operations: &[Operation]) -> Vec<u64> {
         let mut sums = Vec::new();
-        for (done, _) in &self.histograms {
+        for (done, _) in operations.iter().filter_map(|operation| self.histograms.get(*operation as usize)) {
             let done = done.read();
             sums.resize(done.counts().len(), 0);
             sums.iter_mut().zip(done.counts()).for_each(|(sum, count)| *sum += count);
         }
-        (sums, self.histograms.iter().map(|(_, failed)| failed.read().count()).sum())
+        sums
     }
 }

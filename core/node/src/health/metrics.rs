@@ -57,6 +57,7 @@ impl NodeCore {
             ("gossip_bytes_sent".to_owned(), gauge(self.gossip.bytes_sent())),
             ("requests_refused_overloaded".to_owned(), gauge(self.admission.refused())),
             ("clock_lead_ms".to_owned(), gauge(self.clock.lead_ms())),
+            ("background_share".to_owned(), self.latencies.throttle.share()),
             ("events".to_owned(), gauge(self.events.last())),
         ];
         metrics

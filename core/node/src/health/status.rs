@@ -103,11 +103,12 @@ impl NodeCore {
         }
     }
 
-    /// Logs and publishes problems until this node closes. A node without a port does this, too. This task also
+    /// Publishes problems and adjusts the throttle until this node closes, also on a node without a port. This task
     /// keeps the node running if the application drops its last handle without closing it.
-    pub(crate) async fn watch_problems(self: Arc<Self>) {
+    pub(crate) async fn watch_health(self: Arc<Self>) {
         while !self.gate.is_closed() {
             self.problems.publish_changes();
+            self.latencies.adjust_throttle();
             self.env.sleep(LOOK).await;
         }
     }
@@ -179,9 +180,7 @@ impl NodeCore {
 
     /// The release that a member runs. Empty if unknown.
     fn release_of(&self, number: NodeNumber) -> String {
-        let read = |members: &mut Members| {
-            members.states().find(|state| state.number == number).map(|state| state.release.clone())
-        };
+        let read = |members: &mut Members| members.state(number).map(|state| state.release.clone());
         self.topology.with_members(read).flatten().unwrap_or_default()
     }
 

@@ -304,7 +304,7 @@ impl NodeCore {
         if let Some(topology) = self.topology.current() {
             self.activate(&topology).await?;
         }
-        self.env.spawn(Arc::clone(self).watch_problems());
+        self.env.spawn(Arc::clone(self).watch_health());
         if self.settings.listen.is_some() {
             self.env.spawn(Arc::clone(&self.gossip).run());
             self.env.spawn(Arc::clone(&self.moves).run());
