@@ -80,24 +80,44 @@ impl Exchange {
     }
 
     /// Whether this copy has at least half as many keys as the peer's. Comparing then costs less than pulling
-    /// everything.
+    /// everything. Prepares the trees of this copy for the peer's keys.
     pub(super) async fn has_most(
         &self,
         partition: PartitionId,
         peer: NodeNumber,
         exchanged: &mut Exchanged,
     ) -> Result<bool> {
-        if self.context.replica.copies().get(partition).is_none() {
-            return Ok(false);
-        }
         // After a restart the trees may have to be built first.
         self.root_here(partition, &BTreeSet::new()).await?;
         let topology = self.topology()?;
         let trees = self.trees(&topology, Pair { partition, peer }, exchanged).await?;
         let Some((ours, theirs)) = trees else { return Ok(false) };
         let here: u64 = ours.values().map(|tree| tree.keys).sum();
-        let there: u64 = theirs.values().map(|tree| tree.keys).sum();
+        let there = theirs.values().map(|tree| tree.keys).fold(0, u64::saturating_add);
+        theirs.values().for_each(|tree| self.context.replica.expect_keys(partition, tree.bucket, tree.keys));
         Ok(here >= there.div_ceil(2))
+    }
+
+    /// Whether an owner has exactly the records of this copy, in all buckets that it owns or in the given one.
+    /// False if a side has no trees.
+    pub(super) async fn has_the_same(
+        &self,
+        owner: NodeNumber,
+        partition: PartitionId,
+        bucket: Option<BucketId>,
+    ) -> Result<bool> {
+        let topology = self.topology()?;
+        let request = MerkleRequest::Trees { epoch: topology.epoch, partition };
+        let reply = self.ask_merkle(owner, request, &mut Exchanged::default()).await?;
+        let MerkleResponse::Trees { trees, .. } = reply else { return Err(wrong()) };
+        let is_owned = |id: BucketId| {
+            let owns = |settings| topology.owners(partition, settings).contains(&owner);
+            bucket.is_none_or(|bucket| bucket == id) && topology.buckets.get(&id).is_some_and(owns)
+        };
+        let ours = self.context.replica.tree_summaries(partition, is_owned);
+        let (Some(ours), Some(theirs)) = (ours, trees) else { return Ok(false) };
+        let theirs: BTreeMap<_, _> = theirs.into_iter().map(|tree| (tree.bucket, tree.sum)).collect();
+        Ok(ours.iter().all(|tree| theirs.get(&tree.bucket) == Some(&tree.total)))
     }
 
     /// Compares and repairs by trees. Returns false if either side has none.
@@ -146,8 +166,7 @@ impl Exchange {
         exchanged: &mut Exchanged,
     ) -> Result<Option<(BTreeMap<BucketId, TreeSummary>, BTreeMap<BucketId, TreeRoot>)>> {
         let shared = self.shared(topology, partition, peer);
-        let request =
-            MerkleRequest::Trees { epoch: topology.epoch, from: self.context.replica.number(), partition };
+        let request = MerkleRequest::Trees { epoch: topology.epoch, partition };
         let MerkleResponse::Trees { counts, trees } = self.ask_merkle(peer, request, exchanged).await? else {
             return Err(wrong());
         };

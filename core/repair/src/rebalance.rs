@@ -29,7 +29,7 @@ const LEFT_OUT_WORKING: u32 = 4;
 /// Pause after a failure, usually because another node is down.
 const PAUSE: Duration = Duration::from_millis(200);
 /// Partitions whose records are copied or handed over at the same time. Others may wait for a disk meanwhile.
-const AT_ONCE: usize = 4;
+const AT_ONCE: usize = 8;
 
 /// Work to do for a partition.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
@@ -253,14 +253,14 @@ impl Rebalance {
         if !is_joint_since(&topology, partition, since) {
             return Ok(());
         }
-        let (mut met, holders) = (BTreeSet::new(), topology.holders(partition));
+        let mut met = BTreeSet::new();
         let (losses, began) = (replica.copies().losses(), replica.copies().get(partition));
-        if holders.contains(&me) {
+        if topology.holders(partition).contains(&me) {
             // This node already owns the partition, for another bucket or in a larger set, and has most of
             // it.
             self.progress.lock().pulled.insert(partition, since);
         }
-        for owner in holders {
+        for owner in sources(&topology, partition, me) {
             if owner == me {
                 if replica.counts(partition) {
                     met.insert(me);
@@ -336,7 +336,9 @@ impl Rebalance {
             handed.push((*owner, self.exchange.persist(*owner).await?));
             let _turn = self.copying.acquire().await;
             for bucket in &buckets {
-                sent += self.exchange.hand_over_copy(partition.into(), *bucket, *owner).await?;
+                if !self.exchange.has_the_same(*owner, partition, *bucket).await? {
+                    sent += self.exchange.hand_over_copy(partition.into(), *bucket, *owner).await?;
+                }
             }
         }
         // Check all owners again: one may have lost the data before the next one had it.
@@ -397,6 +399,16 @@ impl Rebalance {
         let barrier = engine.apply(Batch::new())?;
         engine.synced(barrier).await
     }
+}
+
+/// The nodes that hold a partition, those in this node's data centre first. The first one sends all records, so
+/// each partition begins with another.
+fn sources(topology: &Topology, partition: PartitionId, me: NodeNumber) -> Vec<NodeNumber> {
+    let mut sources = Vec::from_iter(topology.holders(partition));
+    let first = usize::from(partition.0).checked_rem(sources.len()).unwrap_or(0);
+    sources.rotate_left(first);
+    sources.sort_by_key(|node| topology.data_centre_of(*node) != topology.data_centre_of(me));
+    sources
 }
 
 fn is_joint_since(topology: &Topology, partition: PartitionId, since: Epoch) -> bool {

@@ -22,7 +22,7 @@ const PULL_KEYS: usize = 64;
 /// Most bytes of records in one response.
 const PULL_BYTES: u32 = 1 << 20;
 /// Records merged before other tasks get a turn.
-const MERGED_MAX: usize = 8;
+const MERGED_MAX: usize = 48;
 /// Bytes of an `Apply` request beside key and record.
 const APPLY_BYTES: usize = HEADER_BYTES + 29;
 
@@ -132,34 +132,22 @@ impl Exchange {
         pending: &PendingFetch<'_>,
         exchanged: &mut Exchanged,
     ) -> Result<()> {
+        let replica = &self.context.replica;
+        let is_new_owner = !self.topology()?.holders(partition).contains(&replica.number());
         for items in items.chunks(MERGED_MAX) {
-            let (began, mut bytes) = (self.context.env.now(), 0);
-            for item in items {
-                bytes += (item.key.len() + item.content.len()).max(RECORD_BYTES_MIN);
-                self.merge(partition, item, pending).await?;
-                exchanged.pulled += 1;
+            let began = self.context.env.now();
+            while let Err(refusal) = replica.merge_all_fetched(partition, items, pending, is_new_owner) {
+                self.context.lease.extend(refusal.lease()?).await?;
             }
+            exchanged.pulled += items.len() as u64;
+            let size = |item: &PageItem| (item.key.len() + item.content.len()).max(RECORD_BYTES_MIN);
+            let bytes = items.iter().map(size).sum();
             // Between data centres only the next request waits. If merging waited, the fetched records would
             // become stale.
             let _before_the_next = self.spend_with(peer, bytes);
             self.rest(began).await;
         }
         Ok(())
-    }
-
-    async fn merge(&self, partition: PartitionId, item: &PageItem, pending: &PendingFetch<'_>) -> Result<()> {
-        loop {
-            match self.context.replica.merge_fetched(
-                partition,
-                item.bucket,
-                &item.key,
-                &item.content,
-                pending,
-            ) {
-                Ok(_) => return Ok(()),
-                Err(refusal) => self.context.lease.extend(refusal.lease()?).await?,
-            }
-        }
     }
 
     /// Pushes a copy's records of these keys to an owner, which merges them. Each key comes with the peer's

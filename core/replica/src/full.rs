@@ -2,7 +2,7 @@
 
 use bytes::Bytes;
 
-use super::store::Replica;
+use super::store::{OpenCopy, Replica};
 use ringkeep_base::error::{ErrorKind, Result};
 use ringkeep_causality::decode;
 use ringkeep_storage::{Batch, engine::Lsn};
@@ -10,14 +10,20 @@ use ringkeep_storage::{Batch, engine::Lsn};
 impl Replica {
     /// Stores or removes a record. A full disk still accepts changes that free space: removals, smaller
     /// records, and records without values.
-    pub(super) fn apply(&self, key: &Bytes, before: Option<&Bytes>, after: Option<&Bytes>) -> Result<Lsn> {
+    pub(super) fn apply(
+        &self,
+        open: &OpenCopy<'_>,
+        key: &Bytes,
+        before: Option<&Bytes>,
+        after: Option<&Bytes>,
+    ) -> Result<Lsn> {
         let batch = || {
             let mut batch = Batch::new();
             match after {
                 Some(record) => batch.put(key.clone(), record.clone()),
                 None => batch.delete(key.clone()),
             }
-            batch
+            if open.is_buffered { batch.buffered() } else { batch }
         };
         match self.engine.apply(batch()) {
             Err(error) if error.kind() == ErrorKind::StorageFull && frees_space(before, after) => {

@@ -11,8 +11,9 @@ use super::copies::CopyId;
 use super::mint::Refusal;
 use super::store::{Merged, Replica, Target};
 use ringkeep_base::error::Result;
-use ringkeep_base::ids::{BucketId, Dot, Time};
+use ringkeep_base::ids::{BucketId, Dot, PartitionId, Time};
 use ringkeep_storage::Batch;
+use ringkeep_wire::PageItem;
 
 /// A pending request for a peer's record. It is held until the answer is merged.
 #[derive(Debug)]
@@ -82,6 +83,30 @@ impl Replica {
         pending: &PendingFetch<'_>,
     ) -> Result<Merged, Refusal> {
         self.merge(copy, bucket, key, bytes, pending.since())
+    }
+
+    /// Merges several records that this node requested. If `is_new_owner`, they share one write to the log. Other
+    /// threads may then see records that a crash takes back, so this is only for a copy that a move still fills.
+    ///
+    /// # Errors
+    /// See `merge`. Records before the one that failed stay merged.
+    pub fn merge_all_fetched(
+        &self,
+        partition: PartitionId,
+        items: &[PageItem],
+        pending: &PendingFetch<'_>,
+        is_new_owner: bool,
+    ) -> Result<(), Refusal> {
+        self.check_age(pending.since())?;
+        let copy = partition.into();
+        let mut open = self.open_copy(copy)?;
+        open.is_buffered = is_new_owner;
+        let merged = items.iter().try_for_each(|item| {
+            let target = Target { copy, bucket: item.bucket, key: &item.key };
+            self.merge_into(&open, target, &item.content, pending.since()).map(drop)
+        });
+        self.engine.write_buffered()?;
+        merged
     }
 
     /// Ignores a record that was collected here by an order which other owners may still have to carry out.

@@ -84,6 +84,8 @@ pub(super) struct OpenCopy<'a> {
     _owner: Option<RwLockReadGuard<'a, Option<CopyState>>>,
     /// The same for a fallback copy.
     fallback: Option<Writing<'a>>,
+    /// Whether writes stay in the buffer of the log. The writer must then empty it.
+    pub(super) is_buffered: bool,
 }
 
 /// A key of a copy.
@@ -314,13 +316,22 @@ impl Replica {
         // Checked first, so that a refusal starts no copy. Checked again under the lock, because a record may
         // be collected under it once older ones have expired.
         self.check_age(captured)?;
-        let id: CopyId = copy.into();
-        let open = self.open_copy(id)?;
-        let target = Target { copy: id, bucket, key };
+        let copy: CopyId = copy.into();
+        self.merge_into(&self.open_copy(copy)?, Target { copy, bucket, key }, bytes, captured)
+    }
+
+    pub(super) fn merge_into(
+        &self,
+        open: &OpenCopy<'_>,
+        target: Target<'_>,
+        bytes: &Bytes,
+        captured: Time,
+    ) -> Result<Merged, Refusal> {
+        let Target { bucket, key, .. } = target;
         let mut ordered = self.stripe(bucket, key).lock.lock();
         self.retired.check(bucket)?;
         self.check_age(captured)?;
-        let stored = self.engine.get(&target.engine_key(&open))?;
+        let stored = self.engine.get(&target.engine_key(open))?;
         if let Some(left_out) = self.left_out(&mut ordered, target, bytes, stored.is_some())? {
             return Ok(left_out);
         }
@@ -328,9 +339,9 @@ impl Replica {
         let lsn = match merged.changed {
             Some(changed) => {
                 self.sibling_stats.note(merged.siblings);
-                let lsn = self.write(&open, target, stored.as_ref(), Some(&changed))?;
+                let lsn = self.write(open, target, stored.as_ref(), Some(&changed))?;
                 if planted::is(Bug::TreeMissesMerge) {
-                    self.record_changed(&open, target, Some(&changed), stored.as_ref());
+                    self.record_changed(open, target, Some(&changed), stored.as_ref());
                 }
                 lsn
             }
@@ -340,7 +351,7 @@ impl Replica {
         Ok(Merged { winner: merged.winner.unwrap_or_default(), lsn })
     }
 
-    fn check_age(&self, captured: Time) -> Result<(), Refusal> {
+    pub(super) fn check_age(&self, captured: Time) -> Result<(), Refusal> {
         let now = self.now();
         if now.unix_ms().saturating_sub(captured.unix_ms()) > self.limits.record_age_max_ms {
             return Err(Refusal::Stale { captured, now });
@@ -370,7 +381,7 @@ impl Replica {
             return Ok(lsn);
         };
         self.fallbacks.reserve(held, new)?;
-        match self.apply(&key, before, after) {
+        match self.apply(open, &key, before, after) {
             Ok(lsn) => {
                 slot.written(lsn);
                 Fallbacks::written(held);
@@ -395,7 +406,7 @@ impl Replica {
         after: Option<&Bytes>,
     ) -> Result<Lsn> {
         let _entered = self.trees.enter(target.copy.partition)?;
-        match self.apply(key, before, after) {
+        match self.apply(open, key, before, after) {
             Ok(lsn) => {
                 self.record_changed(open, target, before, after);
                 Ok(lsn)
@@ -436,14 +447,14 @@ impl Replica {
             CopyRole::Owner => loop {
                 let held = self.copies.hold(copy.partition)?;
                 if let Some(state) = *held {
-                    return Ok(OpenCopy { state, _owner: Some(held), fallback: None });
+                    return Ok(OpenCopy { state, _owner: Some(held), fallback: None, is_buffered: false });
                 }
                 drop(held);
                 self.copies.get_or_start(copy.partition, || self.copy_number(), engine)?;
             },
             CopyRole::Fallback => {
                 let held = self.fallbacks.write(copy.partition, || self.copy_number(), engine)?;
-                Ok(OpenCopy { state: held.state, _owner: None, fallback: Some(held) })
+                Ok(OpenCopy { state: held.state, _owner: None, fallback: Some(held), is_buffered: false })
             }
         }
     }

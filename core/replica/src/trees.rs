@@ -293,6 +293,17 @@ impl Replica {
         self.with_tree(partition, bucket, sums)?
     }
 
+    /// Prepares the tree of an empty bucket for so many keys, so that it need not be rebuilt while they arrive.
+    pub fn expect_keys(&self, partition: PartitionId, bucket: BucketId, keys: u64) {
+        // The first write reports the error.
+        let Ok(open) = self.open_copy(partition.into()) else { return };
+        if let Some(mut state) = self.trees.ready(partition, open.state)
+            && let Some(forest) = &mut state.ready
+        {
+            forest.entry(bucket).or_insert_with(|| Tree::new(Tree::bits_for(keys).min(BUILD_BITS)));
+        }
+    }
+
     /// Discards a copy's trees because they are wrong. They are rebuilt.
     pub fn doubt_trees(&self, partition: PartitionId) {
         self.trees.doubt(partition);

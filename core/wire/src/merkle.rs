@@ -80,9 +80,7 @@ pub enum MerkleRequest {
     Trees {
         /// The sender's epoch.
         epoch: Epoch,
-        /// The sender's node number. Only buckets that both nodes own are included.
-        from: NodeNumber,
-        /// The partition.
+        /// The partition. Only buckets that the receiver owns there are included.
         partition: PartitionId,
     },
     /// Asks for the sums of the parts of some regions.
@@ -211,10 +209,7 @@ impl MerkleRequest {
                     head.put_u128_le(root.sum);
                 }
             }
-            Self::Trees { from, partition, .. } => {
-                head.put_u32_le(from.0);
-                head.put_u16_le(partition.0);
-            }
+            Self::Trees { partition, .. } => head.put_u16_le(partition.0),
             Self::Sums { regions, parts_bits, .. } => {
                 head.put_u8(*parts_bits);
                 regions.put(head);
@@ -244,9 +239,7 @@ impl MerkleRequest {
                     Ok(Root { partition, counts: known_flags(flags, FLAG_COUNTS)? != 0, sum: reader.u128()? })
                 })?,
             },
-            Kind::Trees => {
-                Self::Trees { epoch, from: NodeNumber(reader.u32()?), partition: reader.partition()? }
-            }
+            Kind::Trees => Self::Trees { epoch, partition: reader.partition()? },
             Kind::Sums => Self::Sums { epoch, parts_bits: reader.u8()?, regions: Regions::read(reader)? },
             Kind::Leaves => Self::Leaves {
                 epoch,

@@ -1,5 +1,5 @@
 //! Answers Merkle tree requests from other owners, for anti-entropy. Requests are checked against limits
-//! before any lookup. For partitions that the two nodes do not share, the answer is "unknown".
+//! before any lookup. The root of a partition that the two nodes do not share is "unknown".
 
 use std::collections::BTreeSet;
 
@@ -63,7 +63,7 @@ impl ReplicaService {
                 });
                 MerkleResponse::Roots { now: replica.now(), states: states.collect::<Result<_>>()? }
             }
-            MerkleRequest::Trees { from, partition, .. } => trees(replica, &topology, from, partition),
+            MerkleRequest::Trees { partition, .. } => trees(replica, &topology, partition),
             MerkleRequest::Sums { regions, parts_bits, .. } => sums(replica, &regions, parts_bits)?,
             MerkleRequest::Leaves { regions, after, .. } => leaves(replica, &regions, after).await?,
             MerkleRequest::Records { partition, bucket, bytes_max, keys, .. } => {
@@ -100,10 +100,10 @@ impl ReplicaService {
     }
 }
 
-fn trees(replica: &Replica, topology: &Topology, from: NodeNumber, partition: PartitionId) -> MerkleResponse {
-    let shared = replica.shared_buckets(topology, partition, from);
+fn trees(replica: &Replica, topology: &Topology, partition: PartitionId) -> MerkleResponse {
+    let owned = replica.shared_buckets(topology, partition, replica.number());
     let counts = replica.counts(partition);
-    let trees = replica.tree_summaries(partition, |bucket| shared.contains(&bucket));
+    let trees = replica.tree_summaries(partition, |bucket| owned.contains(&bucket));
     let root = |tree: ringkeep_replica::TreeSummary| TreeRoot {
         bucket: tree.bucket,
         bits: tree.bits,

@@ -293,7 +293,7 @@ fn asked_under(epoch: Epoch, topology: &Topology, now: Time) -> [Vec<Request>; 2
             sloppy: false,
             counts: true,
         },
-        Request::Merkle(MerkleRequest::Trees { epoch, from: NodeNumber(3), partition }),
+        Request::Merkle(MerkleRequest::Trees { epoch, partition }),
         Request::Collect { epoch, partition, bucket, confirmed: None, order: None, items: Vec::new() },
         Request::Ship(Shipment::pack(&[shipped]).unwrap()),
     ];

@@ -23,7 +23,7 @@ pub(super) fn requests(epoch: Epoch) -> Vec<(&'static str, MerkleRequest)> {
     ];
     vec![
         ("roots", MerkleRequest::Roots { epoch, from, roots }),
-        ("trees", MerkleRequest::Trees { epoch, from, partition }),
+        ("trees", MerkleRequest::Trees { epoch, partition }),
         ("sums", MerkleRequest::Sums { epoch, regions: regions.clone(), parts_bits: 8 }),
         ("leaves", MerkleRequest::Leaves { epoch, regions, after: bytes("user:1") }),
         (
@@ -86,7 +86,7 @@ pub(super) fn any_request(epoch: Epoch, seed: u64) -> MerkleRequest {
                 sum: random.random(),
             }),
         },
-        1 => MerkleRequest::Trees { epoch, from, partition },
+        1 => MerkleRequest::Trees { epoch, partition },
         2 => MerkleRequest::Sums { epoch, regions, parts_bits: random.random() },
         3 => MerkleRequest::Leaves { epoch, regions, after: any_key(random) },
         _ => MerkleRequest::Records {
