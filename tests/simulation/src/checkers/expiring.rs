@@ -22,7 +22,8 @@ pub fn values_live_until_they_expire(history: &History) -> Vec<Violation> {
                 matches!(other.call, Call::Write { .. })
                     && !std::ptr::eq(**other, *write)
                     && !matches!(other.outcome, Outcome::Failed(_))
-                    && (!other.ended_before(write.began) || version(other) > version(write))
+                    // The version of a write without an answer is unknown.
+                    && (!other.acked() || !other.ended_before(write.began) || version(other) > version(write))
             };
             let reads =
                 operations.iter().filter(|read| write.ended_before(read.began) && read.at_ms.1 < lives_until);

@@ -21,9 +21,7 @@ use super::seeds::on_all_threads;
 use super::strong::{create, key_of, owners, put_all};
 
 /// The bugs that random faults reveal.
-const BUGS: [Bug; 8] = [
-    Bug::ReadsUnconfirmed,
-    Bug::OldConfirmations,
+const BUGS: [Bug; 6] = [
     Bug::AnswersUncommitted,
     Bug::AnyoneLeads,
     Bug::SkipsBatches,
@@ -89,6 +87,23 @@ async fn wait_until(world: &World, holds: impl Fn() -> bool) {
     while !holds() {
         world.env.sleep(Duration::from_millis(10)).await;
         assert!(world.stopwatch.elapsed_ms() < began_ms + 120_000, "the scene does not continue");
+    }
+}
+
+/// The leader is cut off, and is asked for a key after its successor has changed it. Random faults show these bugs
+/// too rarely.
+#[test]
+fn reads_of_a_deposed_leader_are_caught() {
+    for bug in [Bug::ReadsUnconfirmed, Bug::OldConfirmations] {
+        is_caught_in(bug, Durability::Sync, &async |world| {
+            let node = world.cluster.node(0);
+            let jobs = create(&node, "jobs", 3).await;
+            let key = key_of(&node, &jobs, 1);
+            bucket(&world.cluster, 1, "jobs").put(key.clone(), "1").await.unwrap();
+            world.cluster.apply(&Fault::Isolate { node: 1 });
+            jobs.put(key.clone(), "2").timeout(SETTLED).await.unwrap();
+            bucket(&world.cluster, 1, "jobs").get(key).await.is_ok()
+        });
     }
 }
 
