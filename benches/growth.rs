@@ -1,5 +1,5 @@
 //! Measures how the cost of membership grows with the number of nodes: traffic and CPU time of a node at rest,
-//! and its traffic for a new bucket, a join and a death. Runs real nodes in the simulation, on one thread.
+//! and for a new bucket, a join, a death and a pause. Runs real nodes in the simulation, on one thread.
 //! Usage: `growth [nodes]...`
 
 #![expect(clippy::print_stdout, reason = "a benchmark prints its figures")]
@@ -7,7 +7,6 @@
 
 use std::collections::BTreeMap;
 use std::future::Future;
-use std::io::Write;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -20,12 +19,14 @@ use ringkeep_simulation::clock::Stopwatch;
 use ringkeep_simulation::cluster::{Cluster, Plan};
 use ringkeep_simulation::faults::Fault;
 use ringkeep_wire::LinkQuality;
+use ringkeep_wire::control::encode_topology;
 
 #[path = "support/cpu.rs"]
 mod cpu;
 
-const SIZES: [u32; 5] = [3, 10, 30, 100, 300];
-const PARTITIONS: u32 = 256;
+const SIZES: [u32; 6] = [3, 10, 30, 100, 300, 1_000];
+/// Enough for every node of the largest ring to own some.
+const PARTITIONS: u32 = 1_024;
 /// Time after which a change causes no more traffic.
 const AFTERMATH: Duration = Duration::from_secs(15);
 const LOOK: Duration = Duration::from_millis(10);
@@ -33,13 +34,9 @@ const LOOK: Duration = Duration::from_millis(10);
 fn main() {
     let sizes: Vec<u32> = std::env::args().skip(1).map(|size| size.parse().unwrap()).collect();
     println!(
-        "Each node at rest; then seconds until all nodes know of a change, kB sent by each node for it, and"
+        "For each change: seconds until all nodes know of it; kB and CPU ms that it costs each node; and kB"
     );
-    println!("kB sent by the busiest node.");
-    println!(
-        "{:>5} | {:>6} {:>6} {:>8} | {:^22} | {:^22} | {:^22}",
-        "nodes", "msg/s", "B/s", "CPU ms/s", "new bucket", "join", "death"
-    );
+    println!("that the busiest node sends.");
     for size in if sizes.is_empty() { SIZES.to_vec() } else { sizes } {
         let runtime = tokio::runtime::Builder::new_current_thread().enable_time().start_paused(true).build();
         let runtime = runtime.unwrap();
@@ -48,10 +45,13 @@ fn main() {
     }
 }
 
-/// Messages and bytes that the nodes sent, for each second.
+/// What all nodes have cost in some time.
 #[derive(Default)]
-struct Traffic {
+struct Cost {
+    seconds: f64,
+    cpu_ms: f64,
     messages: f64,
+    /// The bytes that each node has sent.
     bytes: BTreeMap<String, f64>,
 }
 
@@ -76,84 +76,93 @@ async fn measure(nodes: u32, env: &Env) {
         cluster.start(machine).await.unwrap();
     }
     let ring = Ring { cluster, env: env.clone(), nodes };
-    // After a start, the states of all nodes spread. This takes about half a round for each node.
-    env.sleep(Duration::from_secs(u64::from(nodes.max(60)))).await;
+    let seconds = ring.until(|node| node.members_absent_and_down() == Some((0, 0))).await;
+    println!("{nodes} nodes have heard of each other after {seconds:.1} s");
+    env.sleep(AFTERMATH * 2).await;
 
     // The kernel counts CPU time in units of 10 ms, so small rings need longer.
-    let period = AFTERMATH.max(Duration::from_secs(u64::from(3_000 / nodes)));
-    let before = cpu::cpu_us(std::process::id());
-    env.sleep(period).await;
-    let cpu_ms = (cpu::cpu_us(std::process::id()) - before) / 1_000.0;
-    ring.cluster.network().record();
-    env.sleep(AFTERMATH).await;
-    let rest = ring.sent(AFTERMATH);
-    let each = |total: f64| total / f64::from(nodes);
-    let bytes = each(rest.bytes.values().sum());
-    let cpu_ms = each(cpu_ms / period.as_secs_f64());
-    print!("{nodes:>5} | {:>6.1} {bytes:>6.0} {cpu_ms:>8.3}", each(rest.messages));
-    std::io::stdout().flush().unwrap();
+    let rest = ring.cost(env.sleep(AFTERMATH.max(Duration::from_secs(u64::from(3_000 / nodes))))).await;
+    let each = |total: f64| total / f64::from(nodes) / rest.seconds;
+    let (messages, bytes, cpu_ms) = (each(rest.messages), each(rest.bytes.values().sum()), each(rest.cpu_ms));
+    println!("  at rest, each node: {messages:.1} messages/s, {bytes:.0} B/s, {cpu_ms:.2} CPU ms/s");
 
     let first = ring.cluster.node(0);
     let bucket = BucketSettings::eventual("new", Replicas::Count(3));
     let created = async { first.create_bucket(bucket).await.unwrap() };
-    ring.change(&rest, created, async |node| node.topology().unwrap().bucket_named("new").is_some()).await;
+    let has_bucket = |node: &Node| node.topology().unwrap().bucket_named("new").is_some();
+    ring.change("new bucket", &rest, created, has_bucket).await;
 
     let joined = async { ring.cluster.start(nodes).await.unwrap() };
-    let members = usize::try_from(nodes + 1).unwrap();
-    let has_joined = async |node: &Node| {
+    let has_joined = |node: &Node| {
         let topology = node.topology().unwrap();
-        topology.members.len() == members && !topology.is_moving()
+        topology.members.len() > nodes as usize && !topology.is_moving()
     };
-    ring.change(&rest, joined, has_joined).await;
+    ring.change("join", &rest, joined, has_joined).await;
 
-    let victim = ring.cluster.node(nodes).id().to_owned();
-    let killed = async { ring.cluster.apply(&Fault::Kill { node: nodes }) };
-    let is_down = async |node: &Node| {
-        let members = node.status().await.unwrap().members;
-        members.iter().any(|member| member.id == victim && member.state == "down")
-    };
-    ring.change(&rest, killed, is_down).await;
-    println!();
+    let fail = async |fault: Fault| ring.cluster.apply(&fault);
+    let down = |count| move |node: &Node| node.members_absent_and_down() == Some((count, count));
+    ring.change("pause", &rest, fail(Fault::Pause { node: nodes }), down(1)).await;
+    ring.change("resume", &rest, fail(Fault::Resume { node: nodes }), down(0)).await;
+    ring.change("death", &rest, fail(Fault::Kill { node: nodes }), down(1)).await;
     ring.cluster.end_all();
     env.stop();
 }
 
 impl Ring {
-    /// Makes a change and waits until every node knows of it. Prints what it took, without the traffic `at_rest`.
+    /// Makes a change and waits until every node knows of it. Prints its cost, without that of the same time at rest.
     async fn change(
         &self,
-        at_rest: &Traffic,
+        name: &str,
+        rest: &Cost,
         change: impl Future<Output = ()>,
-        knows: impl AsyncFn(&Node) -> bool,
+        knows: impl Fn(&Node) -> bool,
     ) {
-        self.cluster.network().record();
+        let (mut seconds, stopwatch) = (0.0, Stopwatch::start(&self.env));
+        let epoch = || self.cluster.node(0).topology().unwrap().epoch.number;
+        let before = epoch();
+        let whole = async {
+            change.await;
+            self.until(knows).await;
+            seconds = stopwatch.elapsed().as_secs_f64();
+            self.env.sleep(AFTERMATH).await;
+        };
+        let cost = self.cost(whole).await;
+        let longer = cost.seconds / rest.seconds;
+        let expected = |host| rest.bytes.get(host).copied().unwrap_or_default() * longer;
+        let more: Vec<f64> =
+            cost.bytes.iter().map(|(host, bytes)| (bytes - expected(host)) / 1_000.0).collect();
+        let each = more.iter().sum::<f64>() / f64::from(self.nodes);
+        let cpu_ms = (cost.cpu_ms - rest.cpu_ms * longer) / f64::from(self.nodes);
+        let busiest = more.iter().copied().fold(0.0, f64::max);
+        print!("  {name:<10} {seconds:>6.2} s {each:>7.1} kB {cpu_ms:>6.1} ms {busiest:>7.0} kB");
+        let topology_kb = encode_topology(&self.cluster.node(0).topology().unwrap()).len() / 1_000;
+        match epoch() - before {
+            0 => println!(),
+            epochs => println!("   topologies: {epochs} of about {topology_kb} kB"),
+        }
+    }
+
+    /// Waits until something holds for every node. Returns the seconds that this took.
+    async fn until(&self, holds: impl Fn(&Node) -> bool) -> f64 {
         let stopwatch = Stopwatch::start(&self.env);
-        change.await;
         for machine in 0..self.nodes {
-            while !knows(&self.cluster.node(machine)).await {
+            while !holds(&self.cluster.node(machine)) {
                 self.env.sleep(LOOK).await;
             }
         }
-        let seconds = stopwatch.elapsed().as_secs_f64();
-        self.env.sleep(AFTERMATH).await;
-        let rest = stopwatch.elapsed();
-        let sent = self.sent(Duration::from_secs(1));
-        let expected = |host| at_rest.bytes.get(host).copied().unwrap_or_default() * rest.as_secs_f64();
-        let more: Vec<f64> =
-            sent.bytes.iter().map(|(host, bytes)| (bytes - expected(host)) / 1_000.0).collect();
-        let each = more.iter().sum::<f64>() / f64::from(self.nodes);
-        let busiest = more.iter().copied().fold(0.0, f64::max);
-        print!(" | {seconds:>5.2} {each:>7.1} {busiest:>8.0}");
-        std::io::stdout().flush().unwrap();
+        stopwatch.elapsed().as_secs_f64()
     }
 
-    /// Returns what the nodes have sent since the last call, for each second of this time.
-    fn sent(&self, time: Duration) -> Traffic {
-        let mut traffic = Traffic::default();
+    async fn cost(&self, meanwhile: impl Future<Output = ()>) -> Cost {
+        self.cluster.network().record();
+        let (stopwatch, cpu_us) = (Stopwatch::start(&self.env), cpu::cpu_us(std::process::id()));
+        meanwhile.await;
+        let cpu_ms = (cpu::cpu_us(std::process::id()) - cpu_us) / 1_000.0;
+        let mut cost = Cost { seconds: stopwatch.elapsed().as_secs_f64(), cpu_ms, ..Cost::default() };
         for delivery in self.cluster.network().take_log() {
-            traffic.messages += 1.0 / time.as_secs_f64();
-            *traffic.bytes.entry(delivery.from).or_default() += delivery.bytes as f64 / time.as_secs_f64();
+            cost.messages += 1.0;
+            *cost.bytes.entry(delivery.from).or_default() += delivery.bytes as f64;
         }
-        traffic
+        cost
     }
 }

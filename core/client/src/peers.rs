@@ -2,6 +2,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::fmt;
+use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
@@ -63,6 +64,8 @@ pub struct Peers {
     /// A node that forwards all requests, if there is one.
     relay: Option<Member>,
     members: RwLock<BTreeMap<NodeNumber, Member>>,
+    /// How often an address was set or changed.
+    relocations: AtomicU64,
     origin: tokio::time::Instant,
     down: RwLock<BTreeSet<NodeNumber>>,
     observer: Arc<OnceLock<Observer>>,
@@ -94,6 +97,7 @@ impl Peers {
             pool,
             relay: None,
             members: RwLock::default(),
+            relocations: AtomicU64::new(0),
             origin,
             down: RwLock::default(),
             observer: Arc::default(),
@@ -132,7 +136,14 @@ impl Peers {
             // A new address starts with a clean health record.
             let member = Member { address: address.into(), circuit: Arc::default() };
             self.members.write().insert(node, member);
+            self.relocations.fetch_add(1, Ordering::Release);
         }
+    }
+
+    /// How often an address was set or changed so far.
+    #[must_use]
+    pub fn relocations(&self) -> u64 {
+        self.relocations.load(Ordering::Acquire)
     }
 
     /// Returns a member's address if it is known.

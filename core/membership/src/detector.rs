@@ -13,6 +13,8 @@ const DEVIATIONS_SUSPECT: f64 = 5.23;
 const DEVIATIONS_OVERDUE: f64 = 3.06;
 /// Number of consecutive unanswered requests that count as evidence.
 const UNANSWERED: u32 = 3;
+/// Rounds without an answer or a heartbeat that suffice together with these, however rare heartbeats are.
+const ROUNDS_IGNORED: u32 = 6;
 /// Number of remembered intervals, about half a minute in a small cluster.
 const INTERVALS: usize = 32;
 /// A refused connection counts until this many heartbeats have followed. Fewer may have been in flight
@@ -62,12 +64,12 @@ pub struct Detector {
 }
 
 impl Detector {
-    /// Creates the detector of a member that was never heard. `expected` is its likely heartbeat interval.
+    /// Creates a detector. `expected` is the likely interval of the heartbeats, and `heard` whether there was one.
     #[must_use]
-    pub fn new(timing: Timing, expected: Duration, now: Instant) -> Self {
+    pub fn new(timing: Timing, expected: Duration, heard: bool, now: Instant) -> Self {
         let mut detector = Self {
             timing,
-            heard: false,
+            heard,
             last: now,
             intervals: VecDeque::from([expected; 4]),
             overdue_after: Duration::ZERO,
@@ -148,16 +150,18 @@ impl Detector {
         let silence = now.saturating_duration_since(self.last);
         // In a large cluster, heartbeats arrive through others at random times. So silence alone proves nothing:
         // the member must also have had time to answer this node.
-        let ignored =
-            self.asked.is_some_and(|at| now.saturating_duration_since(at) >= self.timing.interval * 2);
-        (silence > self.suspect_after && ignored)
-            || (silence > self.overdue_after && self.unanswered >= UNANSWERED)
+        let ignored_for = |rounds| {
+            self.asked.is_some_and(|at| now.saturating_duration_since(at) >= self.timing.interval * rounds)
+        };
+        (silence > self.suspect_after && ignored_for(2))
+            || (self.unanswered >= UNANSWERED
+                && (silence > self.overdue_after || ignored_for(ROUNDS_IGNORED)))
     }
 
-    /// Whether the next heartbeat is so late that this node should ask the member directly.
+    /// Whether this node should ask the member directly: its heartbeat is late, or the last request failed.
     #[must_use]
     pub fn is_overdue(&self, now: Instant) -> bool {
-        self.heard && now.saturating_duration_since(self.last) > self.overdue_after
+        self.heard && (self.unanswered > 0 || now.saturating_duration_since(self.last) > self.overdue_after)
     }
 
     /// Derives the limits of silence from the latest intervals, which are assumed to be normally distributed.
@@ -184,7 +188,7 @@ mod tests {
     const INTERVAL: Duration = Duration::from_millis(500);
 
     fn detector(now: Instant) -> Detector {
-        Detector::new(Timing { interval: INTERVAL }, INTERVAL, now)
+        Detector::new(Timing { interval: INTERVAL }, INTERVAL, false, now)
     }
 
     #[tokio::test(start_paused = true)]

@@ -11,10 +11,12 @@ use super::members::{Members, Refused};
 use super::state::{Digest, GossipState};
 use ringkeep_base::ids::NodeNumber;
 
-/// Number of random peers per round.
+/// Number of random neighbours per round.
 pub const FANOUT: usize = 3;
 /// How often a node repeats news, per doubling of the cluster size. It reaches everybody almost certainly.
 const TELLS_PER_DOUBLING: usize = 3;
+/// The most states of unheard members that one message asks for.
+const UNHEARD_MAX: usize = 32;
 
 /// The first message of an exchange.
 #[derive(Clone, PartialEq, Eq, Debug)]
@@ -44,16 +46,16 @@ fn doublings(members: usize) -> usize {
 }
 
 /// Digests per message: two for each doubling of the cluster beyond two members, and at least two.
-fn entries(members: usize) -> usize {
+pub(super) fn digests_max(members: usize) -> usize {
     let quarter_of_square = members.saturating_mul(members) / 4;
     quarter_of_square.checked_ilog2().map_or(2, |entries| entries.max(2) as usize)
 }
 
-/// Expected number of rounds between two heartbeats of a member, received directly or through others.
-pub(super) fn heard_every(members: usize) -> u32 {
+/// Expected number of rounds between two heartbeats of a neighbour, received directly or through others.
+pub(super) fn heard_every(members: usize, neighbours: usize) -> u32 {
     // Requests and replies of others bring as many digests as this node sends. About half of them are news.
-    let heard = FANOUT * 2 * entries(members);
-    u32::try_from(1 + 2 * members / heard).unwrap_or(u32::MAX)
+    let through_others = 2 * members / (FANOUT * 2 * digests_max(members));
+    u32::try_from(1 + through_others.min(neighbours / (FANOUT * 2))).unwrap_or(u32::MAX)
 }
 
 impl Members {
@@ -130,6 +132,10 @@ impl Members {
             if digest.number == self.own.number || digest.number == from || !named.insert(digest.number) {
                 continue;
             }
+            if digest.start == 0 {
+                states.extend(self.state(digest.number).cloned());
+                continue;
+            }
             if let Err(refused) = self.reach(*digest, now) {
                 refuse(digest.number, refused);
                 continue;
@@ -144,74 +150,39 @@ impl Members {
         (states, wanted)
     }
 
-    /// Returns digests of some members: first those with news, then a random choice.
+    /// Returns digests of some members: first those with news, then others from a random position. Empty digests
+    /// ask for the states of unheard members.
     fn sample(&mut self, mut random: impl FnMut(u64) -> u64) -> Vec<Digest> {
         let members = self.entries.len() + 1;
-        let (most, doublings) = (entries(members), doublings(members));
+        let (most, doublings) = (digests_max(members), doublings(members));
+        // News gets at most one entry per doubling, so that heartbeats always have room.
+        let news = self.news.untold.iter().take(doublings.min(most - 1));
+        let news: Vec<(u32, NodeNumber)> = news.copied().collect();
         let tells = u32::try_from(doublings * TELLS_PER_DOUBLING).unwrap_or(u32::MAX);
-        let (mut news, mut rest) = (Vec::new(), Vec::new());
-        for (node, entry) in self.entries.iter().filter(|(_, entry)| entry.state.is_some()) {
-            if entry.sent_count < tells {
-                news.push((entry.sent_count, *node));
-            } else {
-                rest.push(*node);
+        for (count, node) in &news {
+            self.news.untold.remove(&(*count, *node));
+            if let Some(entry) = self.entries.get_mut(node).filter(|_| count + 1 < tells) {
+                entry.sent_count = count + 1;
+                self.news.untold.insert((count + 1, *node));
             }
         }
-        if news.len() + rest.len() > most {
-            // News gets at most one entry per doubling, so that heartbeats always have room.
-            news.sort_unstable();
-            let later = news.split_off(news.len().min(doublings).min(most - 1));
-            rest.extend(later.into_iter().map(|(_, node)| node));
-            while news.len() < most && !rest.is_empty() {
-                let at = usize::try_from(random(rest.len() as u64)).unwrap_or(0);
-                news.push((0, rest.swap_remove(at)));
-            }
-            rest.clear();
-        }
-        let chosen: Vec<_> = news.into_iter().map(|(_, node)| node).chain(rest).collect();
-        chosen.into_iter().filter_map(|node| self.tell(node)).collect()
+        let start = usize::try_from(random(self.numbers.len().max(1) as u64)).unwrap_or(0);
+        let (before, after) = self.numbers.split_at_checked(start).unwrap_or_default();
+        let news = || news.iter().map(|(_, node)| node);
+        let others = after.iter().chain(before).filter(|node| news().all(|told| told != *node));
+        let mut digests: Vec<_> =
+            news().chain(others).filter_map(|node| self.digest(*node)).take(most).collect();
+        let first = after.first().copied().unwrap_or_default();
+        let unheard = self.unheard.range(first..).chain(self.unheard.range(..first)).take(UNHEARD_MAX);
+        digests.extend(unheard.map(|node| Digest { number: *node, start: 0, heartbeat: 0, version: 0 }));
+        digests
     }
 
-    fn tell(&mut self, node: NodeNumber) -> Option<Digest> {
-        let entry = self.entries.get_mut(&node)?;
-        entry.sent_count = entry.sent_count.saturating_add(1);
+    fn digest(&self, node: NodeNumber) -> Option<Digest> {
+        let entry = self.entries.get(&node)?;
         let state = entry.state.as_ref()?;
         // A state from an earlier start has no version in the current one.
         let version = if state.start == entry.start { state.version } else { 0 };
         Some(Digest { number: node, start: entry.start, heartbeat: entry.heartbeat, version })
-    }
-
-    /// Chooses the peers of a round: members whose heartbeat is overdue or whom others suspect, random ones up to
-    /// the usual number, and one suspect, as it may be back. `random` returns a number below its argument.
-    pub fn peers(&mut self, now: Instant, mut random: impl FnMut(u64) -> u64) -> Vec<NodeNumber> {
-        let accused = std::mem::take(&mut self.news.accused).into_iter();
-        // Limited, because a faulty member could accuse everybody.
-        let accused: BTreeSet<_> =
-            accused.filter(|node| !self.own.suspects.contains(node)).take(FANOUT).collect();
-        let (mut suspected, mut trusted, mut chosen) = (Vec::new(), Vec::new(), Vec::new());
-        for (node, entry) in &self.entries {
-            let is_doubted = || accused.contains(node) || entry.detector.is_overdue(now);
-            match self.own.suspects.contains(node) {
-                true => suspected.push(*node),
-                false if is_doubted() => chosen.push(*node),
-                false => trusted.push(*node),
-            }
-        }
-        let mut draw = |from: &mut Vec<NodeNumber>| {
-            let at = usize::try_from(random(from.len() as u64)).unwrap_or(0);
-            from.swap_remove(at)
-        };
-        while chosen.len() < FANOUT && !trusted.is_empty() {
-            chosen.push(draw(&mut trusted));
-        }
-        if !suspected.is_empty() {
-            chosen.push(draw(&mut suspected));
-        }
-        for node in &chosen {
-            if let Some(entry) = self.entries.get_mut(node) {
-                entry.detector.ask(now);
-            }
-        }
-        chosen
     }
 }

@@ -12,6 +12,7 @@ mod news;
 mod own;
 pub mod state;
 pub mod verdict;
+mod watch;
 
 pub use chain::{Chain, Decree, Founders};
 pub use clocks::Clocks;

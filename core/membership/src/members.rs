@@ -7,12 +7,11 @@ use std::time::Duration;
 
 use tokio::time::Instant;
 
-use super::detector::{Detector, Evidence, Timing};
-use super::gossip::heard_every;
+use super::detector::{Evidence, Timing};
 use super::news::News;
 use super::state::{Digest, GossipState};
-use super::verdict;
-use ringkeep_base::ids::NodeNumber;
+use super::watch::Watchlist;
+use ringkeep_base::ids::{Epoch, NodeNumber};
 
 /// How far gossip may raise a start number above the one that the member showed itself, as it may have
 /// restarted unnoticed. Higher ones are refused until the member confirms them.
@@ -20,8 +19,6 @@ const STARTS_AHEAD_MAX: u64 = 8;
 
 /// How far gossip may be ahead of a member's own heartbeat and version, because messages overtake each other.
 const OVERTAKEN_MAX: u64 = 64;
-/// After a pause of more rounds than this, a node ignores how long the others were silent.
-const PAUSE_ROUNDS: u32 = 4;
 
 /// Why gossip was refused.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
@@ -84,7 +81,7 @@ struct MemberReport {
 }
 
 /// This node's information about one other member.
-#[derive(Clone, Debug)]
+#[derive(Clone, Default, Debug)]
 pub(super) struct OtherMember {
     pub(super) state: Option<GossipState>,
     /// The latest start and heartbeat that were heard, directly or through others.
@@ -92,9 +89,6 @@ pub(super) struct OtherMember {
     pub(super) heartbeat: u64,
     /// The member's own last report.
     direct: Option<MemberReport>,
-    pub(super) detector: Detector,
-    suspected: bool,
-    down: bool,
     /// How often this node has passed on this version of the state.
     pub(super) sent_count: u32,
 }
@@ -102,12 +96,20 @@ pub(super) struct OtherMember {
 /// The members of a cluster, as seen by one of them.
 #[derive(Clone, Debug)]
 pub struct Members {
-    timing: Timing,
+    pub(super) timing: Timing,
     pub(super) own: GossipState,
+    /// The epoch of the topology that lists the members.
+    epoch: Option<Epoch>,
     pub(super) entries: BTreeMap<NodeNumber, OtherMember>,
-    changes: Vec<(NodeNumber, MemberStateChange)>,
+    /// The keys of `entries`, for random access.
+    pub(super) numbers: Vec<NodeNumber>,
+    /// The members whose state this node lacks.
+    pub(super) unheard: BTreeSet<NodeNumber>,
+    /// The members whose state names suspects.
+    pub(super) accusers: BTreeSet<NodeNumber>,
+    pub(super) watch: Watchlist,
+    pub(super) changes: Vec<(NodeNumber, MemberStateChange)>,
     pub(super) news: News,
-    judged: Option<Instant>,
 }
 
 impl Members {
@@ -117,34 +119,40 @@ impl Members {
         Self {
             timing,
             own,
+            epoch: None,
             entries: BTreeMap::new(),
+            numbers: Vec::new(),
+            unheard: BTreeSet::new(),
+            accusers: BTreeSet::new(),
+            watch: Watchlist::default(),
             changes: Vec::new(),
             news: News::default(),
-            judged: None,
         }
     }
 
-    /// Adopts the members of the topology. Departed ones are dropped, and gossip cannot bring them back.
-    pub fn admit(&mut self, members: impl Iterator<Item = NodeNumber>, now: Instant) {
-        let named: Vec<NodeNumber> = members.filter(|node| *node != self.own.number).collect();
-        if named.iter().eq(self.entries.keys()) {
+    /// Adopts the members of a topology, if it is newer. Departed ones are dropped, and gossip cannot bring them
+    /// back.
+    pub fn admit(&mut self, epoch: Epoch, members: impl Iterator<Item = NodeNumber>, now: Instant) {
+        if self.epoch >= Some(epoch) {
             return;
         }
-        let named = BTreeSet::from_iter(named);
-        self.entries.retain(|node, _| named.contains(node));
-        let expected = self.timing.interval * heard_every(named.len() + 1);
-        for node in named {
-            self.entries.entry(node).or_insert_with(|| OtherMember {
-                state: None,
-                start: 0,
-                heartbeat: 0,
-                direct: None,
-                detector: Detector::new(self.timing, expected, now),
-                suspected: false,
-                down: false,
-                sent_count: 0,
-            });
+        self.epoch = Some(epoch);
+        let mut named: Vec<NodeNumber> = members.filter(|node| *node != self.own.number).collect();
+        named.sort_unstable();
+        if named == self.numbers {
+            return;
         }
+        let stays = |node: &NodeNumber| named.binary_search(node).is_ok();
+        self.entries.retain(|node, _| stays(node));
+        self.unheard.retain(stays);
+        self.accusers.retain(stays);
+        for node in &named {
+            if self.entries.entry(*node).or_default().state.is_none() {
+                self.unheard.insert(*node);
+            }
+        }
+        self.numbers = named;
+        self.choose_neighbours(now);
     }
 
     /// Restores the start number that a member showed to an earlier run of this node.
@@ -178,9 +186,8 @@ impl Members {
         if entry.start > state.start || beyond {
             (entry.start, entry.heartbeat, entry.state) = (state.start, 0, None);
         }
-        self.news.is_unjudged |= entry.suspected || entry.heartbeat == 0;
-        entry.advance(&mut self.changes, state.digest(), now);
-        entry.detector.see(Evidence::Answered);
+        self.advance(state.digest(), true, now);
+        self.see(state.number, Evidence::Answered, now);
         self.store(state);
         Ok(())
     }
@@ -213,9 +220,11 @@ impl Members {
             return Err(Refused::Unsound);
         }
         let fresh = self.timing.interval * 2;
-        let entry = self.entries.get_mut(&digest.number).ok_or(Refused::Stranger)?;
+        let entry = self.entries.get(&digest.number).ok_or(Refused::Stranger)?;
         if let Some(report) = entry.direct
             && digest.start == report.start
+            // A report from before this node's own start has no heartbeat.
+            && report.heartbeat > 0
         {
             let passed = now.saturating_duration_since(report.at).as_millis()
                 / self.timing.interval.as_millis().max(1);
@@ -230,7 +239,12 @@ impl Members {
         if let Some(MemberReport { start, at, .. }) = entry.direct
             && digest.start > start
         {
-            if digest.start - start > STARTS_AHEAD_MAX {
+            // Only neighbours report their starts themselves. Others are asked. If they do not answer, they may
+            // have a new address, which comes with the new state.
+            let is_lost =
+                self.watch.suspects.contains(&digest.number) && !self.neighbours().contains(&digest.number);
+            if digest.start - start > STARTS_AHEAD_MAX && !is_lost {
+                self.watch.to_ask.insert(digest.number);
                 return Err(Refused::ForgedStart);
             }
             if now.saturating_duration_since(at) <= fresh {
@@ -238,63 +252,33 @@ impl Members {
                 return Ok(());
             }
         }
-        self.news.is_unjudged |= entry.suspected || entry.heartbeat == 0;
-        entry.advance(&mut self.changes, digest, now);
+        // In a large cluster, a heartbeat may have travelled for many rounds. It must not end a suspicion.
+        let is_large = self.neighbours().len() < self.numbers.len();
+        self.advance(digest, !is_large || !self.watch.suspects.contains(&digest.number), now);
         Ok(())
     }
 
-    /// Records the result of a request to a member.
-    pub fn see(&mut self, node: NodeNumber, evidence: Evidence) {
-        if let Some(entry) = self.entries.get_mut(&node) {
-            entry.detector.see(evidence);
-            self.news.is_unjudged = true;
+    /// Records a heartbeat if it is newer. The detector of a neighbour gets it if it `shows_life`.
+    fn advance(&mut self, digest: Digest, shows_life: bool, now: Instant) {
+        let node = digest.number;
+        let is_newer =
+            |entry: &&mut OtherMember| (digest.start, digest.heartbeat) > (entry.start, entry.heartbeat);
+        let Some(entry) = self.entries.get_mut(&node).filter(is_newer) else { return };
+        let has_restarted = digest.start > entry.start && entry.start > 0;
+        self.news.is_unjudged |= self.watch.suspects.contains(&node) || entry.heartbeat == 0;
+        if has_restarted {
+            self.changes.push((node, MemberStateChange::Restarted));
+        } else if entry.heartbeat == 0 {
+            self.changes.push((node, MemberStateChange::Up));
         }
-    }
-
-    /// Forgives the silence of all members, because this node itself was paused.
-    fn excuse(&mut self, now: Instant) {
-        for entry in self.entries.values_mut() {
-            entry.detector.excuse(now);
+        (entry.start, entry.heartbeat) = (digest.start, digest.heartbeat);
+        let Some(detector) = self.watch.detectors.get_mut(&node) else { return };
+        if has_restarted {
+            detector.excuse(now);
         }
-    }
-
-    /// Updates the status of every member. Returns whether there is a new suspect, which the caller should
-    /// gossip at once. After a pause of this node, it first forgives the others' silence.
-    pub fn judge(&mut self, now: Instant) -> bool {
-        let paused = self.judged.map_or(Duration::ZERO, |judged| now.saturating_duration_since(judged));
-        self.judged = Some(now);
-        self.news.is_unjudged = false;
-        if paused > self.timing.interval * PAUSE_ROUNDS {
-            self.excuse(now);
+        if shows_life && self.watch.neighbours.contains(&node) {
+            detector.beat(now);
         }
-        let suspects: BTreeSet<NodeNumber> = self
-            .entries
-            .iter()
-            .filter(|(_, entry)| entry.detector.suspects(now))
-            .map(|(node, _)| *node)
-            .collect();
-        let none = BTreeSet::new();
-        let others = self
-            .entries
-            .iter()
-            .map(|(node, entry)| (*node, entry.state.as_ref().map_or(&none, |state| &state.suspects)));
-        let down = verdict::down(&suspects, others);
-        for (node, entry) in &mut self.entries {
-            let (was, is) = ((entry.suspected, entry.down), (suspects.contains(node), down.contains(node)));
-            (entry.suspected, entry.down) = is;
-            match (was, is) {
-                ((_, false), (_, true)) => self.changes.push((*node, MemberStateChange::Down)),
-                ((false, _), (true, _)) => self.changes.push((*node, MemberStateChange::Suspected)),
-                ((true, _), (false, _)) => self.changes.push((*node, MemberStateChange::Up)),
-                _ => {}
-            }
-        }
-        let anew = !suspects.is_subset(&self.own.suspects);
-        if self.own.suspects != suspects {
-            self.own.suspects = suspects;
-            self.own.version += 1;
-        }
-        anew
     }
 
     /// Returns the status changes since the last call.
@@ -308,10 +292,10 @@ impl Members {
         match self.entries.get(&node) {
             _ if node == self.own.number => MemberState::Up,
             None => MemberState::Unheard,
-            Some(entry) if entry.down => MemberState::Down,
+            Some(_) if self.watch.down.contains(&node) => MemberState::Down,
             // A suspect still counts towards quorums. A member that was never heard must not.
             Some(entry) if entry.state.is_none() => MemberState::Unheard,
-            Some(entry) if entry.suspected => MemberState::Suspect,
+            Some(_) if self.watch.suspects.contains(&node) => MemberState::Suspect,
             Some(_) => MemberState::Up,
         }
     }
@@ -319,13 +303,13 @@ impl Members {
     /// The members that were down at the last `judge`.
     #[must_use]
     pub fn down(&self) -> BTreeSet<NodeNumber> {
-        self.entries.iter().filter(|(_, entry)| entry.down).map(|(node, _)| *node).collect()
+        self.watch.down.clone()
     }
 
-    /// The members that this node suspected at the last `judge`.
+    /// The members that were not up at the last `judge`.
     #[must_use]
-    pub fn suspects(&self) -> &BTreeSet<NodeNumber> {
-        &self.own.suspects
+    pub fn absent(&self) -> BTreeSet<NodeNumber> {
+        &self.watch.suspects | &self.unheard
     }
 
     /// This node's own state.
@@ -344,40 +328,13 @@ impl Members {
     pub fn states(&self) -> impl Iterator<Item = &GossipState> {
         self.entries.values().filter_map(|entry| entry.state.as_ref())
     }
-
-    /// The greatest start number that each member has shown itself.
-    pub fn starts(&self) -> impl Iterator<Item = (NodeNumber, u64)> {
-        self.entries.iter().filter_map(|(node, entry)| entry.direct.map(|report| (*node, report.start)))
-    }
-
-    /// All other members in the topology.
-    pub fn others(&self) -> impl Iterator<Item = NodeNumber> {
-        self.entries.keys().copied()
-    }
-}
-
-impl OtherMember {
-    /// Records a heartbeat if it is newer.
-    fn advance(&mut self, changes: &mut Vec<(NodeNumber, MemberStateChange)>, digest: Digest, now: Instant) {
-        if (digest.start, digest.heartbeat) <= (self.start, self.heartbeat) {
-            return;
-        }
-        if digest.start > self.start && self.start > 0 {
-            changes.push((digest.number, MemberStateChange::Restarted));
-            self.detector.excuse(now);
-        } else if self.heartbeat == 0 {
-            changes.push((digest.number, MemberStateChange::Up));
-        }
-        (self.start, self.heartbeat) = (digest.start, digest.heartbeat);
-        self.detector.beat(now);
-    }
 }
 
 #[cfg(test)]
 #[expect(clippy::disallowed_methods, reason = "the tests' own paused clock")]
 mod tests {
     use super::*;
-    use ringkeep_base::ids::{Epoch, Time};
+    use ringkeep_base::ids::Time;
 
     const OTHER: NodeNumber = NodeNumber(2);
 
@@ -403,7 +360,7 @@ mod tests {
     fn three(now: Instant) -> Members {
         let timing = Timing { interval: Duration::from_millis(500) };
         let mut members = Members::new(state(1, 1, 1, "a:1"), timing);
-        members.admit([1, 2, 3].map(NodeNumber).into_iter(), now);
+        members.admit(Epoch::default(), [1, 2, 3].map(NodeNumber).into_iter(), now);
         members
     }
 
@@ -412,7 +369,7 @@ mod tests {
         let now = Instant::now();
         let mut members = three(now);
         members.hear(state(2, 1, 5, "b:1"), now).unwrap();
-        members.admit([1, 3].map(NodeNumber).into_iter(), now);
+        members.admit(Epoch { era: 0, number: 1 }, [1, 3].map(NodeNumber).into_iter(), now);
         assert_eq!(members.state(OTHER), None);
         assert_eq!(members.hear(state(2, 1, 6, "b:1"), now), Err(Refused::Stranger));
         assert_eq!(members.hear_of(state(2, 9, 6, "b:1"), now), Err(Refused::Stranger));
@@ -424,7 +381,7 @@ mod tests {
         let now = Instant::now();
         let mut members = three(now);
         members.hear(state(2, 1, 900, "b:1"), now).unwrap();
-        members.see(OTHER, Evidence::Refused);
+        members.see(OTHER, Evidence::Refused, now);
         members.judge(now);
         assert_eq!(members.member_state(OTHER), MemberState::Suspect);
         members.hear(state(2, 2, 1, "elsewhere:1"), now).unwrap();
@@ -451,6 +408,25 @@ mod tests {
         assert_eq!(members.state(OTHER).map(|state| state.start), Some(2));
         members.hear(state(2, 1, 6, "b:1"), now).unwrap();
         assert_eq!(members.state(OTHER).map(|state| state.address.as_str()), Some("b:1"));
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn a_restarted_node_hears_of_distant_members_that_ran_long_or_restarted_often() {
+        let now = Instant::now();
+        let mut members = three(now);
+        members.admit(Epoch { era: 0, number: 1 }, (1..=100).map(NodeNumber), now);
+        let (steady, restless) = (NodeNumber(50), NodeNumber(51));
+        members.recall(steady, 1, now);
+        members.recall(restless, 1, now);
+        members.hear_of(state(50, 1, 5_000_000, "s:1"), now).unwrap();
+        assert_eq!(members.member_state(steady), MemberState::Up);
+
+        assert_eq!(members.hear_of(state(51, 20, 1, "new:1"), now), Err(Refused::ForgedStart));
+        assert!(members.peers(now, |_| 0).contains(&restless));
+        members.see(restless, Evidence::Refused, now);
+        members.judge(now);
+        members.hear_of(state(51, 20, 1, "new:1"), now).unwrap();
+        assert!(members.take_addresses().contains(&(restless, "new:1".to_owned())));
     }
 
     #[tokio::test(start_paused = true)]

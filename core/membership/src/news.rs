@@ -1,5 +1,4 @@
-//! News about other members that this node has not acted on yet. Most messages contain none, and then need no
-//! look at every member.
+//! News about other members that this node has not acted on or passed on yet. Most messages contain none.
 
 use std::collections::BTreeSet;
 
@@ -7,15 +6,15 @@ use super::members::Members;
 use super::state::GossipState;
 use ringkeep_base::ids::NodeNumber;
 
-/// News that this node has not acted on yet.
+/// News that this node has not acted on or passed on yet.
 #[derive(Clone, Default, Debug)]
 pub(super) struct News {
     /// Whether a member's status may have changed since the last `judge`.
     pub(super) is_unjudged: bool,
     /// Members whose state has changed.
     changed: BTreeSet<NodeNumber>,
-    /// Members that others have begun to suspect.
-    pub(super) accused: BTreeSet<NodeNumber>,
+    /// States that this node still passes on, by how often it has done so.
+    pub(super) untold: BTreeSet<(u32, NodeNumber)>,
 }
 
 impl Members {
@@ -42,13 +41,27 @@ impl Members {
                 }
             }
             known => {
-                let accuses_others = |known: &GossipState| known.suspects != state.suspects;
-                self.news.is_unjudged |= known.as_ref().is_none_or(accuses_others);
-                let is_new =
-                    |node: &&NodeNumber| known.as_ref().is_none_or(|known| !known.suspects.contains(node));
-                self.news.accused.extend(state.suspects.iter().filter(is_new));
-                self.news.changed.insert(state.number);
-                entry.sent_count = 0;
+                let (node, none) = (state.number, BTreeSet::new());
+                let before = known.as_ref().map_or(&none, |known| &known.suspects);
+                self.news.is_unjudged |= known.is_none() || *before != state.suspects;
+                // Ask the members of which this one has a new opinion, unless this node shares it.
+                let disagrees =
+                    |of: &&NodeNumber| state.suspects.contains(of) != self.watch.suspects.contains(of);
+                let is_member = |of: &&NodeNumber| self.numbers.binary_search(of).is_ok();
+                let doubted =
+                    before.symmetric_difference(&state.suspects).filter(is_member).filter(disagrees);
+                self.watch.to_ask.extend(doubted);
+                match state.suspects.is_empty() {
+                    true => self.accusers.remove(&node),
+                    false => self.accusers.insert(node),
+                };
+                self.news.changed.insert(node);
+                // The first state of a member is no news: nodes that lack it ask for it.
+                if !self.unheard.remove(&node) || !state.suspects.is_empty() {
+                    self.news.untold.remove(&(entry.sent_count, node));
+                    self.news.untold.insert((0, node));
+                    entry.sent_count = 0;
+                }
                 *known = Some(state);
             }
         }

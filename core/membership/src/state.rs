@@ -42,7 +42,7 @@ pub struct GossipState {
     pub recovering: BTreeSet<PartitionId>,
     /// Its problems. Each one says what to do.
     pub problems: Vec<String>,
-    /// The members that it suspects.
+    /// The neighbours that it suspects, or all suspects if it may be cut off.
     pub suspects: BTreeSet<NodeNumber>,
     /// Its hybrid logical clock at sending time. Valid only when received directly from the member.
     pub now: Time,
@@ -78,7 +78,7 @@ impl GossipState {
 pub struct Digest {
     /// The member's number.
     pub number: NodeNumber,
-    /// Its start number.
+    /// Its start number. 0 if the sender has no state of the member.
     pub start: u64,
     /// Its heartbeat in that start.
     pub heartbeat: u64,

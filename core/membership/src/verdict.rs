@@ -7,30 +7,29 @@ use ringkeep_base::ids::NodeNumber;
 /// Number of accusers, including this node, that suffice in a cluster of any size.
 const ACCUSERS: usize = 3;
 
-/// Returns the members that count as down. `suspects` are this node's suspects, `others` those of each other
-/// member. Members that this node suspects cannot accuse, because their information may be old.
+/// Returns the members that count as down. `suspects` are this node's suspects among so many `others`.
+/// `accusations` are the suspects of other members. Members that this node suspects cannot accuse, because their information may be old.
 ///
 /// A single accuser is therefore not enough if this node reaches others. A cluster of two still works, and a
 /// minority, even of one node, routes around members that it cannot reach.
 #[must_use]
 pub fn down<'a>(
     suspects: &BTreeSet<NodeNumber>,
-    others: impl Iterator<Item = (NodeNumber, &'a BTreeSet<NodeNumber>)>,
+    others: usize,
+    accusations: impl Iterator<Item = (NodeNumber, &'a BTreeSet<NodeNumber>)>,
 ) -> BTreeSet<NodeNumber> {
     if suspects.is_empty() {
         return BTreeSet::new();
     }
-    let mut trusted = 0;
     let mut accusers: BTreeMap<NodeNumber, usize> = suspects.iter().map(|node| (*node, 1)).collect();
-    for (_, accused) in others.filter(|(node, _)| !suspects.contains(node)) {
-        trusted += 1;
+    for (_, accused) in accusations.filter(|(node, _)| !suspects.contains(node)) {
         for node in accused {
             if let Some(count) = accusers.get_mut(node) {
                 *count += 1;
             }
         }
     }
-    let needed = ACCUSERS.min(1 + trusted);
+    let needed = ACCUSERS.min(1 + others.saturating_sub(suspects.len()));
     accusers.into_iter().filter(|(_, count)| *count >= needed).map(|(node, _)| node).collect()
 }
 
@@ -46,7 +45,7 @@ mod tests {
     fn judged(size: u32, suspects: &[(u32, &[u32])]) -> BTreeSet<NodeNumber> {
         let of = |node: u32| suspects.iter().find(|(who, _)| *who == node).map_or(&[][..], |(_, whom)| whom);
         let sets: BTreeMap<_, _> = (2..=size).map(|node| (NodeNumber(node), set(of(node)))).collect();
-        down(&set(of(1)), sets.iter().map(|(node, set)| (*node, set)))
+        down(&set(of(1)), sets.len(), sets.iter().map(|(node, set)| (*node, set)))
     }
 
     #[test]

@@ -159,6 +159,12 @@ impl Node {
         Ok(leftovers.sum())
     }
 
+    /// Counts the members that are not up, and those of them that are down. Much cheaper than `status`.
+    #[doc(hidden)]
+    pub fn members_absent_and_down(&self) -> Option<(usize, usize)> {
+        self.core.topology.with_members(|members| (members.absent().len(), members.down().len()))
+    }
+
     /// The storage engine.
     #[doc(hidden)]
     pub fn engine(&self) -> &Arc<dyn Engine> {

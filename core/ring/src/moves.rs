@@ -183,7 +183,7 @@ impl Topology {
     }
 
     /// Returns the partitions whose owners will change but whose moves have not started.
-    fn waiting(&self) -> impl Iterator<Item = PartitionId> + '_ {
+    pub(super) fn waiting(&self) -> impl Iterator<Item = PartitionId> + '_ {
         self.partition_ids()
             .filter(|partition| !self.moves.contains_key(partition) && self.differs(*partition))
     }

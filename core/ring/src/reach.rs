@@ -10,6 +10,23 @@ use super::topology::Topology;
 use ringkeep_base::{NodeNumber, PartitionId};
 
 impl Topology {
+    /// Returns the members whose reports can advance the moves: departing ones, and the former, present and next
+    /// owners of partitions that move or wait for it.
+    #[must_use]
+    pub fn movers(&self) -> BTreeSet<NodeNumber> {
+        let mut movers: BTreeSet<_> = self.departing.keys().copied().collect();
+        for partition in self.moves.keys().copied().chain(self.waiting()) {
+            if let Some(Stage::Dropping(leavers)) = self.moves.get(&partition) {
+                movers.extend(leavers);
+            }
+            for bucket in self.kinds(partition) {
+                movers.extend(self.present(partition, bucket));
+                movers.extend(self.following(partition, bucket));
+            }
+        }
+        movers
+    }
+
     /// Whether a partition can start to move: a quorum of its next owners and all its copiers answer.
     pub(super) fn may_start(&self, partition: PartitionId, reports: &Reports) -> bool {
         let answers = |node| reports.contains_key(&node);

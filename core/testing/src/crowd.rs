@@ -72,7 +72,7 @@ impl Crowd {
                 now: Time::from_unix_ms(1_700_000_000_000),
             };
             let mut members = Members::new(own, Timing { interval: INTERVAL });
-            members.admit(numbers(), now);
+            members.admit(Epoch::default(), numbers(), now);
             members
         };
         Self {
@@ -165,7 +165,7 @@ impl Crowd {
 
     fn see(&mut self, node: NodeNumber, peer: NodeNumber, evidence: Evidence) {
         if let Some(members) = self.members.get_mut(&node) {
-            members.see(peer, evidence);
+            members.see(peer, evidence, self.now);
         }
     }
 

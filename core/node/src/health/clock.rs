@@ -1,6 +1,7 @@
 //! Compares this node's clock with its peers' clocks. A node whose clock is wrong creates no versions and
 //! reports a problem. It still merges versions from other nodes.
 
+use std::collections::BTreeSet;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 
@@ -14,7 +15,6 @@ use ringkeep_base::planted::{self, Bug};
 use ringkeep_base::trusted::TrustedClock;
 use ringkeep_base::{Error, ErrorKind, Result};
 use ringkeep_membership::Clocks;
-use ringkeep_ring::Topology;
 
 /// Two years. A clock that is further behind has not been set, so peers do not advance it.
 const BEHIND_MS_MAX: u64 = 2 * 366 * 86_400_000;
@@ -77,14 +77,14 @@ impl NodeClock {
         self.peers.lock().ahead_ms(node)
     }
 
-    /// Checks the system clock for jumps, and this node's lead over the median of its peers. `me` is this
-    /// node's number.
-    pub(crate) fn compare(&self, topology: Option<&Topology>, me: Option<NodeNumber>) {
+    /// Checks the system clock for jumps, and this node's lead over the median of its neighbours in the
+    /// gossip. `me` is this node's number.
+    pub(crate) fn compare(&self, neighbours: &BTreeSet<NodeNumber>, me: Option<NodeNumber>) {
         let wall = self.env.unix_ms();
         let (median, peers) = {
             let mut clocks = self.peers.lock();
             // Members that are down stay: their clocks still reveal a jump of this node's clock.
-            clocks.retain(|node| topology.is_some_and(|topology| topology.members.contains_key(&node)));
+            clocks.retain(|node| neighbours.contains(&node));
             (clocks.median_ms(), clocks.len())
         };
         let jumped = self.system.check(median);
@@ -187,8 +187,6 @@ impl NodeClock {
 #[cfg(test)]
 mod tests {
     use ringkeep_base::env::SystemClock;
-    use ringkeep_base::ids::ClusterId;
-    use ringkeep_ring::{BucketSettings, Member, Replicas};
 
     use super::*;
 
@@ -199,14 +197,11 @@ mod tests {
         let rejections = Arc::new(Rejections::new(env.clone(), Arc::default()));
         let hlc = Arc::new(Hlc::above(Time(0)));
         let clock = NodeClock::new(env.clone(), hlc, system, Arc::clone(&rejections), 60_000);
-        let members = ["a", "b", "c"].map(Member::named).to_vec();
-        let bucket = BucketSettings::eventual("default", Replicas::Count(3));
-        let topology = Topology::found(ClusterId([1; 16]), [2; 16], 8, bucket, members, false).unwrap();
         for (behind_ms, is_right) in [(1_000, true), (100_000, false), (0, true)] {
             for peer in [2, 3].map(NodeNumber) {
                 clock.hear(peer, Time(0), env.unix_ms() - behind_ms);
             }
-            clock.compare(Some(&topology), Some(NodeNumber(1)));
+            clock.compare(&[2, 3].map(NodeNumber).into(), Some(NodeNumber(1)));
             assert_eq!(clock.check().is_ok(), is_right, "{behind_ms} ms");
             assert_eq!(clock.problem().is_none(), is_right, "{behind_ms} ms");
         }

@@ -57,7 +57,7 @@ impl NodeCore {
             }
             // Founders are not members yet. They agree on a decree that is named after their seed list.
             Kind::Prepare(_) | Kind::Accept(_) => self.paxos.answer(kind).await,
-            Kind::Learn(learn) => self.topology.answer_learn(learn, from_member).await,
+            Kind::Learn(learn) => self.agreement.answer_learn(learn, from_member).await,
             Kind::FetchTopology(fetch) => self.topology.answer_fetch(&fetch),
             Kind::Join(join) => self.answer_join(join, peer).await,
             Kind::Gossip(gossip) => self.gossip.answer(gossip, hello),

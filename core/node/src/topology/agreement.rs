@@ -28,6 +28,8 @@ use ringkeep_wire::control::{self, Kind, decode_topology, encode_topology, proto
 const PAUSE: Duration = Duration::from_millis(25);
 /// Pause before new voters are asked again whether they have the new topology.
 const CONFIRMING: Duration = Duration::from_millis(50);
+/// The most members to which one node sends a new topology. It reaches 4,096 members in three steps.
+const GROUPS: usize = 16;
 
 /// Changes the topology by agreement of the voters.
 pub(crate) struct Agreement {
@@ -236,23 +238,49 @@ impl Agreement {
 
     /// Confirms a topology and sends it to every member.
     async fn announce(&self, topology: Topology) -> Result<()> {
-        // Former members too, so that they learn that they have left.
         let before = self.topology.current();
-        let before = before.iter().flat_map(|before| before.members.keys().copied());
-        let recipients: BTreeSet<NodeNumber> = before.chain(topology.members.keys().copied()).collect();
+        let before: BTreeSet<_> = before.iter().flat_map(|before| before.members.keys().copied()).collect();
         self.topology.learn(topology.clone()).await?;
         self.topology.locate_joiners(&topology);
-        let learn = Kind::Learn(proto::Learn {
-            topology: Some((&topology).into()),
-            peers: self.topology.known_peers(),
-        });
-        let deadline = self.env.deadline(self.settings.timeout());
-        for number in recipients {
-            // A member that misses this message learns of the epoch by gossip.
-            let request = Request::Control(control::encode(learn.clone()));
-            self.peers.submit(number, request, deadline, Box::new(drop));
-        }
+        let mut peers = self.topology.known_peers();
+        peers.retain(|peer| !before.contains(&NodeNumber(peer.number)));
+        // Former members too, so that they learn that they have left.
+        let recipients = before.iter().chain(topology.members.keys()).map(|node| node.0).collect();
+        self.pass_on(proto::Learn { topology: Some((&topology).into()), peers, recipients });
         Ok(())
+    }
+
+    /// Answers a member that announces a topology.
+    pub(crate) async fn answer_learn(&self, learn: proto::Learn, from_member: bool) -> Result<Kind> {
+        // A joining node learns the topology from the reply to its own request. It ignores any other.
+        if self.topology.current().is_some() {
+            if !from_member {
+                return Err(Error::new(ErrorKind::Unauthorized, "only members may announce a topology"));
+            }
+            if let Some(topology) = learn.topology.clone() {
+                self.topology.learn(Topology::try_from(topology)?).await?;
+                learn.peers.iter().for_each(|peer| self.topology.take_peer(peer));
+                self.pass_on(learn);
+            }
+        }
+        let epoch = self.topology.current().map(|topology| topology.epoch.into());
+        Ok(Kind::TopologyReply(proto::TopologyReply { epoch, ..proto::TopologyReply::default() }))
+    }
+
+    /// Divides the recipients of a topology into groups, and sends it to one member of each. That member passes
+    /// it on in the same way. A member that misses it learns of the epoch by gossip.
+    fn pass_on(&self, mut learn: proto::Learn) {
+        let recipients: BTreeSet<_> = learn.recipients.drain(..).map(NodeNumber).collect();
+        let is_other = |node: &NodeNumber| Some(*node) != self.topology.number();
+        let recipients: Vec<_> = recipients.into_iter().filter(is_other).collect();
+        let deadline = self.env.deadline(self.settings.timeout());
+        for group in recipients.chunks(recipients.len().div_ceil(GROUPS).max(1)) {
+            let healthy = group.iter().find(|node| self.peers.is_healthy(**node));
+            let Some(first) = healthy.or(group.first()) else { continue };
+            let recipients = group.iter().filter(|node| *node != first).map(|node| node.0).collect();
+            let learn = Kind::Learn(proto::Learn { recipients, ..learn.clone() });
+            self.peers.submit(*first, Request::Control(control::encode(learn)), deadline, Box::new(drop));
+        }
     }
 
     /// Starts a new era, whose voters are members that can be reached. Returns once a

@@ -23,7 +23,7 @@ use ringkeep_replica::{Lease, Replica};
 use ringkeep_ring::Topology;
 use ringkeep_storage::key::meta_key;
 use ringkeep_storage::{Batch, Engine};
-use ringkeep_wire::control::proto::{FetchTopology, Learn, Peer, TopologyReply};
+use ringkeep_wire::control::proto::{FetchTopology, Peer, TopologyReply};
 use ringkeep_wire::control::{self, Kind, decode_topology, encode_topology};
 use ringkeep_wire::{Request, Response};
 
@@ -31,6 +31,8 @@ use ringkeep_wire::{Request, Response};
 const DISBELIEF: Duration = Duration::from_secs(30);
 /// How long to ignore requests with an epoch that no member could provide, or a later one.
 const DOUBT: Duration = Duration::from_secs(1);
+/// Time limit for fetching the topology from one member.
+const FETCH: Duration = Duration::from_millis(500);
 /// No honest request is this many epochs ahead of its receiver.
 const FAR: u64 = 64;
 
@@ -146,11 +148,13 @@ impl NodeTopology {
         }
         let mut batch = Batch::new();
         batch.put(meta_key(TOPOLOGY), encode_topology(&topology));
-        let lsn = self.engine.apply(batch)?;
-        self.engine.synced(lsn).await?;
+        let stored = async { self.engine.synced(self.engine.apply(batch)?).await };
+        stored.await.map_err(|error| {
+            Error::new(error.kind(), format!("this node cannot store the new topology: {}", error.message()))
+        })?;
         let now = self.env.now();
         // First, because a new member gossips as soon as it is one, and must not be rejected as unknown.
-        self.with_members(|members| members.admit(topology.members.keys().copied(), now));
+        self.with_members(|members| members.admit(topology.epoch, topology.members.keys().copied(), now));
         let before = self.current.replace(Some(Arc::new(topology)));
         self.publish_change(before.as_deref());
         Ok(())
@@ -198,7 +202,7 @@ impl NodeTopology {
     /// Starts the gossip state. `starts` are the start numbers that members showed to earlier runs.
     pub(crate) fn meet(&self, mut members: Members, topology: &Topology, starts: Vec<(NodeNumber, u64)>) {
         let now = self.env.now();
-        members.admit(topology.members.keys().copied(), now);
+        members.admit(topology.epoch, topology.members.keys().copied(), now);
         for (node, start) in starts {
             members.recall(node, start, now);
         }
@@ -310,25 +314,6 @@ impl NodeTopology {
         })
     }
 
-    /// Answers a member that announces a topology.
-    pub(crate) async fn answer_learn(&self, learn: Learn, from_member: bool) -> Result<Kind> {
-        if !from_member && self.current().is_some() {
-            return Err(Error::new(ErrorKind::Unauthorized, "only members may announce a topology"));
-        }
-        // A joining node learns the topology from the reply to its own request. It ignores any other.
-        if self.current().is_some()
-            && let Some(topology) = learn.topology
-        {
-            self.learn(Topology::try_from(topology)?).await?;
-            for peer in &learn.peers {
-                self.take_peer(peer);
-            }
-        }
-        // The sender knows the addresses.
-        let epoch = self.current().map(|topology| topology.epoch.into());
-        Ok(Kind::TopologyReply(TopologyReply { epoch, ..TopologyReply::default() }))
-    }
-
     /// Answers a request for the topology.
     pub(crate) fn answer_fetch(&self, fetch: &FetchTopology) -> Result<Kind> {
         let topology = self.current().ok_or_else(no_cluster)?;
@@ -398,6 +383,10 @@ impl NodeTopology {
         let topology = Arc::clone(self);
         self.env.spawn(async move {
             let deadline = topology.env.deadline(topology.timeout);
+            if let Some(address) = from.and_then(|from| topology.peers.address(from)) {
+                // If it fails, the other members are asked.
+                let _fetched = topology.fetch_from(&address, topology.env.deadline(FETCH)).await;
+            }
             // No member that has it may be reachable. The next gossip tries again.
             let _fetched = topology.refresh(epoch, deadline).await;
             topology.fetching.store(false, Ordering::Release);
@@ -485,7 +474,7 @@ impl TopologySource for NodeTopology {
                 {
                     return Ok(());
                 }
-                let attempt = deadline.min(self.env.deadline(Duration::from_millis(500)));
+                let attempt = deadline.min(self.env.deadline(FETCH));
                 if let Err(error) = self.fetch_from(&address, attempt).await {
                     last_error = Some(error);
                 }

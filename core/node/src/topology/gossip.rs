@@ -1,4 +1,4 @@
-//! Drives gossip and failure detection. Each round exchanges digests with a few members. This node thereby
+//! Drives gossip and failure detection. Each round exchanges digests with a few neighbours. This node thereby
 //! learns addresses, newer epochs, clock differences, and which members are down. The `membership` crate
 //! makes the decisions.
 
@@ -23,7 +23,7 @@ use ringkeep_base::versions::RELEASE;
 use ringkeep_client::{HealthObservation, Peers, TopologySource};
 use ringkeep_membership::gossip::{Ack, Syn};
 use ringkeep_membership::messages::check_lists;
-use ringkeep_membership::{Evidence, GossipState, MemberState, MemberStateChange, Members, Refused, Timing};
+use ringkeep_membership::{Evidence, GossipState, MemberStateChange, Members, Refused, Timing};
 use ringkeep_ring::{Topology, majority};
 use ringkeep_wire::control::{self, Kind, proto};
 use ringkeep_wire::{Hello, Request, Response, Role};
@@ -103,7 +103,8 @@ impl Gossip {
     pub(crate) async fn run(self: Arc<Self>) {
         let interval = self.interval();
         while !self.gate.is_closed() {
-            self.clock.compare(self.topology.current().as_deref(), self.topology.number());
+            let neighbours = self.topology.with_members(|members| members.neighbours().clone());
+            self.clock.compare(&neighbours.unwrap_or_default(), self.topology.number());
             self.round();
             // If this fails, a later round stores them. A disk that hangs must not stop the gossip.
             let _stored = self.env.deadline(interval).limit(self.handshakes.store()).await;
@@ -144,7 +145,7 @@ impl Gossip {
             (self.gate.workload(), self.serving.get().map(Serving::recovering).unwrap_or_default());
         let problems = shared_problems(self.problems.current());
         let peers = self.topology.with_members(|members| {
-            members.admit(topology.members.keys().copied(), now);
+            members.admit(topology.epoch, topology.members.keys().copied(), now);
             members.beat(topology.epoch, address, load, recovering, problems);
             members.judge(now);
             members.peers(now, |bound| self.env.random_below(bound))
@@ -160,20 +161,17 @@ impl Gossip {
     /// addresses. While most members are up, only an occasional request goes to one seed. That keeps the load
     /// on the seeds of a large cluster low.
     fn ask_seeds(self: &Arc<Self>, topology: &Topology, address: &str) {
-        let (me, size) = (self.topology.number(), topology.members.len());
-        let others = || topology.members.keys().copied().filter(|node| Some(*node) != me);
-        let count_away = |members: &mut Members| {
-            others().filter(|node| members.member_state(*node) != MemberState::Up).count()
-        };
-        let Some(away) = self.topology.with_members(count_away) else { return };
+        let Some(absent) = self.topology.with_members(|members| members.absent()) else { return };
+        let size = topology.members.len();
         // A cluster of one may have been founded by mistake, next to the cluster of its seeds.
-        if away == 0 && size > 1 {
+        if absent.is_empty() && size > 1 {
             return;
         }
         let listen = self.settings.listen.as_deref().unwrap_or_default();
         let seeds = self.settings.seeds.iter().filter(|seed| **seed != address && **seed != listen);
         let seeds: Vec<_> = seeds.collect();
-        if size - away < majority(size) || others().any(|node| self.peers.address(node).is_none()) {
+        let lacks_address = |node: &NodeNumber| self.peers.address(*node).is_none();
+        if size.saturating_sub(absent.len()) < majority(size) || absent.iter().any(lacks_address) {
             seeds.into_iter().for_each(|seed| self.gossip_at(seed));
         } else if self.env.random_below(size as u64) == 0 {
             let at = self.env.random_below(seeds.len().max(1) as u64);
@@ -351,7 +349,7 @@ impl Gossip {
             HealthObservation::Stranger => Evidence::Stranger,
             HealthObservation::Unanswered => Evidence::Unanswered,
         };
-        self.topology.with_members(|members| members.see(node, evidence));
+        self.topology.with_members(|members| members.see(node, evidence, self.env.now()));
         if evidence != Evidence::Unanswered {
             self.judge();
         }

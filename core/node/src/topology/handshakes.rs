@@ -36,6 +36,10 @@ struct KnownMember {
 struct KnownMembers {
     now: BTreeMap<NodeNumber, KnownMember>,
     stored: BTreeMap<NodeNumber, KnownMember>,
+    /// How often a member has shown a new start number.
+    restarts: u64,
+    /// The sum of `restarts` and `Peers::relocations` that `stored` includes.
+    changes_stored: u64,
 }
 
 /// Start of the error for members of another cluster. Peers recognize it by this text.
@@ -99,27 +103,33 @@ impl Handshakes {
 
     /// Stores changed entries.
     pub(crate) async fn store(&self) -> Result<()> {
+        let changes;
         let changed: Vec<(NodeNumber, KnownMember)> = {
             let mut known = self.known.lock();
+            changes = known.restarts + self.peers.relocations();
+            if changes == known.changes_stored {
+                return Ok(());
+            }
             for (node, address) in self.peers.addresses() {
                 address.as_ref().clone_into(&mut known.now.entry(node).or_default().address);
             }
-            let KnownMembers { now, stored } = &*known;
+            let KnownMembers { now, stored, .. } = &*known;
             let news = now.iter().filter(|(node, known)| {
                 stored.get(node).is_none_or(|old| (old.start, &old.address) != (known.start, &known.address))
             });
             news.map(|(node, known)| (*node, known.clone())).collect()
         };
-        if changed.is_empty() {
-            return Ok(());
+        if !changed.is_empty() {
+            let mut batch = Batch::new();
+            for (node, known) in &changed {
+                batch.put(meta_key(&format!("{PREFIX}{:010}", node.0)), encode(known));
+            }
+            let lsn = self.engine.apply(batch)?;
+            self.engine.synced(lsn).await?;
         }
-        let mut batch = Batch::new();
-        for (node, known) in &changed {
-            batch.put(meta_key(&format!("{PREFIX}{:010}", node.0)), encode(known));
-        }
-        let lsn = self.engine.apply(batch)?;
-        self.engine.synced(lsn).await?;
-        self.known.lock().stored.extend(changed);
+        let mut known = self.known.lock();
+        known.stored.extend(changed);
+        known.changes_stored = changes;
         Ok(())
     }
 
@@ -234,6 +244,7 @@ impl Handshakes {
             ));
         }
         (known.start, known.nonce) = (shown, theirs.nonce);
+        members.restarts += u64::from(shown != seen);
         Ok(())
     }
 

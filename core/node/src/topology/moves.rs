@@ -1,4 +1,4 @@
-//! Drives partition moves. One voter asks all members for their progress, computes the next stages and
+//! Drives partition moves. One voter asks the members for their progress, computes the next stages and
 //! proposes them. All state is in the topology, so another voter can take over at any time. Concurrent
 //! drivers are safe, because each step is valid only for the epoch that it was computed from.
 
@@ -207,11 +207,11 @@ impl Moves {
         true
     }
 
-    /// Asks all members that are not down for their progress, also those that have just started and could not
-    /// answer yet. Members that answer too late are left out.
+    /// Asks the members that take part in the moves for their progress, unless they are down. Members that answer
+    /// too late are left out.
     async fn ask_moves(&self, topology: &Topology) -> Reports {
         let is_asked = |node: &NodeNumber| !topology.is_removed(*node) && !self.peers.is_down(*node);
-        let asked: Vec<NodeNumber> = topology.members.keys().copied().filter(is_asked).collect();
+        let asked: Vec<NodeNumber> = topology.movers().into_iter().filter(is_asked).collect();
         self.agreement.reach(asked.into_iter(), topology.epoch, self.env.deadline(PATIENCE)).await
     }
 

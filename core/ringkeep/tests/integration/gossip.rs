@@ -1,5 +1,7 @@
 //! Failure detection in large clusters: dead members are found quickly, live ones are never considered down,
 //! and the cost of a round is limited.
+use std::collections::BTreeSet;
+
 use ringkeep_base::NodeNumber;
 use ringkeep_membership::MemberState;
 use ringkeep_testing::crowd::{Condition, Crowd, Loss};
@@ -13,11 +15,15 @@ fn none() -> Loss {
     Box::new(|_, _, _| false)
 }
 
-fn well(size: u32, seed: u64, loss: Loss, rounds: usize) -> Crowd {
-    let mut crowd = Crowd::new(size, seed, Instant::now(), none());
+fn run(crowd: &mut Crowd, rounds: usize) {
     for _ in 0..rounds {
         crowd.round();
     }
+}
+
+fn well(size: u32, seed: u64, loss: Loss, rounds: usize) -> Crowd {
+    let mut crowd = Crowd::new(size, seed, Instant::now(), none());
+    run(&mut crowd, rounds);
     crowd.set_loss(loss);
     crowd
 }
@@ -41,9 +47,7 @@ fn a_dead_member_is_down_everywhere_within_a_few_rounds() {
     for (size, seed, rounds) in [(2, 1, 3), (3, 2, 3), (5, 3, 4), (10, 4, 6), (300, 5, 12)] {
         let mut crowd = well(size, seed, none(), 20);
         crowd.set(SECOND, Condition::Dead);
-        for _ in 0..rounds {
-            crowd.round();
-        }
+        run(&mut crowd, rounds);
         let others = usize::try_from(size).unwrap() - 1;
         assert_eq!(crowd.holding(SECOND, MemberState::Down), others, "of {size} members");
         assert_eq!(crowd.holding(FIRST, MemberState::Down), 0);
@@ -55,17 +59,71 @@ fn a_paused_member_is_down_within_ten_rounds_and_up_once_it_resumes() {
     for (size, seed) in [(2, 1), (3, 2), (5, 3), (10, 4)] {
         let mut crowd = well(size, seed, none(), 20);
         crowd.set(SECOND, Condition::Paused);
-        for _ in 0..10 {
-            crowd.round();
-        }
+        run(&mut crowd, 10);
         let others = usize::try_from(size).unwrap() - 1;
         assert_eq!(crowd.holding(SECOND, MemberState::Down), others, "of {size} members");
         crowd.set(SECOND, Condition::Well);
-        for _ in 0..4 {
-            crowd.round();
-        }
+        run(&mut crowd, 4);
         assert_eq!(crowd.holding(SECOND, MemberState::Up), others, "of {size} members");
     }
+}
+
+#[test]
+fn a_paused_member_of_a_large_cluster_is_down_within_thirty_rounds_and_up_once_it_resumes() {
+    let mut crowd = well(300, 7, none(), 20);
+    for (condition, rounds, state) in
+        [(Condition::Paused, 30, MemberState::Down), (Condition::Well, 12, MemberState::Up)]
+    {
+        crowd.set(SECOND, condition);
+        run(&mut crowd, rounds);
+        assert_eq!(crowd.holding(SECOND, state), 299, "{state:?}");
+    }
+}
+
+#[test]
+fn each_side_of_a_split_in_a_large_cluster_finds_the_other_down_and_then_up_again() {
+    const SIZE: u32 = 120;
+    // One node alone, two that are no neighbours, a block, two halves, and every third node.
+    let sides: [fn(u32) -> bool; 5] =
+        [|node| node == 9, |node| node % 70 == 1, |node| node <= 20, |node| node <= 60, |node| node % 3 == 0];
+    for (seed, side) in (0..).zip(sides) {
+        let mut crowd = well(SIZE, seed, Box::new(move |from, to, _| side(from.0) != side(to.0)), 20);
+        for across in [MemberState::Down, MemberState::Up] {
+            run(&mut crowd, 60);
+            for (at, of) in (1..=SIZE).flat_map(|at| (1..=SIZE).map(move |of| (at, of))) {
+                let expected = if side(at) == side(of) { MemberState::Up } else { across };
+                assert_eq!(
+                    crowd.member_state(NodeNumber(at), NodeNumber(of)),
+                    expected,
+                    "split {seed}: n{of} at n{at}"
+                );
+            }
+            crowd.set_loss(none());
+        }
+    }
+}
+
+#[test]
+fn a_member_of_a_large_cluster_gossips_with_few_others() {
+    let (sender, links) = std::sync::mpsc::channel();
+    let mut crowd = well(300, 8, Box::new(move |from, to, _| sender.send((from, to)).is_err()), 0);
+    run(&mut crowd, 100);
+    assert_eq!(crowd.holding(SECOND, MemberState::Up), 299);
+    let peers: BTreeSet<_> = links.try_iter().filter(|(from, _)| *from == FIRST).collect();
+    assert_eq!(peers.len(), 24);
+}
+
+#[test]
+fn bytes_for_a_death_grow_at_most_with_the_logarithm_of_the_members() {
+    let cost = |size: u32| {
+        let mut crowd = well(size, 5, none(), 30);
+        let quiet: u64 = (0..30).map(|_| crowd.round()).sum();
+        crowd.set(SECOND, Condition::Dead);
+        let (bytes, size) = ((0..30).map(|_| crowd.round()).sum::<u64>(), u64::from(size));
+        (bytes / (size - 1)).saturating_sub(quiet / size)
+    };
+    let (few, many) = (cost(100), cost(400));
+    assert!(many <= few * 3 / 2, "100 members: {few} B each, 400: {many} B");
 }
 
 #[test]
@@ -113,9 +171,7 @@ fn a_member_that_receives_nothing_marks_no_other_as_down() {
 #[test]
 fn a_minority_routes_around_what_it_cannot_reach() {
     let mut crowd = well(5, 9, Box::new(|from, to, _| (from <= SECOND) != (to <= SECOND)), 20);
-    for _ in 0..12 {
-        crowd.round();
-    }
+    run(&mut crowd, 12);
     for (at, of) in [(1, 3), (1, 4), (2, 5), (3, 1), (4, 2)] {
         assert_eq!(crowd.member_state(NodeNumber(at), NodeNumber(of)), MemberState::Down, "n{of} at n{at}");
     }
@@ -127,9 +183,7 @@ fn a_minority_routes_around_what_it_cannot_reach() {
 fn two_data_centres_find_each_other_again_after_a_lost_link() {
     let third = NodeNumber(3);
     let mut crowd = well(6, 11, Box::new(move |from, to, _| (from <= third) != (to <= third)), 20);
-    for _ in 0..12 {
-        crowd.round();
-    }
+    run(&mut crowd, 12);
     let across = |crowd: &Crowd, member_state| {
         let pairs = (1..=3).flat_map(|here| (4..=6).map(move |there| (NodeNumber(here), NodeNumber(there))));
         pairs
@@ -141,9 +195,7 @@ fn two_data_centres_find_each_other_again_after_a_lost_link() {
     assert_eq!(across(&crowd, MemberState::Down), 9);
     assert_eq!(crowd.member_state(FIRST, SECOND), MemberState::Up);
     crowd.set_loss(none());
-    for _ in 0..6 {
-        crowd.round();
-    }
+    run(&mut crowd, 6);
     assert_eq!(across(&crowd, MemberState::Up), 9);
 }
 

@@ -186,7 +186,7 @@ fn topologies() -> Vec<(&'static str, Kind)> {
     let relocating = proto::TopologyReply { epoch, topology: relocated, peers: peers() };
     let joined = proto::JoinReply { number: 5, topology: topology.clone(), peers: peers() };
     vec![
-        ("learn", Kind::Learn(proto::Learn { topology, peers: peers() })),
+        ("learn", Kind::Learn(proto::Learn { topology, peers: peers(), recipients: vec![4, 300] })),
         ("fetch_topology", Kind::FetchTopology(proto::FetchTopology { cluster: cluster(), have: epoch })),
         ("topology_reply", Kind::TopologyReply(reply)),
         ("join", Kind::Join(join)),

@@ -5,6 +5,7 @@
 mod buckets;
 mod clones;
 mod joining;
+mod large;
 mod levels;
 mod planted;
 mod recover;

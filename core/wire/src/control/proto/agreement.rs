@@ -82,8 +82,12 @@ pub struct Accepted {
 pub struct Learn {
     #[prost(message, optional, tag = "1")]
     pub topology: Option<Topology>,
+    /// The addresses of new members.
     #[prost(message, repeated, tag = "2")]
     pub peers: Vec<Peer>,
+    /// The members to which the receiver passes the topology on.
+    #[prost(uint32, repeated, tag = "3")]
+    pub recipients: Vec<u32>,
 }
 
 #[derive(Clone, PartialEq, Eq, Hash, prost::Message)]

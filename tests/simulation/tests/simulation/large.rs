@@ -1,0 +1,49 @@
+//! Tests of clusters with so many members that most of them are no neighbours.
+
+use std::time::Duration;
+
+use ringkeep_base::settings::Durability;
+use ringkeep_ring::{BucketSettings, Replicas};
+use ringkeep_simulation::cluster::Plan;
+use ringkeep_simulation::faults::Fault;
+use ringkeep_simulation::{Scale, World, run, scenes};
+
+use super::seeds::{number, on_all_threads};
+
+const NODES: u32 = 40;
+
+/// Creates a bucket. Returns the machines that do not know it after this time.
+async fn lacking(world: &World, name: &str, after: Duration) -> Vec<u32> {
+    let bucket = BucketSettings::eventual(name, Replicas::Count(3));
+    world.cluster.node(0).create_bucket(bucket).await.unwrap();
+    world.env.sleep(after).await;
+    let lacks = |machine: &u32| world.cluster.node(*machine).topology().unwrap().bucket_named(name).is_none();
+    (0..NODES).filter(lacks).collect()
+}
+
+#[test]
+fn a_new_topology_reaches_all_members_at_once_and_passes_those_that_hang() {
+    scenes::play(Plan::new(1, NODES, Durability::Interval), async |world| {
+        // Too soon for gossip.
+        assert_eq!(lacking(world, "first", Duration::from_millis(50)).await, [0; 0]);
+        // Some of these would have to pass it on. The voters still run.
+        let topology = world.cluster.node(0).topology().unwrap();
+        let votes = |machine| {
+            topology
+                .voters
+                .contains(&topology.member_with_id(world.cluster.node(machine).id()).unwrap().number)
+        };
+        let paused: Vec<u32> = (1..NODES).step_by(2).filter(|machine| !votes(*machine)).collect();
+        paused.iter().for_each(|node| world.cluster.apply(&Fault::Pause { node: *node }));
+        assert_eq!(lacking(world, "second", Duration::from_secs(3)).await, paused);
+    });
+}
+
+#[test]
+fn a_large_cluster_keeps_its_promises() {
+    let first = number("RINGKEEP_SEED_FIRST").unwrap_or(0);
+    let seeds = first..first + number("RINGKEEP_SEEDS").map_or(6, |seeds| seeds / 50);
+    let failures = on_all_threads(seeds, |seed| run(seed, Scale { nodes: 24, ..Scale::default() }).failure());
+    let failures: Vec<String> = failures.into_iter().flatten().collect();
+    assert!(failures.is_empty(), "{}", failures.join("\n"));
+}
