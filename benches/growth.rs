@@ -45,7 +45,7 @@ fn main() {
     }
 }
 
-/// What all nodes have cost in some time.
+/// The cost of all nodes together in some time.
 #[derive(Default)]
 struct Cost {
     seconds: f64,

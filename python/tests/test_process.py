@@ -206,8 +206,7 @@ import signal, ringkeep
 # A shell has its background jobs ignore it, and these tests may be one.
 signal.signal(signal.SIGINT, signal.default_int_handler)
 with ringkeep.open({OUTSIDE}) as db:
-    # This imports a module. After Ctrl-C in an `exec` there, CPython exits with SIGINT even if it is caught.
-    cluster = db.cluster
+    cluster = db.cluster  # Imports a module. Ctrl-C in an `exec` there makes CPython exit with SIGINT.
     try:
         print("ready", flush=True)
         {call}
@@ -216,8 +215,7 @@ with ringkeep.open({OUTSIDE}) as db:
 """
     process = subprocess.Popen([sys.executable, "-c", code], stdout=subprocess.PIPE, stderr=subprocess.PIPE, text=True)
     assert process.stdout is not None and process.stdout.readline() == "ready\n"
-    # The pause gives the call time to start waiting. An earlier signal has the same effect.
-    time.sleep(0.2)
+    time.sleep(0.2)  # Lets the call start waiting. An earlier signal has the same effect.
     os.kill(process.pid, signal.SIGINT)
     out, err = process.communicate(timeout=PATIENCE)
     assert out == "interrupted\n" and process.returncode == 0, err
