@@ -71,7 +71,9 @@ pub(crate) fn run(megabytes: u64, per_second: u64, threads: usize, bucket: &str)
          beside {per_second} requests a second",
         moved / took
     );
-    paced::compare(&quiet, &joining, "while it joins", RATIO_MAX);
+    if per_second > 0 {
+        paced::compare(&quiet, &joining, "while it joins", RATIO_MAX);
+    }
 }
 
 /// Waits until the servers are idle.
