@@ -19,7 +19,7 @@ use super::histogram::Distribution;
 /// Time to rest for each unit of work, as a multiple of its duration, until the latencies suggest another.
 const FACTOR_FIRST: f64 = 4.0;
 /// The least and the greatest such multiple. Background work must go on even if requests are slow for other reasons.
-const FACTORS: (f64, f64) = (1.0, 128.0);
+const FACTORS: (f64, f64) = (1.0, 16.0);
 /// The least and the greatest change of the multiple in one step.
 const STEPS: (f64, f64) = (0.7, 3.0);
 /// The p99 latency to aim at, as a multiple of that without background work. It leaves room below the limit of 2.
@@ -209,7 +209,7 @@ mod tests {
         serve(&throttle, &histogram, 1, 1_000, true);
         assert!(throttle.share() < 0.2, "requests take twice as long");
         serve(&throttle, &histogram, 20, 5_000, true);
-        assert_eq!(throttle.share(), 1.0 / 129.0);
+        assert_eq!(throttle.share(), 1.0 / 17.0);
         serve(&throttle, &histogram, 20, 500, true);
         assert_eq!(throttle.share(), 0.5);
     }

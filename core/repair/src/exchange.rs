@@ -211,6 +211,15 @@ impl Exchange {
         if remote { self.remote_pace.lock().spend(bytes, self.context.env.now()) } else { Duration::ZERO }
     }
 
+    /// Like `spend_with`, and waits that long.
+    pub(super) async fn keep_rate(&self, peer: NodeNumber, bytes: usize) {
+        let wait = self.spend_with(peer, bytes);
+        // Even a sleep of no length waits for the next tick of the timer, up to a millisecond.
+        if !wait.is_zero() {
+            self.context.env.sleep(wait).await;
+        }
+    }
+
     pub(super) fn topology(&self) -> Result<Arc<Topology>> {
         current(self.context.source.as_ref())
     }

@@ -72,7 +72,7 @@ impl Exchange {
         let mut fetched = BTreeMap::new();
         while !keys.is_empty() {
             let epoch = self.topology()?.epoch;
-            self.context.env.sleep(self.spend_with(peer, 0)).await;
+            self.keep_rate(peer, 0).await;
             let pending = self.context.replica.begin_fetches();
             let request = MerkleRequest::Records {
                 epoch,
@@ -219,7 +219,7 @@ impl Exchange {
             });
             self.context.peers.submit(peer, apply, self.context.env.deadline(self.peer_timeout), done);
             self.rest(began).await;
-            self.context.env.sleep(self.spend_with(peer, bytes.max(RECORD_BYTES_MIN))).await;
+            self.keep_rate(peer, bytes.max(RECORD_BYTES_MIN)).await;
         }
         Ok(())
     }
