@@ -4,7 +4,7 @@
 use std::collections::BTreeSet;
 use std::time::Duration;
 
-use ringkeep::Consistency;
+use ringkeep::{BucketChanges, Consistency, Replicas};
 use ringkeep_base::BucketId;
 use ringkeep_base::settings::Durability;
 use ringkeep_ring::{Stage, Topology};
@@ -16,7 +16,7 @@ use ringkeep_simulation::{World, scenes};
 use ringkeep_storage::Engine;
 use ringkeep_storage::key::{DATA, split_data_key};
 
-use super::strong::{create, owners};
+use super::strong::{create, key_of, owners};
 
 const KEYS: usize = 40;
 /// The machine whose member leaves and is replaced by a new one.
@@ -310,5 +310,37 @@ fn a_new_owner_has_a_complete_copy_of_a_strong_shard_before_a_former_one_deletes
             owned += 1;
         }
         assert!(owned > 500, "{owned}");
+    });
+}
+
+/// The only owner of a shard copies it slowly to two new owners, and restarts in the middle. No request follows
+/// that would elect a leader again.
+#[test]
+fn a_move_continues_after_the_leader_that_copies_a_shard_has_restarted() {
+    World::run(Plan::new(1, 3, Durability::Sync), async |world| {
+        let World { cluster, env, .. } = &world;
+        cluster.start_all().await.unwrap();
+        let node = cluster.node(0);
+        let jobs = create(&node, "jobs", 1).await;
+        let tag = key_of(&node, &jobs, 2);
+        for number in 0..KEYS {
+            jobs.put(format!("{{{tag}}}{number}"), vec![0_u8; 300_000]).await.unwrap();
+        }
+        for to in [0, 1] {
+            cluster.apply(&Fault::Link { from: 2, to, delay_ms: 150, lost_per_million: 0 });
+        }
+        let changes = BucketChanges { n: Some(Replicas::Count(3)), ..BucketChanges::default() };
+        let resizing = node.alter_bucket("jobs", changes);
+        let restart = async {
+            while cluster.engine(1).unwrap().stats().memory_bytes < 1 << 20 {
+                env.sleep(Duration::from_millis(10)).await;
+            }
+            assert!(node.topology().unwrap().is_moving());
+            cluster.apply(&Fault::Kill { node: 2 });
+            cluster.apply(&Fault::Restart { node: 2 });
+        };
+        tokio::join!(biased; resizing, restart).0.unwrap();
+        env.sleep(Duration::from_secs(60)).await;
+        assert!(!node.topology().unwrap().is_moving());
     });
 }
