@@ -31,11 +31,9 @@ fn failed(history: &History) -> impl Iterator<Item = (&Operation, &str)> {
     })
 }
 
-/// Whether a request failed because the disk of the node that coordinated it was full or broken. A node with a
-/// broken disk may refuse keys whose owners have changed since, because it cannot store the new topology.
+/// Whether a request failed because the disk of the node that coordinated it was full or broken.
 fn is_own_disk(why: &str) -> bool {
-    let is_broken = why.starts_with("IO") && why.contains("the memory disk is broken");
-    why.starts_with("STORAGE_FULL") || is_broken && !why.contains("cannot store the new topology")
+    why.starts_with("STORAGE_FULL") || why.starts_with("IO") && why.contains("the memory disk is broken")
 }
 
 /// Full and broken disks refuse no requests: at most one disk fails at a time, and the other owners work.

@@ -42,7 +42,7 @@ fn a_new_topology_reaches_all_members_at_once_and_passes_those_that_hang() {
 #[test]
 fn a_large_cluster_keeps_its_promises() {
     let first = number("RINGKEEP_SEED_FIRST").unwrap_or(0);
-    let seeds = first..first + number("RINGKEEP_SEEDS").map_or(6, |seeds| seeds / 50);
+    let seeds = first..first + number("RINGKEEP_SEEDS").map_or(6, |seeds| seeds.div_ceil(50));
     let failures = on_all_threads(seeds, |seed| run(seed, Scale { nodes: 24, ..Scale::default() }).failure());
     let failures: Vec<String> = failures.into_iter().flatten().collect();
     assert!(failures.is_empty(), "{}", failures.join("\n"));

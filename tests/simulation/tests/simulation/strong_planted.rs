@@ -21,7 +21,9 @@ use super::seeds::on_all_threads;
 use super::strong::{create, key_of, owners, put_all};
 
 /// The bugs that random faults reveal.
-const BUGS: [Bug; 6] = [
+const BUGS: [Bug; 8] = [
+    Bug::ReadsUnconfirmed,
+    Bug::OldConfirmations,
     Bug::AnswersUncommitted,
     Bug::AnyoneLeads,
     Bug::SkipsBatches,
@@ -90,8 +92,7 @@ async fn wait_until(world: &World, holds: impl Fn() -> bool) {
     }
 }
 
-/// The leader is cut off, and is asked for a key after its successor has changed it. Random faults show these bugs
-/// too rarely.
+/// The leader is cut off, and is asked for a key after its successor has changed it.
 #[test]
 fn reads_of_a_deposed_leader_are_caught() {
     for bug in [Bug::ReadsUnconfirmed, Bug::OldConfirmations] {
