@@ -21,9 +21,8 @@ use super::seeds::on_all_threads;
 use super::strong::{create, key_of, owners, put_all};
 
 /// The bugs that random faults reveal.
-const BUGS: [Bug; 8] = [
+const BUGS: [Bug; 7] = [
     Bug::ReadsUnconfirmed,
-    Bug::OldConfirmations,
     Bug::AnswersUncommitted,
     Bug::AnyoneLeads,
     Bug::SkipsBatches,
@@ -92,7 +91,8 @@ async fn wait_until(world: &World, holds: impl Fn() -> bool) {
     }
 }
 
-/// The leader is cut off, and is asked for a key after its successor has changed it.
+/// The leader is cut off, and is asked for a key after its successor has changed it. Random faults do not
+/// reveal `OldConfirmations` within 200 seeds.
 #[test]
 fn reads_of_a_deposed_leader_are_caught() {
     for bug in [Bug::ReadsUnconfirmed, Bug::OldConfirmations] {
