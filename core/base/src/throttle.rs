@@ -16,20 +16,22 @@ use tokio::time::Instant;
 use super::env::Env;
 use super::histogram::Distribution;
 
-/// Time to rest for each unit of work, as a multiple of its duration, until the latencies suggest another.
+/// The rest factor of a new node. A rest lasts this many times as long as the work before it.
 const FACTOR_FIRST: f64 = 4.0;
-/// The least and the greatest such multiple. Background work must go on even if requests are slow for other reasons.
-const FACTORS: (f64, f64) = (1.0, 16.0);
-/// The least and the greatest change of the multiple in one step.
-const STEPS: (f64, f64) = (0.7, 3.0);
-/// The p99 latency to aim at, as a multiple of that without background work. It leaves room below the limit of 2.
+const FACTOR_MIN: f64 = 1.0;
+/// Background work must go on even if requests are slow for other reasons.
+const FACTOR_MAX: f64 = 16.0;
+/// One adjustment multiplies the rest factor by a number between these two.
+const STEP_MIN: f64 = 0.7;
+const STEP_MAX: f64 = 3.0;
+/// The target for the p99 latency, as a multiple of the baseline. It leaves room below the limit of 2.
 const SLOWDOWN: f64 = 1.4;
-/// The least number of requests that give a p99.
+/// A p99 needs at least this many requests.
 const REQUESTS_MIN: u64 = 100;
-/// With less background work than this between two adjustments, the latencies count as undisturbed.
+/// A period with less background work than this gives a sample of the baseline.
 const WORK_MIN: Duration = Duration::from_millis(2);
-/// The number of undisturbed latencies whose median is the usual one.
-const REMEMBERED: usize = 15;
+/// The baseline is the median of this many samples.
+const BASELINE_SAMPLES: usize = 15;
 /// A node without requests for this time has nothing to protect. So single requests cost background work little,
 /// and a steady load of a hundred a second limits it.
 const QUIET: Duration = Duration::from_millis(10);
@@ -57,11 +59,12 @@ struct State {
     free_at: Instant,
     /// Time to rest for each unit of work, as a multiple of its duration.
     factor: f64,
-    /// The latencies at the last adjustment, and the duration of all units since.
+    /// The latencies at the last adjustment.
     latencies: Distribution,
+    /// The duration of all units of work since then.
     worked: Duration,
-    /// The latest p99 latencies without background work.
-    undisturbed: VecDeque<Duration>,
+    /// The latest p99 latencies without background work. Their median is the baseline.
+    samples: VecDeque<Duration>,
 }
 
 impl Throttle {
@@ -75,7 +78,7 @@ impl Throttle {
             factor: FACTOR_FIRST,
             latencies: Distribution::default(),
             worked: Duration::ZERO,
-            undisturbed: VecDeque::new(),
+            samples: VecDeque::new(),
         };
         Self { env, requests: AtomicU64::new(0), state: Mutex::new(state) }
     }
@@ -90,21 +93,21 @@ impl Throttle {
         let mut state = self.state.lock();
         let recent = latencies.since(&state.latencies);
         let Some(p99) = recent.quantile(0.99).filter(|_| recent.count() >= REQUESTS_MIN) else {
-            // Too few requests would suffer to justify a slow pace.
+            // Only a few requests can be delayed, so a slow pace is not worth it.
             state.factor = state.factor.min(FACTOR_FIRST);
             return;
         };
         state.latencies = latencies;
         if std::mem::take(&mut state.worked) < WORK_MIN {
-            state.undisturbed.truncate(REMEMBERED - 1);
-            state.undisturbed.push_front(p99);
+            state.samples.truncate(BASELINE_SAMPLES - 1);
+            state.samples.push_front(p99);
             return;
         }
-        let mut undisturbed = Vec::from(state.undisturbed.clone());
-        undisturbed.sort_unstable();
-        if let Some(usual) = undisturbed.get(undisturbed.len() / 2) {
-            let step = (p99.div_duration_f64(*usual) / SLOWDOWN).clamp(STEPS.0, STEPS.1);
-            state.factor = (state.factor * step).clamp(FACTORS.0, FACTORS.1);
+        let mut samples = Vec::from(state.samples.clone());
+        samples.sort_unstable();
+        if let Some(baseline) = samples.get(samples.len() / 2) {
+            let step = (p99.div_duration_f64(*baseline) / SLOWDOWN).clamp(STEP_MIN, STEP_MAX);
+            state.factor = (state.factor * step).clamp(FACTOR_MIN, FACTOR_MAX);
         }
     }
 
@@ -164,7 +167,7 @@ mod tests {
         Throttle::new(Env::system(tokio::runtime::Handle::current()).unwrap())
     }
 
-    /// Lets so many seconds pass, each with 200 requests of this latency, and perhaps with background work.
+    /// Simulates some seconds with 200 requests each. If `works` is set, background work runs as well.
     fn serve(throttle: &Throttle, histogram: &Histogram, seconds: u32, latency_us: u64, works: bool) {
         for _ in 0..seconds {
             (0..200).for_each(|_| histogram.note(Duration::from_micros(latency_us)));

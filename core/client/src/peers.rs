@@ -65,7 +65,7 @@ pub struct Peers {
     relay: Option<Member>,
     members: RwLock<BTreeMap<NodeNumber, Member>>,
     /// How often an address was set or changed.
-    relocations: AtomicU64,
+    address_changes: AtomicU64,
     origin: tokio::time::Instant,
     down: RwLock<BTreeSet<NodeNumber>>,
     observer: Arc<OnceLock<Observer>>,
@@ -97,7 +97,7 @@ impl Peers {
             pool,
             relay: None,
             members: RwLock::default(),
-            relocations: AtomicU64::new(0),
+            address_changes: AtomicU64::new(0),
             origin,
             down: RwLock::default(),
             observer: Arc::default(),
@@ -136,14 +136,14 @@ impl Peers {
             // A new address starts with a clean health record.
             let member = Member { address: address.into(), circuit: Arc::default() };
             self.members.write().insert(node, member);
-            self.relocations.fetch_add(1, Ordering::Release);
+            self.address_changes.fetch_add(1, Ordering::Release);
         }
     }
 
     /// How often an address was set or changed so far.
     #[must_use]
-    pub fn relocations(&self) -> u64 {
-        self.relocations.load(Ordering::Acquire)
+    pub fn address_changes(&self) -> u64 {
+        self.address_changes.load(Ordering::Acquire)
     }
 
     /// Returns a member's address if it is known.

@@ -13,7 +13,7 @@ const DEVIATIONS_SUSPECT: f64 = 5.23;
 const DEVIATIONS_OVERDUE: f64 = 3.06;
 /// Number of consecutive unanswered requests that count as evidence.
 const UNANSWERED: u32 = 3;
-/// Rounds without an answer or a heartbeat that suffice together with these, however rare heartbeats are.
+/// A member with that many unanswered requests becomes a suspect after at most this many silent rounds.
 const ROUNDS_IGNORED: u32 = 6;
 /// Number of remembered intervals, about half a minute in a small cluster.
 const INTERVALS: usize = 32;
@@ -64,7 +64,7 @@ pub struct Detector {
 }
 
 impl Detector {
-    /// Creates a detector. `expected` is the likely interval of the heartbeats, and `heard` whether there was one.
+    /// Creates a detector. `expected` is the likely heartbeat interval. Set `heard` if the member has sent a heartbeat.
     #[must_use]
     pub fn new(timing: Timing, expected: Duration, heard: bool, now: Instant) -> Self {
         let mut detector = Self {

@@ -156,14 +156,14 @@ impl Members {
         let members = self.entries.len() + 1;
         let (most, doublings) = (digests_max(members), doublings(members));
         // News gets at most one entry per doubling, so that heartbeats always have room.
-        let news = self.news.untold.iter().take(doublings.min(most - 1));
+        let news = self.news.to_spread.iter().take(doublings.min(most - 1));
         let news: Vec<(u32, NodeNumber)> = news.copied().collect();
         let tells = u32::try_from(doublings * TELLS_PER_DOUBLING).unwrap_or(u32::MAX);
         for (count, node) in &news {
-            self.news.untold.remove(&(*count, *node));
+            self.news.to_spread.remove(&(*count, *node));
             if let Some(entry) = self.entries.get_mut(node).filter(|_| count + 1 < tells) {
                 entry.sent_count = count + 1;
-                self.news.untold.insert((count + 1, *node));
+                self.news.to_spread.insert((count + 1, *node));
             }
         }
         let start = usize::try_from(random(self.numbers.len().max(1) as u64)).unwrap_or(0);

@@ -223,7 +223,7 @@ impl Members {
         let entry = self.entries.get(&digest.number).ok_or(Refused::Stranger)?;
         if let Some(report) = entry.direct
             && digest.start == report.start
-            // A report from before this node's own start has no heartbeat.
+            // A report that `recall` restored has no heartbeat to compare with.
             && report.heartbeat > 0
         {
             let passed = now.saturating_duration_since(report.at).as_millis()
@@ -239,12 +239,12 @@ impl Members {
         if let Some(MemberReport { start, at, .. }) = entry.direct
             && digest.start > start
         {
-            // Only neighbours report their starts themselves. Others are asked. If they do not answer, they may
-            // have a new address, which comes with the new state.
-            let is_lost =
+            // This node probes a member to check such a start number. But a suspect that is not a neighbour may
+            // have a new address, which only its new state contains. So that state is accepted.
+            let may_have_moved =
                 self.watch.suspects.contains(&digest.number) && !self.neighbours().contains(&digest.number);
-            if digest.start - start > STARTS_AHEAD_MAX && !is_lost {
-                self.watch.to_ask.insert(digest.number);
+            if digest.start - start > STARTS_AHEAD_MAX && !may_have_moved {
+                self.watch.to_probe.insert(digest.number);
                 return Err(Refused::ForgedStart);
             }
             if now.saturating_duration_since(at) <= fresh {
@@ -258,7 +258,7 @@ impl Members {
         Ok(())
     }
 
-    /// Records a heartbeat if it is newer. The detector of a neighbour gets it if it `shows_life`.
+    /// Records a heartbeat if it is newer. If `shows_life` is set, it also counts in a neighbour's failure detector.
     fn advance(&mut self, digest: Digest, shows_life: bool, now: Instant) {
         let node = digest.number;
         let is_newer =

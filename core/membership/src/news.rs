@@ -13,8 +13,8 @@ pub(super) struct News {
     pub(super) is_unjudged: bool,
     /// Members whose state has changed.
     changed: BTreeSet<NodeNumber>,
-    /// States that this node still passes on, by how often it has done so.
-    pub(super) untold: BTreeSet<(u32, NodeNumber)>,
+    /// Members whose new state this node still spreads, ordered by how often it has sent that state.
+    pub(super) to_spread: BTreeSet<(u32, NodeNumber)>,
 }
 
 impl Members {
@@ -44,22 +44,22 @@ impl Members {
                 let (node, none) = (state.number, BTreeSet::new());
                 let before = known.as_ref().map_or(&none, |known| &known.suspects);
                 self.news.is_unjudged |= known.is_none() || *before != state.suspects;
-                // Ask the members of which this one has a new opinion, unless this node shares it.
+                // The sender has begun or ceased to suspect some members. Probe them, unless this node agrees.
                 let disagrees =
                     |of: &&NodeNumber| state.suspects.contains(of) != self.watch.suspects.contains(of);
                 let is_member = |of: &&NodeNumber| self.numbers.binary_search(of).is_ok();
                 let doubted =
                     before.symmetric_difference(&state.suspects).filter(is_member).filter(disagrees);
-                self.watch.to_ask.extend(doubted);
+                self.watch.to_probe.extend(doubted);
                 match state.suspects.is_empty() {
                     true => self.accusers.remove(&node),
                     false => self.accusers.insert(node),
                 };
                 self.news.changed.insert(node);
-                // The first state of a member is no news: nodes that lack it ask for it.
+                // A member's first state is not spread, unless it names suspects. Nodes that lack it ask for it.
                 if !self.unheard.remove(&node) || !state.suspects.is_empty() {
-                    self.news.untold.remove(&(entry.sent_count, node));
-                    self.news.untold.insert((0, node));
+                    self.news.to_spread.remove(&(entry.sent_count, node));
+                    self.news.to_spread.insert((0, node));
                     entry.sent_count = 0;
                 }
                 *known = Some(state);

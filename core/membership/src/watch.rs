@@ -20,7 +20,7 @@ const NEAR: usize = 8;
 /// After a pause of more rounds than this, a node ignores how long the others were silent.
 const PAUSE_ROUNDS: u32 = 4;
 
-/// The watched members, and the last verdict on them.
+/// The watched members, and which of them were suspected or down at the last `judge`.
 #[derive(Clone, Default, Debug)]
 pub(super) struct Watchlist {
     pub(super) neighbours: BTreeSet<NodeNumber>,
@@ -28,8 +28,8 @@ pub(super) struct Watchlist {
     pub(super) detectors: BTreeMap<NodeNumber, Detector>,
     pub(super) suspects: BTreeSet<NodeNumber>,
     pub(super) down: BTreeSet<NodeNumber>,
-    /// Members to ask in the next rounds, because others have changed their opinion of them.
-    pub(super) to_ask: BTreeSet<NodeNumber>,
+    /// Members to probe in the next rounds, for example because another member has begun to suspect them.
+    pub(super) to_probe: BTreeSet<NodeNumber>,
     judged: Option<Instant>,
 }
 
@@ -57,7 +57,7 @@ impl Members {
     pub(super) fn choose_neighbours(&mut self, now: Instant) {
         let (watch, entries) = (&mut self.watch, &self.entries);
         let before = std::mem::replace(&mut watch.neighbours, neighbours(self.own.number, &self.numbers));
-        for set in [&mut watch.suspects, &mut watch.down, &mut watch.to_ask] {
+        for set in [&mut watch.suspects, &mut watch.down, &mut watch.to_probe] {
             set.retain(|node| entries.contains_key(node));
         }
         let stays = |node: &NodeNumber| watch.neighbours.contains(node) || !before.contains(node);
@@ -135,7 +135,7 @@ impl Members {
         let mut accused = &watch.suspects & &watch.neighbours;
         if watch.is_cut_off() {
             if !accused.is_subset(&self.own.suspects) {
-                watch.to_ask.extend(self.numbers.iter().filter(|node| !watch.detectors.contains_key(node)));
+                watch.to_probe.extend(self.numbers.iter().filter(|node| !watch.detectors.contains_key(node)));
             }
             accused.clone_from(&watch.suspects);
         }
@@ -152,14 +152,14 @@ impl Members {
     pub fn peers(&mut self, now: Instant, mut random: impl FnMut(u64) -> u64) -> Vec<NodeNumber> {
         let watch = &mut self.watch;
         // A member in doubt is asked in every round anyway.
-        watch.to_ask.retain(|node| {
+        watch.to_probe.retain(|node| {
             !watch.detectors.contains_key(node)
                 || watch.neighbours.contains(node)
                 || watch.suspects.contains(node)
         });
         // Limited, because a faulty member could accuse everybody.
         let most = FANOUT.max(digests_max(self.entries.len() + 1));
-        let asked: BTreeSet<_> = std::iter::from_fn(|| watch.to_ask.pop_first()).take(most).collect();
+        let asked: BTreeSet<_> = std::iter::from_fn(|| watch.to_probe.pop_first()).take(most).collect();
         for node in &asked {
             self.start_watching(*node, self.timing.interval, now);
         }
@@ -183,7 +183,7 @@ impl Members {
         for _ in 0..FANOUT.min(trusted.len()) {
             chosen.push(draw(&mut trusted));
         }
-        // A node that is cut off may reach only members that are no neighbours.
+        // A node that is cut off may reach only members that are not its neighbours.
         let mut unwatched = Vec::new();
         if watch.is_cut_off() {
             unwatched.extend(self.numbers.iter().filter(|node| !watch.detectors.contains_key(node)));

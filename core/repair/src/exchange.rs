@@ -211,8 +211,8 @@ impl Exchange {
         if remote { self.remote_pace.lock().spend(bytes, self.context.env.now()) } else { Duration::ZERO }
     }
 
-    /// Like `spend_with`, and waits that long.
-    pub(super) async fn keep_rate(&self, peer: NodeNumber, bytes: usize) {
+    /// Counts bytes exchanged with a member, and waits until the rate limit allows the next request to it.
+    pub(super) async fn wait_for_rate_limit(&self, peer: NodeNumber, bytes: usize) {
         let wait = self.spend_with(peer, bytes);
         // Even a sleep of no length waits for the next tick of the timer, up to a millisecond.
         if !wait.is_zero() {

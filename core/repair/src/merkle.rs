@@ -94,13 +94,13 @@ impl Exchange {
         let Some((ours, theirs)) = trees else { return Ok(false) };
         let here: u64 = ours.values().map(|tree| tree.keys).sum();
         let there = theirs.values().map(|tree| tree.keys).fold(0, u64::saturating_add);
-        theirs.values().for_each(|tree| self.context.replica.expect_keys(partition, tree.bucket, tree.keys));
+        theirs.values().for_each(|tree| self.context.replica.presize_tree(partition, tree.bucket, tree.keys));
         Ok(here >= there.div_ceil(2))
     }
 
     /// Whether an owner has exactly the records of this copy, in all buckets that it owns or in the given one.
     /// False if a side has no trees.
-    pub(super) async fn has_the_same(
+    pub(super) async fn owner_has_equal_copy(
         &self,
         owner: NodeNumber,
         partition: PartitionId,

@@ -31,7 +31,7 @@ impl Exchange {
         let mut after: Option<Position> = None;
         loop {
             let topology = self.topology()?;
-            self.keep_rate(peer, 0).await;
+            self.wait_for_rate_limit(peer, 0).await;
             let pending = self.context.replica.begin_fetches();
             let request = Request::Page {
                 epoch: topology.epoch,

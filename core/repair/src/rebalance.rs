@@ -336,7 +336,7 @@ impl Rebalance {
             handed.push((*owner, self.exchange.persist(*owner).await?));
             let _turn = self.copying.acquire().await;
             for bucket in &buckets {
-                if !self.exchange.has_the_same(*owner, partition, *bucket).await? {
+                if !self.exchange.owner_has_equal_copy(*owner, partition, *bucket).await? {
                     sent += self.exchange.hand_over_copy(partition.into(), *bucket, *owner).await?;
                 }
             }
@@ -401,8 +401,8 @@ impl Rebalance {
     }
 }
 
-/// The nodes that hold a partition, those in this node's data centre first. The first one sends all records, so
-/// each partition begins with another.
+/// The nodes that hold a partition, those in this node's data centre first. The first one sends all records. The
+/// order differs between partitions, to spread this load.
 fn sources(topology: &Topology, partition: PartitionId, me: NodeNumber) -> Vec<NodeNumber> {
     let mut sources = Vec::from_iter(topology.holders(partition));
     let first = usize::from(partition.0).checked_rem(sources.len()).unwrap_or(0);

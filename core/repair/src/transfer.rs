@@ -72,7 +72,7 @@ impl Exchange {
         let mut fetched = BTreeMap::new();
         while !keys.is_empty() {
             let epoch = self.topology()?.epoch;
-            self.keep_rate(peer, 0).await;
+            self.wait_for_rate_limit(peer, 0).await;
             let pending = self.context.replica.begin_fetches();
             let request = MerkleRequest::Records {
                 epoch,
@@ -219,7 +219,7 @@ impl Exchange {
             });
             self.context.peers.submit(peer, apply, self.context.env.deadline(self.peer_timeout), done);
             self.rest(began).await;
-            self.keep_rate(peer, bytes.max(RECORD_BYTES_MIN)).await;
+            self.wait_for_rate_limit(peer, bytes.max(RECORD_BYTES_MIN)).await;
         }
         Ok(())
     }

@@ -85,8 +85,8 @@ impl Replica {
         self.merge(copy, bucket, key, bytes, pending.since())
     }
 
-    /// Merges several records that this node requested. If `is_new_owner`, they share one write to the log. Other
-    /// threads may then see records that a crash takes back, so this is only for a copy that a move still fills.
+    /// Merges several records that this node requested. With `is_new_owner`, they share one write to the log, and
+    /// other threads may see records that a crash would lose. So set it only while a move still fills this copy.
     ///
     /// # Errors
     /// See `merge`. Records before the one that failed stay merged.

@@ -293,8 +293,8 @@ impl Replica {
         self.with_tree(partition, bucket, sums)?
     }
 
-    /// Prepares the tree of an empty bucket for so many keys, so that it need not be rebuilt while they arrive.
-    pub fn expect_keys(&self, partition: PartitionId, bucket: BucketId, keys: u64) {
+    /// Sizes the tree of an empty bucket for this many keys, so that it need not be rebuilt while they arrive.
+    pub fn presize_tree(&self, partition: PartitionId, bucket: BucketId, keys: u64) {
         // The first write reports the error.
         let Ok(open) = self.open_copy(partition.into()) else { return };
         if let Some(mut state) = self.trees.ready(partition, open.state)

@@ -13,18 +13,18 @@ impl Topology {
     /// Returns the members whose reports can advance the moves: departing ones, and the former, present and next
     /// owners of partitions that move or wait for it.
     #[must_use]
-    pub fn movers(&self) -> BTreeSet<NodeNumber> {
-        let mut movers: BTreeSet<_> = self.departing.keys().copied().collect();
+    pub fn members_in_moves(&self) -> BTreeSet<NodeNumber> {
+        let mut members: BTreeSet<_> = self.departing.keys().copied().collect();
         for partition in self.moves.keys().copied().chain(self.waiting()) {
             if let Some(Stage::Dropping(leavers)) = self.moves.get(&partition) {
-                movers.extend(leavers);
+                members.extend(leavers);
             }
             for bucket in self.kinds(partition) {
-                movers.extend(self.present(partition, bucket));
-                movers.extend(self.following(partition, bucket));
+                members.extend(self.present(partition, bucket));
+                members.extend(self.following(partition, bucket));
             }
         }
-        movers
+        members
     }
 
     /// Whether a partition can start to move: a quorum of its next owners and all its copiers answer.

@@ -38,7 +38,7 @@ struct KnownMembers {
     stored: BTreeMap<NodeNumber, KnownMember>,
     /// How often a member has shown a new start number.
     restarts: u64,
-    /// The sum of `restarts` and `Peers::relocations` that `stored` includes.
+    /// `restarts` plus `Peers::address_changes` at the last store. While the sum stays the same, nothing is new.
     changes_stored: u64,
 }
 
@@ -106,7 +106,7 @@ impl Handshakes {
         let changes;
         let changed: Vec<(NodeNumber, KnownMember)> = {
             let mut known = self.known.lock();
-            changes = known.restarts + self.peers.relocations();
+            changes = known.restarts + self.peers.address_changes();
             if changes == known.changes_stored {
                 return Ok(());
             }

@@ -211,7 +211,7 @@ impl Moves {
     /// too late are left out.
     async fn ask_moves(&self, topology: &Topology) -> Reports {
         let is_asked = |node: &NodeNumber| !topology.is_removed(*node) && !self.peers.is_down(*node);
-        let asked: Vec<NodeNumber> = topology.movers().into_iter().filter(is_asked).collect();
+        let asked: Vec<NodeNumber> = topology.members_in_moves().into_iter().filter(is_asked).collect();
         self.agreement.reach(asked.into_iter(), topology.epoch, self.env.deadline(PATIENCE)).await
     }
 

@@ -83,7 +83,7 @@ fn a_paused_member_of_a_large_cluster_is_down_within_thirty_rounds_and_up_once_i
 #[test]
 fn each_side_of_a_split_in_a_large_cluster_finds_the_other_down_and_then_up_again() {
     const SIZE: u32 = 120;
-    // One node alone, two that are no neighbours, a block, two halves, and every third node.
+    // One node alone, two that are not neighbours, a block, two halves, and every third node.
     let sides: [fn(u32) -> bool; 5] =
         [|node| node == 9, |node| node % 70 == 1, |node| node <= 20, |node| node <= 60, |node| node % 3 == 0];
     for (seed, side) in (0..).zip(sides) {

@@ -22,7 +22,7 @@ pub fn values_live_until_they_expire(history: &History) -> Vec<Violation> {
                 matches!(other.call, Call::Write { .. })
                     && !std::ptr::eq(**other, *write)
                     && !matches!(other.outcome, Outcome::Failed(_))
-                    // The version of a write without an answer is unknown.
+                    // A write without an answer has an unknown version, which may be the latest.
                     && (!other.acked() || !other.ended_before(write.began) || version(other) > version(write))
             };
             let reads =

@@ -313,8 +313,8 @@ fn a_new_owner_has_a_complete_copy_of_a_strong_shard_before_a_former_one_deletes
     });
 }
 
-/// The only owner of a shard copies it slowly to two new owners, and restarts in the middle. No request follows
-/// that would elect a leader again.
+/// The only owner of a shard copies it slowly to two new owners, and restarts in the middle. The move must
+/// end without any further request.
 #[test]
 fn a_move_continues_after_the_leader_that_copies_a_shard_has_restarted() {
     World::run(Plan::new(1, 3, Durability::Sync), async |world| {

@@ -1,4 +1,4 @@
-//! Tests of clusters with so many members that most of them are no neighbours.
+//! Tests of clusters with so many members that most of them are not neighbours.
 
 use std::time::Duration;
 
@@ -24,9 +24,9 @@ async fn lacking(world: &World, name: &str, after: Duration) -> Vec<u32> {
 #[test]
 fn a_new_topology_reaches_all_members_at_once_and_passes_those_that_hang() {
     scenes::play(Plan::new(1, NODES, Durability::Interval), async |world| {
-        // Too soon for gossip.
+        // Gossip could not spread it in so short a time.
         assert_eq!(lacking(world, "first", Duration::from_millis(50)).await, [0; 0]);
-        // Some of these would have to pass it on. The voters still run.
+        // Pause every second member except the voters. Some of them have to pass the topology on.
         let topology = world.cluster.node(0).topology().unwrap();
         let votes = |machine| {
             topology
