@@ -15,7 +15,7 @@ use super::source::current;
 use ringkeep_base::env::{BoxFuture, Deadline};
 use ringkeep_base::error::{Error, ErrorKind, Result};
 use ringkeep_base::ids::{Actor, BucketId, Dot, Epoch, NodeNumber, PartitionId, Time, TraceId};
-use ringkeep_causality::{Clock, Payload, Record, Sibling};
+use ringkeep_causality::{Payload, Record, Sibling};
 use ringkeep_ring::Topology;
 use ringkeep_ring::preference::Nodes;
 use ringkeep_wire::strong::{FoundValue, Outcome, RequestId, STEPS_MAX, ShardId, Step};
@@ -406,5 +406,5 @@ fn speaks_for_all(error: &Error, local: Option<&LocalReplica<'_>>) -> bool {
 pub fn record_of(found: FoundValue) -> Record {
     let FoundValue { version, expires, value } = found;
     let dot = Dot { time: version, actor: Actor::default() };
-    Record::default().put(&Clock::new(), Sibling { dot, payload: Payload::Value(value), expires })
+    Record::first(Sibling { dot, payload: Payload::Value(value), expires })
 }

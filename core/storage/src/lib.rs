@@ -15,4 +15,4 @@ mod unreadable;
 pub use disk::{DiskEngine, DiskSettings};
 pub use engine::{Batch, Cached, Engine, EngineStats, Lsn, Opening, Operation, ScanPage};
 pub use memory::{MemoryDisk, MemoryEngine};
-pub use merge::NextKeys;
+pub use merge::{NextKeys, refill};

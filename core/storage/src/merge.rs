@@ -40,6 +40,15 @@ impl NextKeys {
     }
 }
 
+/// How many more items to read from a source that has run dry. It has given `given` of the `merged` items so
+/// far, and will probably give the same part of the `left` ones.
+#[must_use]
+pub fn refill(given: usize, merged: usize, left: usize) -> usize {
+    let expected = left.saturating_mul(given) / merged.max(given).max(1);
+    // A margin, because finding the position again costs as much as reading many items.
+    expected.saturating_add(2 * expected.isqrt() + 4)
+}
+
 fn next(key: Bytes, source: usize) -> Next {
     let mut start = [0; 16];
     start.iter_mut().zip(&key).for_each(|(to, from)| *to = *from);
@@ -49,6 +58,14 @@ fn next(key: Bytes, source: usize) -> Next {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn a_source_is_refilled_by_its_part_of_the_items_so_far() {
+        assert_eq!(refill(70, 16_000, 384), 1 + 2 + 4, "one of many sources, near the end of a page");
+        assert_eq!(refill(70, 70, 900), 900 + 60 + 4, "the only source with keys in the range");
+        assert_eq!(refill(8, 0, 0), 4, "only deleted keys so far");
+        assert_eq!(refill(1, 1, usize::MAX), usize::MAX);
+    }
 
     #[test]
     fn merged_keys_are_in_order() {

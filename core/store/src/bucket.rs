@@ -243,6 +243,7 @@ fn chosen(call: Option<Level>, bucket: Option<Level>, store: Option<Consistency>
 }
 
 /// Settings of a bucket in the current topology.
+#[derive(Clone, Copy)]
 pub(crate) struct Resolved {
     pub(crate) id: BucketId,
     pub(crate) kind: Kind,
@@ -306,6 +307,14 @@ impl Resolved {
         let newest = record.and_then(|record| record.siblings.last()).filter(|_| self.kind == Kind::Strong);
         let version = newest.map(|sibling| Version::from_number(sibling.dot.time.0));
         Entry { key, siblings, shown, deleted, resolver: self.resolver, context, version }
+    }
+
+    /// Whether a record has a value. In `lww` buckets, the newest sibling may be a tombstone that hides the others.
+    pub(crate) fn has_value(&self, record: &Record, now: u64) -> bool {
+        match self.resolver {
+            Resolver::Siblings => record.live(now).next().is_some(),
+            _ => record.shown(now).is_some(),
+        }
     }
 
     /// Converts a record to the result of `get`.

@@ -1,7 +1,7 @@
 //! Scans: pages of merged records in key order. While the application reads a page, a task fetches the next
 //! one, so a long scan holds two pages in memory.
 
-use std::collections::VecDeque;
+use std::fmt;
 use std::sync::Arc;
 
 use bytes::Bytes;
@@ -16,7 +16,8 @@ use super::slow::timed;
 use super::strong;
 use ringkeep_base::env::Deadline;
 use ringkeep_base::error::{Error, ErrorKind, Result};
-use ringkeep_client::{Caller, ScanRequest};
+use ringkeep_causality::Record;
+use ringkeep_client::{Caller, ScanRequest, ScannedPage};
 use ringkeep_ring::Kind;
 
 /// Items of the first page. Later pages grow up to `PAGE_ITEMS_MAX`, so that short scans stay cheap.
@@ -37,14 +38,22 @@ pub struct ScanItem {
     pub entry: Entry,
 }
 
-/// A page of entries.
-#[derive(Debug)]
+/// A page of records. They become entries one by one, so that these reuse the same memory.
 struct Page {
-    items: VecDeque<ScanItem>,
+    items: std::vec::IntoIter<(Bytes, Record)>,
+    resolved: Resolved,
+    /// The time by which values have expired, in Unix milliseconds.
+    now: u64,
     more: bool,
     last: Bytes,
     /// Whether the page had deleted or expired keys, which are not in `items`.
     sparse: bool,
+}
+
+impl fmt::Debug for Page {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.debug_struct("Page").field("items", &self.items.len()).finish_non_exhaustive()
+    }
 }
 
 /// A stream of entries in key order. Drop it to end the scan.
@@ -52,15 +61,12 @@ struct Page {
 pub struct Scan {
     bucket: Bucket,
     options: ScanOptions,
-    buffered: VecDeque<ScanItem>,
+    page: Option<Page>,
     /// The next page, which a task fetches. If it fails, it drops the sender.
     ahead: Option<oneshot::Receiver<Page>>,
     after: Bytes,
     inclusive: bool,
     page_items: u32,
-    /// Whether the last page had deleted or expired keys. If so, `limit` does not shorten the next page, as
-    /// many may follow.
-    sparse: bool,
     given: u64,
     done: bool,
 }
@@ -71,12 +77,11 @@ impl Scan {
         Self {
             bucket,
             options,
-            buffered: VecDeque::new(),
+            page: None,
             ahead: None,
             after,
             inclusive: true,
             page_items: PAGE_ITEMS_FIRST,
-            sparse: false,
             given: 0,
             done: false,
         }
@@ -88,9 +93,10 @@ impl Scan {
         if self.given >= limit {
             return None;
         }
-        let item = self.buffered.pop_front()?;
+        let page = self.page.as_mut()?;
+        let (key, record) = page.items.next()?;
         self.given += 1;
-        Some(item)
+        Some(ScanItem { entry: page.resolved.entry(key.clone(), Some(&record), page.now), key })
     }
 
     /// Returns the next key that has a value, or `None` at the end. The timeout applies to each call, even if
@@ -159,13 +165,15 @@ impl Scan {
         let options = &self.options.read;
         let left = u32::try_from(self.left()).unwrap_or(u32::MAX);
         let (level, need) = resolved.read_level(options, self.bucket.store.defaults.consistency)?;
+        // After deleted or expired keys, `limit` does not shorten the page, as many may follow.
+        let sparse = self.page.as_ref().is_some_and(|page| page.sparse);
         Ok(ScanRequest {
             bucket: resolved.id,
             after: self.after.clone(),
             inclusive: self.inclusive,
             prefix: self.options.prefix.clone(),
             end: self.options.end.clone(),
-            items_max: if self.sparse { self.page_items } else { self.page_items.min(left) }.max(1),
+            items_max: if sparse { self.page_items } else { self.page_items.min(left) }.max(1),
             level,
             need,
             sloppy: resolved.sloppy(options.sloppy, self.bucket.store.defaults.sloppy, level)?,
@@ -177,7 +185,7 @@ impl Scan {
 
     /// How many items the limit allows after the buffered ones.
     fn left(&self) -> u64 {
-        let taken = self.given.saturating_add(self.buffered.len() as u64);
+        let taken = self.given.saturating_add(self.page.as_ref().map_or(0, |page| page.items.len()) as u64);
         self.options.limit.unwrap_or(u64::MAX).saturating_sub(taken)
     }
 
@@ -204,13 +212,12 @@ impl Scan {
 
     fn take(&mut self, page: Page) {
         if page.more {
-            self.after = page.last;
+            self.after = page.last.clone();
             self.inclusive = false;
         } else {
             self.done = true;
         }
-        self.buffered = page.items;
-        self.sparse = page.sparse;
+        self.page = Some(page);
         self.page_items = (self.page_items * 4).min(PAGE_ITEMS_MAX);
         // Many scans end within the first pages.
         if !self.done && self.page_items >= AHEAD_ITEMS && self.left() > 0 {
@@ -228,14 +235,8 @@ async fn fetch(bucket: &Bucket, resolved: &Resolved, request: ScanRequest) -> Re
     let page = timed(bucket, "scan", measured, scanning).await?;
     // In strong buckets the leaders have already removed expired values.
     let now = if resolved.kind == Kind::Strong { 0 } else { bucket.expiry_time(page.now) };
-    let listed = page.items.len();
-    let mut items = VecDeque::with_capacity(listed);
-    for (key, record) in page.items {
-        let entry = resolved.entry(key.clone(), Some(&record), now);
-        // In `lww` buckets, the newest sibling may be a tombstone that hides the others.
-        if entry.shown.is_some() {
-            items.push_back(ScanItem { key, entry });
-        }
-    }
-    Ok(Page { sparse: items.len() < listed, items, more: page.more, last: page.last })
+    let ScannedPage { mut items, more, last, .. } = page;
+    let listed = items.len();
+    items.retain(|(_, record)| resolved.has_value(record, now));
+    Ok(Page { sparse: items.len() < listed, items: items.into_iter(), resolved: *resolved, now, more, last })
 }

@@ -4,7 +4,7 @@
 //!
 //! No generation is used twice, because an engine refuses writes to a range that was dropped.
 
-use bytes::{BufMut, Bytes, BytesMut};
+use bytes::{Buf, BufMut, Bytes, BytesMut};
 
 use super::backlog;
 use ringkeep_base::error::{Error, Result};
@@ -71,8 +71,9 @@ pub(crate) fn put_entry(batch: &mut Batch, shard: ShardId, generation: u64, numb
 }
 
 /// The user's key within the engine key of a record.
-pub(crate) fn user_key(key: &Bytes) -> Bytes {
-    key.slice(PREFIX_BYTES.min(key.len())..)
+pub(crate) fn user_key(mut key: Bytes) -> Bytes {
+    key.advance(PREFIX_BYTES.min(key.len()));
+    key
 }
 
 /// The key range of all records.
@@ -257,7 +258,7 @@ mod tests {
         let inside = |bounds: &Bounds, key: &Bytes| bounds.from <= *key && *key < bounds.to;
         let (one, two) = (record(SHARD, 1, b"user"), record(SHARD, 2, b"user"));
         let entry = batch(SHARD, 1, 5);
-        assert_eq!(user_key(&one), &b"user"[..]);
+        assert_eq!(user_key(one.clone()), &b"user"[..]);
         assert!(inside(&records(SHARD, 1), &one) && !inside(&records(SHARD, 1), &entry));
         assert!(inside(&batches(SHARD, 1), &entry) && !inside(&batches(SHARD, 1), &one));
         assert!(inside(&generation(SHARD, 1), &one) && inside(&generation(SHARD, 1), &entry));

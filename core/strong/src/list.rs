@@ -16,8 +16,8 @@ use ringkeep_base::env::Deadline;
 use ringkeep_base::error::{Error, ErrorKind, Result};
 use ringkeep_base::ids::Time;
 use ringkeep_client::{current, gone};
-use ringkeep_storage::NextKeys;
-use ringkeep_storage::key::after;
+use ringkeep_storage::key::{after, prefix_bounds};
+use ringkeep_storage::{NextKeys, refill};
 use ringkeep_wire::listing::{Listed, Listing, share};
 use ringkeep_wire::strong::{RequestId, STEPS_MAX, ShardId, Step, Term};
 
@@ -37,6 +37,10 @@ struct Cursor {
     ready: Vec<(Bytes, Option<Record>)>,
     /// The engine key at which to continue. `None` if the shard has no more keys in the range.
     next: Option<Bytes>,
+    /// The engine key at which the range ends.
+    end: Bytes,
+    /// How many keys were read so far.
+    given: usize,
 }
 
 impl Strong {
@@ -50,11 +54,11 @@ impl Strong {
         let mut page = Listed { partitions: Vec::new(), items: Vec::new(), more: false, now: Time(0) };
         let mut keys = NextKeys::default();
         let items = (share(listing.items_max, cursors.len()) as usize).min(PIECE_ITEMS);
-        let chunk = (items, listing.bytes_max as usize / cursors.len().max(1));
+        let chunk_bytes = listing.bytes_max as usize / cursors.len().max(1);
         let mut read = 0;
         for (index, cursor) in cursors.iter_mut().enumerate() {
             page.partitions.push(cursor.shard.id.partition);
-            if let Some(key) = self.next_key(cursor, listing, chunk)? {
+            if let Some(key) = self.next_key(cursor, |_| items, chunk_bytes)? {
                 keys.push(key, index);
             }
             pause(&mut read, items).await;
@@ -66,7 +70,9 @@ impl Strong {
                 break;
             }
             let record = cursor.ready.pop().and_then(|(_, record)| record);
-            let following = self.next_key(cursor, listing, chunk)?;
+            let (merged, left) = (page.items.len(), listing.items_max as usize - page.items.len());
+            let items = |given| refill(given, merged, left).max(skipped).min(PIECE_ITEMS);
+            let following = self.next_key(cursor, items, chunk_bytes)?;
             let Some(key) = keys.replace_first(following) else { continue };
             let record = match record {
                 None => cursor.shard.state.lock().read(cursor.shard.id, &key, self.engine())?,
@@ -119,37 +125,35 @@ impl Strong {
             let skips = !listing.inclusive && start == listing.after;
             drop(state);
             let next = Some(if skips { after(&from) } else { from });
-            cursors.push(Cursor { shard, term, expiry_policy, ready: Vec::new(), next });
+            let mut end = prefix_bounds(&keys::record(id, generation, &listing.prefix)).to;
+            if !listing.end.is_empty() {
+                end = end.min(keys::record(id, generation, &listing.end));
+            }
+            let next = next.filter(|next| *next < end);
+            cursors.push(Cursor { shard, term, expiry_policy, ready: Vec::new(), next, end, given: 0 });
         }
         Ok(cursors)
     }
 
-    /// Takes the next key of a shard. Reads more keys if necessary.
+    /// Takes the next key of a shard. If it has to read more keys, `items` says how many, from the number so far.
     fn next_key(
         &self,
         cursor: &mut Cursor,
-        listing: &Listing,
-        (chunk_items, chunk_bytes): (usize, usize),
+        items: impl FnOnce(usize) -> usize,
+        bytes_max: usize,
     ) -> Result<Option<Bytes>> {
         if cursor.ready.is_empty()
             && let Some(from) = cursor.next.take()
         {
             let state = cursor.shard.state.lock();
-            let bounds = keys::records(cursor.shard.id, state.notes.generation);
-            let page = self.engine().scan(&from, &bounds.to, chunk_items, chunk_bytes)?;
+            let page = self.engine().scan(&from, &cursor.end, items(cursor.given), bytes_max)?;
             drop(state);
             cursor.next = page.items.last().filter(|_| page.more).map(|(key, _)| after(key));
-            for (key, bytes) in page.without_values_above(chunk_bytes) {
-                let key = keys::user_key(&key);
-                let is_past = !listing.end.is_empty() && key >= listing.end;
-                if is_past || !key.starts_with(&listing.prefix) {
-                    // Keys are sorted, so no later key belongs to the range either.
-                    cursor.next = None;
-                    break;
-                }
-                cursor.ready.push((key, bytes.as_ref().map(Record::decode).transpose()?));
+            cursor.given += page.items.len();
+            cursor.ready.reserve(page.items.len());
+            for (key, bytes) in page.without_values_above(bytes_max).into_iter().rev() {
+                cursor.ready.push((keys::user_key(key), bytes.as_ref().map(Record::decode).transpose()?));
             }
-            cursor.ready.reverse();
         }
         Ok(cursor.ready.last_mut().map(|(key, _)| std::mem::take(key)))
     }

@@ -378,8 +378,8 @@ impl Source<'_> {
         let bounds = keys::records(self.id, self.generation);
         let first = keys::record(self.id, self.generation, &from);
         let page = self.engine.scan(&first, &bounds.to, PAGE.0, PAGE.1.min(bytes_max))?;
-        let last = page.items.last().map(|(key, _)| keys::user_key(&after(key)));
-        records.extend(page.items.into_iter().map(|(key, record)| (keys::user_key(&key), Some(record))));
+        let last = page.items.last().map(|(key, _)| keys::user_key(after(key)));
+        records.extend(page.items.into_iter().map(|(key, record)| (keys::user_key(key), Some(record))));
         let to = last.filter(|_| page.more && !planted::is(Bug::AdoptsPartOfACopy));
         Ok(Part { since, scope: Scope::Copy { from, to }, batches, records })
     }

@@ -72,7 +72,9 @@ impl Strong {
             for (key, bytes) in &page.items {
                 let record = Record::decode(bytes)?;
                 match record.expiry {
-                    Some(_) if expiry_policy.has_expired(&record) => expired.push(keys::user_key(key)),
+                    Some(_) if expiry_policy.has_expired(&record) => {
+                        expired.push(keys::user_key(key.clone()));
+                    }
                     // Values of an earlier leader may expire a little later than their timestamp,
                     // to allow for clock skew.
                     Some(expiry) => due_ms = due_ms.min(expiry.at_ms.max(expiry_policy.now_ms + AGAIN_MS)),

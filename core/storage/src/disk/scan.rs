@@ -11,6 +11,7 @@ use super::runs::Runs;
 use super::table::{Entry, MemoryTable};
 use super::tables::View;
 use crate::engine::ScanPage;
+use crate::merge::refill;
 use ringkeep_base::error::Result;
 
 /// Entries read from a memtable at first, and at most at a time. Most entries of a short scan come from
@@ -22,21 +23,27 @@ struct Source {
     table: Arc<MemoryTable>,
     chunk: VecDeque<Entry>,
     from: Bound<Bytes>,
-    /// How many entries to read next.
-    wanted: usize,
+    /// How many entries were read so far.
+    read: usize,
     done: bool,
 }
 
 impl Source {
-    fn peek(&mut self, to: &[u8]) -> Option<&Entry> {
+    /// The next entry. The page has `merged` items, and room for `left` more.
+    fn peek(&mut self, to: &[u8], (merged, left): (usize, usize)) -> Option<&Entry> {
         while self.chunk.is_empty() && !self.done {
             let from = match &self.from {
                 Bound::Included(key) => Bound::Included(&**key),
                 Bound::Excluded(key) => Bound::Excluded(&**key),
                 Bound::Unbounded => Bound::Unbounded,
             };
-            let page = self.table.page(from, Bound::Excluded(to), self.wanted);
-            self.wanted = (self.wanted * 4).min(CHUNK.1);
+            let wanted = match self.read {
+                0 => CHUNK.0.min(left.saturating_add(1)),
+                // More entries than items were read if many are deleted. Then more of these may follow.
+                read => refill(read, merged, left).max(read.saturating_sub(merged)).min(CHUNK.1),
+            };
+            let page = self.table.page(from, Bound::Excluded(to), wanted);
+            self.read += wanted;
             match page.after {
                 Some(key) => self.from = Bound::Excluded(key),
                 None => self.done = true,
@@ -57,10 +64,10 @@ struct Merge<'a> {
 }
 
 impl Merge<'_> {
-    fn next(&mut self) -> Result<Option<(Bytes, Option<Bytes>)>> {
+    fn next(&mut self, filled: (usize, usize)) -> Result<Option<(Bytes, Option<Bytes>)>> {
         let mut least: Option<&Bytes> = None;
         for source in &mut self.memory {
-            if let Some((key, _)) = source.peek(self.to)
+            if let Some((key, _)) = source.peek(self.to, filled)
                 && least.is_none_or(|least| key < least)
             {
                 least = Some(key);
@@ -93,20 +100,19 @@ pub(super) fn page(
     (from, to): (&[u8], &[u8]),
     (items_max, bytes_max): (usize, usize),
 ) -> Result<ScanPage> {
-    let wanted = CHUNK.0.min(items_max.saturating_add(1));
     let source = |table| Source {
         table,
         chunk: VecDeque::new(),
         from: Bound::Included(Bytes::copy_from_slice(from)),
-        wanted,
+        read: 0,
         done: false,
     };
     let mut memory: Vec<Source> = memory.into_iter().map(source).collect();
-    memory.retain_mut(|source| source.peek(to).is_some());
+    memory.retain_mut(|source| source.peek(to, (0, items_max)).is_some());
     let mut merge = Merge { to, memory, tables: view.range(from, to)? };
     let mut page = ScanPage::default();
     let mut bytes = 0;
-    while let Some((key, value)) = merge.next()? {
+    while let Some((key, value)) = merge.next((page.items.len(), items_max - page.items.len()))? {
         let Some(value) = value else { continue };
         if dropped.iter().any(|range| range.covers(&key)) {
             continue;
