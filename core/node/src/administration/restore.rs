@@ -28,7 +28,7 @@ use ringkeep_wire::control::decode_topology;
 use ringkeep_wire::{Request, RequestedLevel, Response, Route};
 
 /// Maximum number of records in flight to owners.
-const WINDOW: u32 = 64;
+const WINDOW: u32 = 256;
 /// Number of records that are sent before failed ones are retried.
 const SENT_MAX: u64 = 1_024;
 /// Page size for reading a backup: records, and bytes.

@@ -11,15 +11,20 @@ use super::backup::{OnProgress, Restored};
 use crate::NodeCore;
 use ringkeep_base::error::Result;
 use ringkeep_base::ids::BucketId;
-use ringkeep_client::TransactRequest;
+use ringkeep_client::{TransactRequest, current};
 use ringkeep_ring::{Topology, majority};
 use ringkeep_storage::Engine;
 use ringkeep_strong::StoredShard;
 use ringkeep_wire::Expiry;
 use ringkeep_wire::strong::{FoundValue, ShardId, Step};
 
-/// Number of values to write concurrently.
+/// Number of transactions in flight.
 const TOGETHER: usize = 64;
+/// The most values and bytes in one transaction. A larger value has its own.
+const GROUP: (usize, usize) = (256, 256 << 10);
+
+/// The steps of a transaction, and the bytes of their keys and values.
+type Group = (Vec<Step>, usize);
 
 /// The latest replica of each shard, with its engine and the number of backups that have one.
 type Latest<'a> = BTreeMap<ShardId, (&'a dyn Engine, StoredShard, usize)>;
@@ -44,10 +49,13 @@ pub(super) async fn load_strong(
             let Some((last, _)) = page.last() else { break };
             behind = Some(last.clone());
             restored.records += page.len() as u64;
-            for items in page.chunks(TOGETHER) {
-                let writes = items.iter().filter_map(|(key, found)| write_of(core, *bucket, key, found));
-                let writes: Vec<_> = writes.collect();
-                for written in join_all(writes.iter().map(|write| core.transact_anywhere(write))).await {
+            for writes in writes_of(core, *bucket, page)?.chunks(TOGETHER) {
+                let write = async |(steps, _): &Group| {
+                    let (deadline, trace) = (core.env.deadline(core.settings.timeout()), core.env.trace());
+                    core.transact_anywhere(&TransactRequest::new(*bucket, steps.clone(), deadline, trace))
+                        .await
+                };
+                for written in join_all(writes.iter().map(write)).await {
                     written?;
                 }
             }
@@ -64,16 +72,28 @@ pub(super) async fn load_strong(
     Ok(())
 }
 
-/// Creates the write that restores a value. `None` if the value has expired.
-fn write_of(core: &NodeCore, bucket: BucketId, key: &Bytes, found: &FoundValue) -> Option<TransactRequest> {
-    let expires = match found.expires.map(|at| at.checked_sub(core.env.unix_ms())) {
-        None => Expiry::Never,
-        Some(Some(left)) if left > 0 => Expiry::AfterMs(left),
-        Some(_) => return None,
-    };
-    let deadline = core.env.deadline(core.settings.timeout());
-    let steps = vec![Step::Put { key: key.clone(), expires, value: found.value.clone() }];
-    Some(TransactRequest::new(bucket, steps, deadline, core.env.trace()))
+/// Groups the writes that restore some values by their partition in this cluster. Leaves out expired values.
+fn writes_of(core: &NodeCore, bucket: BucketId, values: Vec<(Bytes, FoundValue)>) -> Result<Vec<Group>> {
+    let (topology, now) = (current(core.topology.as_ref())?, core.env.unix_ms());
+    let mut partitions = BTreeMap::<_, Vec<Group>>::new();
+    for (key, FoundValue { expires, value, .. }) in values {
+        let expires = match expires {
+            None => Expiry::Never,
+            Some(at) if at > now => Expiry::AfterMs(at - now),
+            Some(_) => continue,
+        };
+        let groups = partitions.entry(topology.partition_of(bucket, &key)).or_default();
+        let size = key.len() + value.len();
+        let put = Step::Put { key, expires, value };
+        match groups.last_mut() {
+            Some((steps, bytes)) if steps.len() < GROUP.0 && *bytes + size <= GROUP.1 => {
+                steps.push(put);
+                *bytes += size;
+            }
+            _ => groups.push((vec![put], size)),
+        }
+    }
+    Ok(partitions.into_values().flatten().collect())
 }
 
 fn latest<'a>(engines: &[&'a dyn Engine]) -> Result<Latest<'a>> {

@@ -1,0 +1,66 @@
+//! Measures how fast a cluster of three restores the backups of another one. The nodes run in this process and
+//! store their data on disk. Usage: `restore [megabytes]`.
+
+#![expect(clippy::print_stdout, reason = "a benchmark prints its figures")]
+#![expect(clippy::disallowed_methods, reason = "a benchmark reads real clocks")]
+#![expect(clippy::unwrap_used, reason = "a benchmark ends at the first surprise")]
+
+use std::path::Path;
+use std::time::{Duration, Instant};
+
+use ringkeep::{Kind, Settings};
+use ringkeep_testing::{Cluster, ClusterOptions};
+
+const NODES: usize = 3;
+const VALUE_BYTES: usize = 1_000;
+/// Values in a megabyte, which one call writes.
+const TOGETHER: u32 = 1_000;
+/// A restore waits until the backups are older than the clock skew that the cluster allows.
+const CLOCK_SKEW_MS: u64 = 1_000;
+
+fn main() {
+    let megabytes = std::env::args().nth(1).map_or(200, |text| text.parse().unwrap());
+    let runtime = tokio::runtime::Builder::new_multi_thread().enable_all().build().unwrap();
+    for kind in [Kind::Strong, Kind::Eventual] {
+        let seconds = runtime.block_on(measure(kind, megabytes)).as_secs_f64();
+        let (name, rate) = (format!("{kind:?}").to_lowercase(), f64::from(megabytes) / seconds);
+        println!(
+            "{name}: {megabytes} MB restored to {NODES} replicas in {seconds:.1} s, {rate:.0} MB/s each"
+        );
+    }
+}
+
+async fn cluster(kind: Kind, path: &Path) -> Cluster {
+    let mut settings = Settings { kind, ..Settings::default() };
+    settings.limits.clock_skew_ms = CLOCK_SKEW_MS;
+    Cluster::start(ClusterOptions { size: NODES, n: 3, path: Some(path.to_owned()), settings }).await.unwrap()
+}
+
+async fn measure(kind: Kind, megabytes: u32) -> Duration {
+    let directory = tempfile::tempdir().unwrap();
+    let old = cluster(kind, &directory.path().join("old")).await;
+    let bucket = old.node(0).unwrap().default_bucket();
+    for megabyte in 0..megabytes {
+        let item = |number| (format!("key:{megabyte}:{number}"), vec![b'v'; VALUE_BYTES]);
+        for stored in bucket.put_many((0..TOGETHER).map(item)).await {
+            stored.unwrap();
+        }
+    }
+    let backups: Vec<_> = (0..NODES).map(|node| directory.path().join(format!("backup-{node}"))).collect();
+    for (node, backup) in backups.iter().enumerate() {
+        old.node(node).unwrap().backup(backup, &|_, _| {}).await.unwrap();
+    }
+    old.close().await.unwrap();
+
+    let new = cluster(kind, &directory.path().join("new")).await;
+    tokio::time::sleep(Duration::from_millis(2 * CLOCK_SKEW_MS)).await;
+    let began = Instant::now();
+    // On a task, like the job that `ringkeep restore` starts.
+    let node = new.node(0).unwrap();
+    let restoring = tokio::spawn(async move { node.restore(&backups, &|_, _| {}).await });
+    let restored = restoring.await.unwrap().unwrap();
+    let took = began.elapsed();
+    assert!(restored.records >= u64::from(megabytes * TOGETHER), "{restored:?}");
+    new.close().await.unwrap();
+    took
+}
