@@ -72,7 +72,7 @@ pub enum Bug {
     FormerOwnersVote,
     /// A leader forgets that it refused a repeated request, so the late first attempt takes effect.
     ForgetsRefusals,
-    /// A leader sends batches to followers before it has written them to its own log.
+    /// A node sends or acknowledges writes before it has written them to its own log.
     SendsUnwritten,
 }
 

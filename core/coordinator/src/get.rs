@@ -37,7 +37,7 @@ struct LocalRead {
 
 /// Whether this node's disk is damaged or fails, so that other owners must be asked.
 pub(super) fn is_disk_failure(error: &Error) -> bool {
-    matches!(error.kind(), ErrorKind::Corruption | ErrorKind::Io)
+    matches!(error.kind(), ErrorKind::Corruption | ErrorKind::Io | ErrorKind::StorageFull)
 }
 
 impl Coordinator {

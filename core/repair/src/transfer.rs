@@ -133,10 +133,9 @@ impl Exchange {
         exchanged: &mut Exchanged,
     ) -> Result<()> {
         let replica = &self.context.replica;
-        let is_new_owner = !self.topology()?.holders(partition).contains(&replica.number());
         for items in items.chunks(MERGED_MAX) {
             let began = self.context.env.now();
-            while let Err(refusal) = replica.merge_all_fetched(partition, items, pending, is_new_owner) {
+            while let Err(refusal) = replica.merge_all_fetched(partition, items, pending) {
                 self.context.lease.extend(refusal.lease()?).await?;
             }
             exchanged.pulled += items.len() as u64;

@@ -25,12 +25,16 @@ impl Replica {
             }
             if open.is_buffered { batch.buffered() } else { batch }
         };
-        match self.engine.apply(batch()) {
+        let lsn = match self.engine.apply(batch()) {
             Err(error) if error.kind() == ErrorKind::StorageFull && frees_space(before, after) => {
                 self.engine.apply(batch().freeing_space())
             }
             result => result,
+        }?;
+        if !open.is_buffered {
+            self.unsynced.note_written(lsn);
         }
+        Ok(lsn)
     }
 }
 

@@ -11,10 +11,10 @@ use super::store::Replica;
 use ringkeep_base::error::{Error, ErrorKind, Result};
 use ringkeep_base::ids::{BucketId, CopyNumber, PartitionId};
 use ringkeep_causality::{RecordHash, encoding};
-use ringkeep_storage::NextKeys;
 use ringkeep_storage::key::{
     Bounds, DataKey, after, bucket_bounds, copy_bounds, data_key, prefix_bounds, split_data_key,
 };
+use ringkeep_storage::{NextKeys, refill};
 use ringkeep_wire::listing::share;
 
 /// Keys checked per region page, before other tasks get a turn.
@@ -218,6 +218,11 @@ impl PageListing {
                 return Ok(false);
             }
             let item = source.items.pop_front();
+            source.given += 1;
+            if source.items.is_empty() {
+                let merged = self.page.items.len();
+                source.chunk.0 = refill(source.given, merged, self.items_max - merged).min(PIECE_ITEMS);
+            }
             let following = source.next_key(replica)?;
             let (Some(key), Some((parts, record))) = (self.keys.replace_first(following), item) else {
                 continue;
@@ -246,6 +251,10 @@ impl PageListing {
                 ErrorKind::QuorumUnavailable,
                 "a copy was damaged or replaced while it was listed",
             ));
+        }
+        // The page must not show records that a crash would lose.
+        if replica.engine.write_buffered().is_err() {
+            self.page.items.iter().try_for_each(|item| replica.write_log_of(item.bucket, &item.key))?;
         }
         Ok(self.page)
     }
@@ -300,6 +309,8 @@ struct Source {
     /// Items that have been read but not returned yet. The first one's key is taken. Large records are read
     /// again when returned.
     items: VecDeque<(DataKey, Option<Bytes>)>,
+    /// How many items the page has taken.
+    given: usize,
     exhausted: bool,
 }
 
@@ -320,7 +331,7 @@ impl Source {
         {
             to = to.min(data_key(partition, generation, bucket, &query.end));
         }
-        (from < to).then(|| Self { from, to, chunk, items: VecDeque::new(), exhausted: false })
+        (from < to).then(|| Self { from, to, chunk, items: VecDeque::new(), given: 0, exhausted: false })
     }
 
     /// Takes the key of the first item. Reads more items if necessary.

@@ -12,7 +12,7 @@ use super::mint::Refusal;
 use super::store::{Merged, Replica, Target};
 use ringkeep_base::error::Result;
 use ringkeep_base::ids::{BucketId, Dot, PartitionId, Time};
-use ringkeep_storage::Batch;
+use ringkeep_storage::{Batch, Lsn};
 use ringkeep_wire::PageItem;
 
 /// A pending request for a peer's record. It is held until the answer is merged.
@@ -82,11 +82,12 @@ impl Replica {
         bytes: &Bytes,
         pending: &PendingFetch<'_>,
     ) -> Result<Merged, Refusal> {
-        self.merge(copy, bucket, key, bytes, pending.since())
+        let merged = self.merge(copy, bucket, key, bytes, pending.since())?;
+        self.write_log(merged.lsn)?;
+        Ok(merged)
     }
 
-    /// Merges several records that this node requested. With `is_new_owner`, they share one write to the log, and
-    /// other threads may see records that a crash would lose. So set it only while a move still fills this copy.
+    /// Merges several records that this node requested. They share one write to the log.
     ///
     /// # Errors
     /// See `merge`. Records before the one that failed stay merged.
@@ -95,17 +96,18 @@ impl Replica {
         partition: PartitionId,
         items: &[PageItem],
         pending: &PendingFetch<'_>,
-        is_new_owner: bool,
     ) -> Result<(), Refusal> {
         self.check_age(pending.since())?;
         let copy = partition.into();
         let mut open = self.open_copy(copy)?;
-        open.is_buffered = is_new_owner;
+        open.is_buffered = true;
+        let mut last = Lsn(0);
         let merged = items.iter().try_for_each(|item| {
             let target = Target { copy, bucket: item.bucket, key: &item.key };
-            self.merge_into(&open, target, &item.content, pending.since()).map(drop)
+            last = self.merge_into(&open, target, &item.content, pending.since())?.lsn;
+            Ok(())
         });
-        self.engine.write_buffered()?;
+        self.write_log(last)?;
         merged
     }
 

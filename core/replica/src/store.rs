@@ -84,7 +84,7 @@ pub(super) struct OpenCopy<'a> {
     _owner: Option<RwLockReadGuard<'a, Option<CopyState>>>,
     /// The same for a fallback copy.
     fallback: Option<Writing<'a>>,
-    /// Whether writes stay in the buffer of the log. The writer must then empty it.
+    /// Whether writes may wait in the buffer of the log.
     pub(super) is_buffered: bool,
 }
 
@@ -152,7 +152,7 @@ impl Replica {
     ) -> Result<Self> {
         let copies = Copies::load(engine.as_ref(), partitions)?;
         let fallbacks = Fallbacks::load(engine.as_ref(), partitions, limits.fallback_bytes_max)?;
-        let unsynced = Unsynced::new(engine.durability());
+        let unsynced = Unsynced::new();
         let trees = Trees::new(partitions, &copies.all(), stored_trees::take(engine.as_ref(), partitions)?);
         Ok(Self {
             engine,
@@ -251,7 +251,7 @@ impl Replica {
         let id: CopyId = copy.into();
         let Some(copy) = self.state(id) else { return Some(None) };
         match self.engine.get_cached(&data_key(id.partition, copy.generation, bucket, key)) {
-            Cached::Hit(found) => Some(found),
+            Cached::Hit(found) => self.write_log_of(bucket, key).ok().map(|()| found),
             Cached::Unknown => None,
         }
     }
@@ -262,10 +262,10 @@ impl Replica {
     /// Errors of the engine.
     pub fn read(&self, copy: impl Into<CopyId>, bucket: BucketId, key: &[u8]) -> Result<Option<Bytes>> {
         let id: CopyId = copy.into();
-        match self.state(id) {
-            Some(copy) => self.engine.get(&data_key(id.partition, copy.generation, bucket, key)),
-            None => Ok(None),
-        }
+        let Some(copy) = self.state(id) else { return Ok(None) };
+        let found = self.engine.get(&data_key(id.partition, copy.generation, bucket, key))?;
+        self.write_log_of(bucket, key)?;
+        Ok(found)
     }
 
     /// Mints a new version over the stored record and stores the result.
@@ -300,7 +300,8 @@ impl Replica {
     }
 
     /// Merges a peer's record into the stored one and returns the winner. `captured` is when the peer read
-    /// the record, on the peer's clock.
+    /// the record, on the peer's clock. The result may wait in the buffer of the log, so call `write_log`
+    /// before it is acknowledged.
     ///
     /// # Errors
     /// `Refusal::Stale` for a record that was read too long ago, `Corruption` for an invalid record,
@@ -317,7 +318,8 @@ impl Replica {
         // be collected under it once older ones have expired.
         self.check_age(captured)?;
         let copy: CopyId = copy.into();
-        self.merge_into(&self.open_copy(copy)?, Target { copy, bucket, key }, bytes, captured)
+        let open = OpenCopy { is_buffered: true, ..self.open_copy(copy)? };
+        self.merge_into(&open, Target { copy, bucket, key }, bytes, captured)
     }
 
     pub(super) fn merge_into(
@@ -346,7 +348,7 @@ impl Replica {
                 lsn
             }
             // The stored record may not be on disk yet: an empty batch is a barrier behind it.
-            None => self.engine.apply(Batch::new())?,
+            None => self.engine.apply(Batch::new().buffered())?,
         };
         Ok(Merged { winner: merged.winner.unwrap_or_default(), lsn })
     }
@@ -373,7 +375,7 @@ impl Replica {
         let mut slot = self.unsynced.begin(target.bucket, target.key);
         let Some(held) = &open.fallback else {
             let lsn = self.change(open, target, &key, before, after)?;
-            slot.written(lsn);
+            slot.applied(lsn);
             self.shrunk(old, new);
             if let Some(after) = after {
                 self.gc_schedule.note(target.copy.partition, after);
@@ -383,7 +385,7 @@ impl Replica {
         self.fallbacks.reserve(held, new)?;
         match self.apply(open, &key, before, after) {
             Ok(lsn) => {
-                slot.written(lsn);
+                slot.applied(lsn);
                 Fallbacks::written(held);
                 self.fallbacks.release(held, old);
                 Ok(lsn)

@@ -51,6 +51,8 @@ struct State {
     held: bool,
     full: bool,
     failing: bool,
+    /// Whether the broken disk has refused something. Until then, batches still enter the buffer.
+    has_refused: bool,
     /// Bytes that lookups and scans have returned.
     bytes_read: u64,
     opening: Opening,
@@ -120,6 +122,7 @@ impl Default for State {
             held: false,
             full: false,
             failing: false,
+            has_refused: false,
             bytes_read: 0,
             opening: Opening { clean: true, same_boot: true, synced: true },
             complete: true,
@@ -195,7 +198,8 @@ impl State {
         self.write_back(self.pending.len());
     }
 
-    fn check_disk(&self) -> Result<()> {
+    fn check_disk(&mut self) -> Result<()> {
+        self.has_refused = self.failing;
         match self.failing {
             true => Err(Error::new(ErrorKind::Io, "the memory disk is broken")),
             false => Ok(()),
@@ -321,9 +325,11 @@ impl MemoryEngine {
     }
 
     /// Locks the disk for a write. A full disk has room only for writes that use the reserve.
-    fn writable(&self, uses_reserve: bool) -> Result<MutexGuard<'_, State>> {
-        let state = self.state()?;
-        state.check_disk()?;
+    fn writable(&self, uses_reserve: bool, may_be_buffered: bool) -> Result<MutexGuard<'_, State>> {
+        let mut state = self.state()?;
+        if !may_be_buffered || state.has_refused || state.full {
+            state.check_disk()?;
+        }
         if state.full && !uses_reserve {
             return Err(Error::new(ErrorKind::StorageFull, "the memory disk is full"));
         }
@@ -346,7 +352,7 @@ impl Engine for MemoryEngine {
     fn apply(&self, mut batch: Batch) -> Result<Lsn> {
         batch.check()?;
         batch.copy_values();
-        let mut state = self.writable(batch.uses_reserve())?;
+        let mut state = self.writable(batch.uses_reserve(), batch.may_be_buffered())?;
         state.check(&batch)?;
         Ok(state.push(Change::Batch(batch)))
     }
@@ -400,7 +406,7 @@ impl Engine for MemoryEngine {
     fn drop_range(&self, from: &[u8], to: &[u8]) -> Result<()> {
         if from < to {
             let change = Change::Drop(Bytes::copy_from_slice(from), Bytes::copy_from_slice(to));
-            self.writable(true)?.push(change);
+            self.writable(true, false)?.push(change);
         }
         Ok(())
     }

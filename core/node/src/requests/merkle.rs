@@ -74,6 +74,8 @@ impl ReplicaService {
                 return found;
             }
         };
+        // The hashes must not include records that a crash would lose.
+        replica.write_log_of_all()?;
         Ok(Response::Merkle(response))
     }
 

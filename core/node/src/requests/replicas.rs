@@ -17,7 +17,7 @@ use ringkeep_causality::encoding;
 use ringkeep_client::{Peers, TopologySource, no_cluster};
 use ringkeep_repair::GcRequest;
 use ringkeep_replica::{CopyId, CopyRole, Lease, Merged, Refusal, Replica};
-use ringkeep_storage::Engine;
+use ringkeep_storage::{Engine, Lsn};
 use ringkeep_wire::{Request, Response, Route};
 
 /// Serves this node's copies to other members.
@@ -101,10 +101,17 @@ impl ReplicaService {
         if route.trace == TraceId::default() {
             Box::pin(self.throttle.rest(began)).await;
         }
-        if let Some(waiting) = self.engine.acknowledged(merged.lsn) {
-            waiting.await.map_err(|error| error.maybe_applied_if(true))?;
-        }
+        self.stored(merged.lsn).await?;
         self.applied(route, merged.winner)
+    }
+
+    /// Waits until a merged record may be acknowledged. Records that arrive together share a write to the log.
+    pub(super) async fn stored(&self, lsn: Lsn) -> Result<()> {
+        if let Some(synced) = self.engine.acknowledged(lsn) {
+            return synced.await.map_err(|error| error.maybe_applied_if(true));
+        }
+        tokio::task::yield_now().await;
+        self.serving()?.replica.write_log(lsn)
     }
 
     /// The response to a stored record. It does not count if its partition has entered a

@@ -107,9 +107,7 @@ impl ReplicaService {
             }
         }
         let Some(last) = kept.values().map(|merged| merged.lsn).max() else { return };
-        if let Some(waiting) = self.engine.acknowledged(last)
-            && waiting.await.is_err()
-        {
+        if self.stored(last).await.is_err() {
             return;
         }
         for ((record, owner), merged) in kept {

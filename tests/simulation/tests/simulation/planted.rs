@@ -2,10 +2,13 @@
 //! Random faults reveal most bugs. Some need several faults in a certain order, so their tests arrange these.
 //! `RINGKEEP_SEED_FIRST=s` starts with another seed.
 
+use std::time::Duration;
+
 use ringkeep_base::planted::{Bug, plant};
 use ringkeep_base::settings::Durability;
 use ringkeep_simulation::checkers::check;
 use ringkeep_simulation::cluster::Plan;
+use ringkeep_simulation::faults::Fault;
 use ringkeep_simulation::run::converged;
 use ringkeep_simulation::workload::Action;
 use ringkeep_simulation::{Scale, World, run, scenes};
@@ -116,5 +119,25 @@ fn collecting_without_asking_fallbacks_is_caught() {
 fn collecting_while_older_records_are_under_way_is_caught() {
     is_caught_in(3, Bug::CollectWithoutWaiting, &async |world| {
         scenes::late_record(world).await;
+    });
+}
+
+/// All owners are killed right after they have acknowledged a write. Then one returns that did not coordinate it.
+#[test]
+fn acknowledging_what_is_in_the_buffer_of_the_log_is_caught() {
+    is_caught(Bug::SendsUnwritten, |seed| {
+        World::run(Plan::new(seed, 3, Durability::Interval), async |world| {
+            let World { cluster, env, .. } = &world;
+            scenes::start_cluster(&world).await;
+            for value in ["old", "new"] {
+                env.sleep(Duration::from_secs(2)).await;
+                cluster.node(0).bucket("registers").put("k", value).w(3).await.unwrap();
+            }
+            (0..3).for_each(|node| cluster.apply(&Fault::Kill { node }));
+            cluster.apply(&Fault::Restart { node: 1 });
+            env.sleep(Duration::from_secs(1)).await;
+            let found = cluster.node(1).bucket("registers").get("k").r(1).await.unwrap();
+            found.as_deref() != Some(&b"new"[..])
+        })
     });
 }
