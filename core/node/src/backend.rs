@@ -38,7 +38,7 @@ impl Backend for NodeCore {
     }
 
     fn topology(&self) -> Option<Arc<Topology>> {
-        if self.serving.get().is_some() { self.topology.current() } else { None }
+        if self.serving.get().is_some() { self.topology.newest() } else { None }
     }
 
     fn unready(&self) -> String {
@@ -104,6 +104,7 @@ impl Backend for NodeCore {
         Box::pin(async move {
             let _guard = self.gate.enter()?;
             let scanned = match self.topology.is_strong(request.bucket) {
+                _ if self.topology.is_outdated() => self.router.scan(&request).await,
                 true => self.scan_strong(&request).await,
                 false => self.serving()?.coordinator.scan(&request).await,
             };

@@ -14,7 +14,7 @@ use crate::health::{Latencies, NodeClock, ProblemMonitor, Rejections};
 use crate::requests::{Admission, ReplicaService, RequestChecks, Service};
 use crate::topology::{
     AcceptorState, Activate, Agreement, FOREIGN, Gossip, Handshakes, Joining, Moves, NodeTopology, Paxos,
-    first_topology, founders, member,
+    Routing, first_topology, founders, member,
 };
 use crate::{Node, NodeCore, NodeParts};
 use ringkeep_base::env::Env;
@@ -210,7 +210,7 @@ fn compose(
 
 fn router(context: &NodeContext, topology: &Arc<NodeTopology>) -> Router {
     let settings = &context.settings;
-    let source = Arc::clone(topology) as Arc<dyn TopologySource>;
+    let source = Arc::new(Routing(Arc::clone(topology)));
     let data_centre = Location::parse(&settings.location).ok().map(|l| l.data_centre().to_owned());
     let peer_timeout = Duration::from_millis(settings.timeouts.peer_ms);
     Router::new(context.env.clone(), Arc::clone(&context.peers), source, data_centre, peer_timeout)

@@ -31,11 +31,20 @@ impl NodeCore {
         from_member: bool,
     ) -> Result<(Option<Bytes>, Time)> {
         let Serving { coordinator, replica, .. } = self.serving()?;
-        let role = coordinator.holds(request.bucket, &request.key, request.sloppy)?;
+        let is_outdated = || !from_member && self.topology.is_outdated_for(request.bucket, &request.key);
+        let mut role = if is_outdated() {
+            None
+        } else {
+            coordinator.holds(request.bucket, &request.key, request.sloppy)?
+        };
         if coordinates(role, from_member) {
-            return coordinator.get(request).await;
+            match coordinator.get(request).await {
+                Err(_) if is_outdated() => role = None,
+                ended => return ended,
+            }
         }
-        match Box::pin(self.router.coordinate(request, role.map(|_| replica.number()), None)).await? {
+        let except = is_outdated().then(|| replica.number());
+        match Box::pin(self.router.coordinate(request, role.map(|_| replica.number()), except)).await? {
             Some(answer) => Ok(answer),
             None => Box::pin(coordinator.get(request)).await,
         }
@@ -89,13 +98,19 @@ impl NodeCore {
             Box::pin(self.agreement.propose(&Change::Seal, request.deadline)).await?;
         }
         let Serving { coordinator, replica, .. } = serving;
-        let role = coordinator.holds(request.bucket, &request.key, request.sloppy)?;
+        let is_outdated = !from_member && self.topology.is_outdated_for(request.bucket, &request.key);
+        let role = if is_outdated {
+            None
+        } else {
+            coordinator.holds(request.bucket, &request.key, request.sloppy)?
+        };
         let fit = self.check_fitness(request.bucket, &request.key);
         if coordinates(role, from_member) && fit.is_ok() {
             return coordinator.put(request).await;
         }
         let me = role.filter(|_| fit.is_ok()).map(|_| replica.number());
-        match (Box::pin(self.router.coordinate(request, me, None)).await, fit) {
+        let except = is_outdated.then(|| replica.number());
+        match (Box::pin(self.router.coordinate(request, me, except)).await, fit) {
             (Ok(Some(written)), _) => Ok(written),
             (Ok(None), _) => Box::pin(coordinator.put(request)).await,
             // Another owner could take the write. None did, so report this node's own problem.
@@ -250,7 +265,7 @@ impl NodeCore {
         else {
             return Err(Error::invalid("not a scan"));
         };
-        self.topology.catch_up(epoch).await;
+        self.topology.catch_up_or_refuse(epoch).await?;
         if let Some(stale) = self.checks.stale(epoch, None) {
             return Ok(stale);
         }

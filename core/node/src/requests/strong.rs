@@ -91,9 +91,15 @@ impl NodeCore {
         self.engine.is_behind() || !request.steps.iter().all(is_in_memory) && self.engine.stats().tables > 0
     }
 
-    /// The deadline of a transaction that arrives now.
+    /// The deadline of a transaction that the router passes to this node now.
+    ///
+    /// # Errors
+    /// `QuorumUnavailable` if the router used a topology that this node could not store.
     fn deadline_of(&self, request: &Request) -> Result<Deadline> {
         match request {
+            Request::Transact { route, .. } if self.topology.is_behind(route.epoch) => {
+                Err(Error::new(ErrorKind::QuorumUnavailable, "this node cannot store the new topology"))
+            }
             Request::Transact { timeout_ms, .. } => Ok(self.limit(*timeout_ms)),
             _ => Err(Error::invalid("not a transaction")),
         }
@@ -355,12 +361,21 @@ fn merged(lists: Vec<Listed>, items_max: usize) -> ScannedPage {
     let last = |list: &Listed| list.items.last().map(|(key, _)| key.clone()).unwrap_or_default();
     let bound = lists.iter().filter(|list| list.more).map(last).min();
     let now = lists.iter().map(|list| list.now).max().unwrap_or_default();
-    let mut items: Vec<_> = lists.into_iter().flat_map(|list| list.items).collect();
-    items.retain(|(key, _)| bound.as_ref().is_none_or(|bound| key <= bound));
-    // A stable sort merges the sorted lists in linear time.
-    items.sort_by(|(one, _), (other, _)| one.cmp(other));
-    // While the leader changes, a shard can be in two lists.
-    items.dedup_by(|(later, _), (earlier, _)| later == earlier);
+    let mut items = Vec::new();
+    for Listed { items: mut list, .. } in lists {
+        list.truncate(list.partition_point(|(key, _)| bound.as_ref().is_none_or(|bound| key <= bound)));
+        if items.is_empty() {
+            items = list;
+        } else {
+            items.append(&mut list);
+        }
+    }
+    if !items.is_sorted_by(|(one, _), (other, _)| one < other) {
+        // A stable sort merges the sorted lists in linear time.
+        items.sort_by(|(one, _), (other, _)| one.cmp(other));
+        // While the leader changes, a shard can be in two lists.
+        items.dedup_by(|(later, _), (earlier, _)| later == earlier);
+    }
     let more = bound.is_some() || items.len() > items_max;
     items.truncate(items_max);
     let end = items.last().map(|(key, _)| key.clone()).unwrap_or_default();

@@ -8,6 +8,7 @@ use std::time::Duration;
 
 use parking_lot::Mutex;
 
+use super::routing::Unstored;
 use crate::health::Rejections;
 use crate::lifecycle::{NodeContext, renew};
 use ringkeep_base::env::{BoxFuture, Deadline, Env};
@@ -55,6 +56,7 @@ pub(crate) struct NodeTopology {
     peer_timeout: Duration,
     activate: OnceLock<Activate>,
     current: Arc<Watched<Option<Arc<Topology>>>>,
+    pub(super) unstored: Unstored,
     /// The versions that this node supports. `outgrown` is set once the cluster uses a later one.
     versions: VersionRange,
     outgrown: OnceLock<Error>,
@@ -106,6 +108,7 @@ impl NodeTopology {
             peer_timeout: Duration::from_millis(settings.timeouts.peer_ms),
             activate: OnceLock::new(),
             current: Arc::new(Watched::new(stored.map(Arc::new))),
+            unstored: Unstored::default(),
             versions: settings.versions(),
             outgrown: OnceLock::new(),
             members: Mutex::default(),
@@ -149,13 +152,16 @@ impl NodeTopology {
         let mut batch = Batch::new();
         batch.put(meta_key(TOPOLOGY), encode_topology(&topology));
         let stored = async { self.engine.synced(self.engine.apply(batch)?).await };
-        stored.await.map_err(|error| {
-            Error::new(error.kind(), format!("this node cannot store the new topology: {}", error.message()))
-        })?;
+        if let Err(error) = stored.await {
+            self.keep_unstored(topology);
+            let text = format!("this node cannot store the new topology: {}", error.message());
+            return Err(Error::new(error.kind(), text));
+        }
         let now = self.env.now();
         // First, because a new member gossips as soon as it is one, and must not be rejected as unknown.
         self.with_members(|members| members.admit(topology.epoch, topology.members.keys().copied(), now));
         let before = self.current.replace(Some(Arc::new(topology)));
+        self.unstored.set(self.unstored.get().filter(|unstored| self.is_behind(unstored.epoch)));
         self.publish_change(before.as_deref());
         Ok(())
     }
@@ -190,13 +196,8 @@ impl NodeTopology {
 
     /// Whether a bucket is strong. False for unknown buckets.
     pub(crate) fn is_strong(&self, bucket: BucketId) -> bool {
-        let is_strong = |topology: &Topology| {
-            topology
-                .buckets
-                .get(&bucket)
-                .is_some_and(|bucket_settings| bucket_settings.kind == ringkeep_ring::Kind::Strong)
-        };
-        self.current.look(|current| current.as_deref().is_some_and(is_strong))
+        let kind = |topology: &Topology| Some(topology.buckets.get(&bucket)?.kind);
+        self.current.look(|current| current.as_deref().and_then(kind)) == Some(ringkeep_ring::Kind::Strong)
     }
 
     /// Starts the gossip state. `starts` are the start numbers that members showed to earlier runs.
@@ -243,7 +244,7 @@ impl NodeTopology {
     /// one.
     pub(crate) fn take_peer(&self, peer: &Peer) {
         let node = NodeNumber(peer.number);
-        let known = self.current().is_some_and(|topology| topology.members.contains_key(&node));
+        let known = self.newest().is_some_and(|topology| topology.members.contains_key(&node));
         if !known || peer.address.is_empty() || peer.address.len() > ADDRESS_BYTES_MAX {
             return;
         }
@@ -340,13 +341,14 @@ impl NodeTopology {
     }
 
     pub(crate) async fn take_reply(&self, reply: TopologyReply) -> Result<()> {
-        if let Some(topology) = reply.topology {
-            self.confirm(Topology::try_from(topology)?).await?;
+        let confirmed = match reply.topology {
+            Some(topology) => self.confirm(Topology::try_from(topology)?).await,
+            None => Ok(()),
+        };
+        if confirmed.as_ref().err().is_none_or(|error| error.kind() == ErrorKind::Io) {
+            reply.peers.iter().for_each(|peer| self.take_peer(peer));
         }
-        for peer in reply.peers {
-            self.take_peer(&peer);
-        }
-        Ok(())
+        confirmed
     }
 
     /// Sets the function that lets this node serve once a topology names it.
@@ -429,7 +431,8 @@ impl NodeTopology {
         Ok(())
     }
 
-    fn is_behind(&self, epoch: Epoch) -> bool {
+    /// Whether the current topology is older than this epoch.
+    pub(crate) fn is_behind(&self, epoch: Epoch) -> bool {
         self.current.look(|current| current.as_ref().is_some_and(|topology| topology.epoch < epoch))
     }
 

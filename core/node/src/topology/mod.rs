@@ -1,6 +1,7 @@
 //! The topology of the cluster, and this node's part in it:
 //!
 //! - `NodeTopology` has the newest topology that this node knows, and fetches newer ones.
+//! - `Routing` also uses a topology that a broken disk has refused, to send requests to other members.
 //! - `Agreement` changes the topology, by votes that `Paxos` holds.
 //! - `Handshakes` checks that peers are who they claim to be.
 //! - `Gossip` exchanges states with other members, which spreads news and detects failures.
@@ -14,6 +15,7 @@ mod handshakes;
 mod joining;
 mod moves;
 mod paxos;
+mod routing;
 
 pub(crate) use agreement::Agreement;
 pub(crate) use current::{Activate, NodeTopology};
@@ -23,3 +25,4 @@ pub(crate) use handshakes::{FOREIGN, Handshakes};
 pub(crate) use joining::Joining;
 pub(crate) use moves::Moves;
 pub(crate) use paxos::{AcceptorState, Paxos};
+pub(crate) use routing::Routing;

@@ -2,6 +2,7 @@
 
 use std::time::Duration;
 
+use ringkeep::{BucketChanges, Replicas, ScanOptions};
 use ringkeep_base::settings::Durability;
 use ringkeep_simulation::World;
 use ringkeep_simulation::cluster::Plan;
@@ -161,6 +162,58 @@ fn a_node_with_a_broken_disk_hands_its_writes_to_another_owner() {
             let key = format!("k{number}");
             carts().put(key.clone(), "v").await.unwrap_or_else(|error| panic!("{key}: {error}"));
             assert!(carts().get(key).await.unwrap().is_some());
+        }
+    });
+}
+
+#[test]
+fn no_request_of_a_client_fails_when_a_disk_refuses_the_buffer_of_the_log() {
+    play(plan(Durability::Interval), async |world| {
+        let client = world.cluster.outside(7).await.unwrap();
+        let (carts, keys) = (client.store.bucket("siblings"), || (0..30).map(|number| format!("k{number}")));
+        for key in keys() {
+            carts.put(key, "before").await.unwrap();
+        }
+        world.cluster.break_disk(0, true);
+        for key in keys() {
+            carts.put(key.clone(), "after").await.unwrap();
+            carts.read(key).await.unwrap();
+        }
+    });
+}
+
+#[test]
+fn a_node_with_a_broken_disk_serves_buckets_that_change_later() {
+    World::run(Plan::new(5, 5, Durability::Interval), async |world| {
+        let World { cluster, env, .. } = &world;
+        world.start().await.unwrap();
+        let (broken, sound) = (cluster.node(0), cluster.node(4));
+        create(&sound, "jobs", 3).await;
+        let keys = || (0..40).map(|number| format!("k{number}"));
+        for key in keys() {
+            sound.bucket("jobs").put(key.clone(), "old").await.unwrap();
+            sound.bucket("registers").put(key, "old").await.unwrap();
+        }
+        cluster.break_disk(0, true);
+        for name in ["jobs", "registers"] {
+            let changes = BucketChanges { n: Some(Replicas::Count(4)), ..BucketChanges::default() };
+            sound.alter_bucket(name, changes).await.unwrap();
+        }
+        create(&sound, "later", 3).await;
+        env.sleep(Duration::from_secs(10)).await;
+        for (name, before) in [("jobs", Some("old")), ("registers", Some("old")), ("later", None)] {
+            let bucket = broken.bucket(name);
+            for key in keys() {
+                let found = bucket.get(key.clone()).await.unwrap_or_else(|error| panic!("{name}: {error}"));
+                assert_eq!(found.as_deref(), before.map(str::as_bytes), "{key} in {name}");
+                bucket.put(key.clone(), "new").await.unwrap_or_else(|error| panic!("{name}: {error}"));
+                assert_eq!(sound.bucket(name).get(key).await.unwrap().as_deref(), Some(&b"new"[..]));
+            }
+            let (mut scan, mut scanned) = (bucket.scan(ScanOptions::default()), 0);
+            while scan.next().await.unwrap_or_else(|error| panic!("{name}: {error}")).is_some() {
+                scanned += 1;
+            }
+            assert_eq!(scanned, keys().count(), "{name}");
         }
     });
 }

@@ -1,0 +1,86 @@
+//! Lets a node with a broken disk follow the cluster. It cannot store a new topology, so it must not act under
+//! it as an owner or a voter. But like a client, it can use that topology to send requests to other members.
+
+use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
+
+use parking_lot::Mutex;
+
+use super::NodeTopology;
+use ringkeep_base::env::{BoxFuture, Deadline};
+use ringkeep_base::error::Result;
+use ringkeep_base::ids::{BucketId, Epoch};
+use ringkeep_client::TopologySource;
+use ringkeep_ring::Topology;
+
+/// A topology that the disk has refused, if it is newer than the current one.
+#[derive(Debug, Default)]
+pub(super) struct Unstored {
+    /// Saves each request a lock.
+    is_set: AtomicBool,
+    topology: Mutex<Option<Arc<Topology>>>,
+}
+
+impl Unstored {
+    pub(super) fn get(&self) -> Option<Arc<Topology>> {
+        if self.is_set.load(Ordering::Acquire) { self.topology.lock().clone() } else { None }
+    }
+
+    /// Only one task at a time may call this.
+    pub(super) fn set(&self, topology: Option<Arc<Topology>>) {
+        let is_set = topology.is_some();
+        *self.topology.lock() = topology;
+        self.is_set.store(is_set, Ordering::Release);
+    }
+}
+
+/// The topology by which a node finds the owners of keys: the newest one, whether it is stored or not.
+#[derive(Debug)]
+pub(crate) struct Routing(pub(crate) Arc<NodeTopology>);
+
+impl TopologySource for Routing {
+    fn current(&self) -> Option<Arc<Topology>> {
+        self.0.newest()
+    }
+
+    fn refresh(&self, least: Epoch, deadline: Deadline) -> BoxFuture<'_, Result<()>> {
+        Box::pin(async move {
+            let is_unstored = || self.0.unstored.get().is_some_and(|unstored| unstored.epoch >= least);
+            if is_unstored() {
+                return Ok(());
+            }
+            self.0
+                .refresh(least, deadline)
+                .await
+                .or_else(|error| if is_unstored() { Ok(()) } else { Err(error) })
+        })
+    }
+}
+
+impl NodeTopology {
+    /// The newest topology that this node has seen, whether it is stored or not.
+    pub(crate) fn newest(&self) -> Option<Arc<Topology>> {
+        self.unstored.get().or_else(|| self.current())
+    }
+
+    /// Remembers a topology that the disk has refused.
+    pub(super) fn keep_unstored(&self, topology: Topology) {
+        if self.newest().is_some_and(|newest| newest.epoch < topology.epoch) {
+            self.unstored.set(Some(Arc::new(topology)));
+        }
+    }
+
+    /// Whether the disk has refused a topology that is newer than the current one.
+    pub(crate) fn is_outdated(&self) -> bool {
+        self.unstored.get().is_some()
+    }
+
+    /// Whether such a topology changes the owners of a key. Other members must then coordinate its requests.
+    pub(crate) fn is_outdated_for(&self, bucket: BucketId, key: &[u8]) -> bool {
+        self.unstored.get().is_some_and(|unstored| {
+            let partition = unstored.partition_of(bucket, key);
+            let changed = unstored.buckets.get(&bucket).map(|bucket| unstored.changed_for(partition, bucket));
+            changed.is_some_and(|changed| self.is_behind(changed))
+        })
+    }
+}
