@@ -344,3 +344,20 @@ fn quorum_scans_do_not_go_back() {
         assert!(one <= two, "a later scan returned {two} keys instead of {one}");
     });
 }
+
+/// A restarted node begins at the end of its clock's lease, and the others adopt that time.
+#[test]
+fn a_node_that_is_killed_after_a_pause_lets_no_value_expire_early() {
+    play(plan(Durability::Sync), async |world| {
+        let values = || world.cluster.node(0).bucket("expiring");
+        world.cluster.apply(&Fault::Pause { node: 1 });
+        ms(world, 25_000).await;
+        world.cluster.apply(&Fault::Resume { node: 1 });
+        ms(world, 500).await;
+        values().put("k", "v").ttl(Duration::from_secs(30)).await.unwrap();
+        world.cluster.apply(&Fault::Kill { node: 1 });
+        world.cluster.apply(&Fault::Restart { node: 1 });
+        ms(world, 3_000).await;
+        assert!(values().get("k").r(3).await.unwrap().is_some());
+    });
+}
