@@ -32,6 +32,9 @@ const REQUESTS_MIN: u64 = 100;
 const WORK_MIN: Duration = Duration::from_millis(2);
 /// The baseline is the median of this many samples.
 const BASELINE_SAMPLES: usize = 15;
+/// A unit counts as at least this long. A single record takes a few microseconds to send or to merge. But its
+/// message and the answer cost far more, and other tasks and the kernel do that work.
+const UNIT_MIN: Duration = Duration::from_micros(50);
 /// A node without requests for this time has nothing to protect. So single requests cost background work little,
 /// and a steady load of a hundred a second limits it.
 const QUIET: Duration = Duration::from_millis(10);
@@ -146,7 +149,7 @@ impl Throttle {
     /// Counts a unit of work. Returns how long to rest.
     fn spend(&self, began: Instant, now: Instant) -> Duration {
         let mut state = self.state.lock();
-        let took = now.saturating_duration_since(began);
+        let took = now.saturating_duration_since(began).max(UNIT_MIN);
         state.worked += took;
         if self.look(&mut state, now) {
             return Duration::ZERO;
@@ -192,6 +195,14 @@ mod tests {
         // Tasks that work at the same time share the rest.
         let rest = throttle.spend(now - UNIT, now);
         assert_eq!(throttle.spend(now - UNIT, now), rest * 2);
+    }
+
+    #[tokio::test]
+    async fn a_tiny_unit_counts_with_the_cost_of_its_message() {
+        let throttle = throttle();
+        let now = throttle.env.now();
+        throttle.note_request();
+        assert_eq!(throttle.spend(now, now + Duration::from_micros(3)), UNIT_MIN * 4);
     }
 
     #[tokio::test]
