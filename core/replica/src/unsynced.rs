@@ -77,8 +77,7 @@ impl Unsynced {
 
 impl Replica {
     /// Whether a batch of this replica is known to survive a crash of the process.
-    #[must_use]
-    pub fn is_written(&self, lsn: Lsn) -> bool {
+    fn is_written(&self, lsn: Lsn) -> bool {
         lsn.0 <= self.unsynced.written.load(Ordering::Acquire)
     }
 
@@ -150,6 +149,7 @@ impl Replica {
         let Some(lsn) = lsn else { return Ok(()) };
         Box::pin(self.engine.synced(lsn)).await?;
         self.unsynced.synced.fetch_max(lsn.0, Ordering::AcqRel);
+        self.unsynced.note_written(lsn);
         Ok(())
     }
 }

@@ -15,7 +15,7 @@ use crate::health::{Operation, Served};
 use crate::lifecycle::Serving;
 use ringkeep_base::env::{BoxFuture, Deadline};
 use ringkeep_base::error::{Error, ErrorKind, Result};
-use ringkeep_base::ids::{BucketId, Time};
+use ringkeep_base::ids::{BucketId, NodeNumber, Time};
 use ringkeep_causality::CausalContext;
 use ringkeep_client::{Caller, ReadRequest, ScanRequest, TopologySource, WriteRequest, Written, level_of};
 use ringkeep_membership::chain::Change;
@@ -31,23 +31,39 @@ impl NodeCore {
         from_member: bool,
     ) -> Result<(Option<Bytes>, Time)> {
         let Serving { coordinator, replica, .. } = self.serving()?;
-        let is_outdated = || !from_member && self.topology.is_outdated_for(request.bucket, &request.key);
-        let mut role = if is_outdated() {
-            None
-        } else {
-            coordinator.holds(request.bucket, &request.key, request.sloppy)?
-        };
+        let mut role = self.role(request.bucket, &request.key, request.sloppy, from_member)?;
         if coordinates(role, from_member) {
             match coordinator.get(request).await {
-                Err(_) if is_outdated() => role = None,
+                Err(_) if !from_member && self.topology.is_outdated_for(request.bucket, &request.key) => {
+                    role = None
+                }
                 ended => return ended,
             }
         }
-        let except = is_outdated().then(|| replica.number());
+        let except = self.number_if_outdated(request.bucket, &request.key);
         match Box::pin(self.router.coordinate(request, role.map(|_| replica.number()), except)).await? {
             Some(answer) => Ok(answer),
             None => Box::pin(coordinator.get(request)).await,
         }
+    }
+
+    /// The role in which this node may coordinate a key. `None` if it must forward the request.
+    fn role(
+        &self,
+        bucket: BucketId,
+        key: &[u8],
+        sloppy: bool,
+        from_member: bool,
+    ) -> Result<Option<CopyRole>> {
+        if !from_member && self.topology.is_outdated_for(bucket, key) {
+            return Ok(None);
+        }
+        self.serving()?.coordinator.holds(bucket, key, sloppy)
+    }
+
+    /// This node's number, if it could not store the key's new owners. The router must then skip this node.
+    fn number_if_outdated(&self, bucket: BucketId, key: &[u8]) -> Option<NodeNumber> {
+        self.topology.number().filter(|_| self.topology.is_outdated_for(bucket, key))
     }
 
     /// Sends a local write to another owner, because this node's disk is full or broken.
@@ -98,18 +114,13 @@ impl NodeCore {
             Box::pin(self.agreement.propose(&Change::Seal, request.deadline)).await?;
         }
         let Serving { coordinator, replica, .. } = serving;
-        let is_outdated = !from_member && self.topology.is_outdated_for(request.bucket, &request.key);
-        let role = if is_outdated {
-            None
-        } else {
-            coordinator.holds(request.bucket, &request.key, request.sloppy)?
-        };
+        let role = self.role(request.bucket, &request.key, request.sloppy, from_member)?;
         let fit = self.check_fitness(request.bucket, &request.key);
         if coordinates(role, from_member) && fit.is_ok() {
             return coordinator.put(request).await;
         }
         let me = role.filter(|_| fit.is_ok()).map(|_| replica.number());
-        let except = is_outdated.then(|| replica.number());
+        let except = self.number_if_outdated(request.bucket, &request.key);
         match (Box::pin(self.router.coordinate(request, me, except)).await, fit) {
             (Ok(Some(written)), _) => Ok(written),
             (Ok(None), _) => Box::pin(coordinator.put(request)).await,

@@ -107,11 +107,12 @@ impl ReplicaService {
 
     /// Waits until a merged record may be acknowledged. Records that arrive together share a write to the log.
     pub(super) async fn stored(&self, lsn: Lsn) -> Result<()> {
-        if let Some(synced) = self.engine.acknowledged(lsn) {
-            return synced.await.map_err(|error| error.maybe_applied_if(true));
+        let replica = &self.serving()?.replica;
+        if self.engine.durability() == Durability::Sync {
+            return replica.synced(Some(lsn)).await.map_err(|error| error.maybe_applied_if(true));
         }
         tokio::task::yield_now().await;
-        self.serving()?.replica.write_log(lsn)
+        replica.write_log(lsn)
     }
 
     /// The response to a stored record. It does not count if its partition has entered a
