@@ -32,8 +32,8 @@ const REQUESTS_MIN: u64 = 100;
 const WORK_MIN: Duration = Duration::from_millis(2);
 /// The baseline is the median of this many samples.
 const BASELINE_SAMPLES: usize = 15;
-/// A unit counts as at least this long. A single record takes a few microseconds to send or to merge. But its
-/// message and the answer cost far more, and other tasks and the kernel do that work.
+/// A unit of work counts as at least this long. Queuing or merging one record takes only a few microseconds. Its
+/// message costs far more, but other tasks and the kernel do that work, so the throttle cannot measure it.
 const UNIT_MIN: Duration = Duration::from_micros(50);
 /// A node without requests for this time has nothing to protect. So single requests cost background work little,
 /// and a steady load of a hundred a second limits it.

@@ -96,7 +96,7 @@ impl Lease {
             let passed = now.0.saturating_duration_since(before.0);
             let moved = Duration::from_millis(now.1.unix_ms().saturating_sub(before.1.unix_ms()));
             let pace = if moved <= passed * 2 { moved * 2 } else { Duration::ZERO };
-            // After a pause of the process, the last round says nothing about the next one.
+            // A pause of the process makes `moved` large. A restart would then begin far in the future.
             let pace = u64::try_from(pace.min(self.ahead).as_millis()).unwrap_or(u64::MAX);
             let next = Time::from_unix_ms(now.1.unix_ms().saturating_add(pace));
             // Writes report a full or failing disk; the next round tries again.

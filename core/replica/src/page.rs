@@ -218,10 +218,10 @@ impl PageListing {
                 return Ok(false);
             }
             let item = source.items.pop_front();
-            source.given += 1;
+            source.taken += 1;
             if source.items.is_empty() {
                 let merged = self.page.items.len();
-                source.chunk.0 = refill(source.given, merged, self.items_max - merged).min(PIECE_ITEMS);
+                source.chunk.0 = refill(source.taken, merged, self.items_max - merged).min(PIECE_ITEMS);
             }
             let following = source.next_key(replica)?;
             let (Some(key), Some((parts, record))) = (self.keys.replace_first(following), item) else {
@@ -310,7 +310,7 @@ struct Source {
     /// again when returned.
     items: VecDeque<(DataKey, Option<Bytes>)>,
     /// How many items the page has taken.
-    given: usize,
+    taken: usize,
     exhausted: bool,
 }
 
@@ -331,7 +331,7 @@ impl Source {
         {
             to = to.min(data_key(partition, generation, bucket, &query.end));
         }
-        (from < to).then(|| Self { from, to, chunk, items: VecDeque::new(), given: 0, exhausted: false })
+        (from < to).then(|| Self { from, to, chunk, items: VecDeque::new(), taken: 0, exhausted: false })
     }
 
     /// Takes the key of the first item. Reads more items if necessary.

@@ -1,6 +1,6 @@
 //! Tracks writes that are visible, but that a failure could still take back. Reads must not show them.
 //!
-//! - A merged record may wait in the buffer of the log, which a crash of the process loses. A read empties the buffer.
+//! - A merged record may wait in the buffer of the log, where a crash would lose it. A read writes it first.
 //! - With durability `sync`, a power failure must not take back a value either. A read waits for the disk.
 
 use std::sync::atomic::{AtomicU64, Ordering};

@@ -40,11 +40,11 @@ impl NextKeys {
     }
 }
 
-/// How many more items to read from a source that has run dry. It has given `given` of the `merged` items so
-/// far, and will probably give the same part of the `left` ones.
+/// Estimates how many more items a page needs from one source. So far, `taken` of the page's `merged` items came
+/// from this source. The page has room for `left` more.
 #[must_use]
-pub fn refill(given: usize, merged: usize, left: usize) -> usize {
-    let expected = left.saturating_mul(given) / merged.max(given).max(1);
+pub fn refill(taken: usize, merged: usize, left: usize) -> usize {
+    let expected = left.saturating_mul(taken) / merged.max(taken).max(1);
     // A margin, because finding the position again costs as much as reading many items.
     expected.saturating_add(2 * expected.isqrt() + 4)
 }

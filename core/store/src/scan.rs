@@ -38,11 +38,11 @@ pub struct ScanItem {
     pub entry: Entry,
 }
 
-/// A page of records. They become entries one by one, so that these reuse the same memory.
+/// A page of records. Each becomes an entry only when the caller takes it, which saves memory.
 struct Page {
     items: std::vec::IntoIter<(Bytes, Record)>,
     resolved: Resolved,
-    /// The time by which values have expired, in Unix milliseconds.
+    /// Values that expire before this time are hidden. Unix milliseconds.
     now: u64,
     more: bool,
     last: Bytes,

@@ -39,8 +39,8 @@ struct Cursor {
     next: Option<Bytes>,
     /// The engine key at which the range ends.
     end: Bytes,
-    /// How many keys were read so far.
-    given: usize,
+    /// How many keys were taken from the engine so far.
+    taken: usize,
 }
 
 impl Strong {
@@ -71,7 +71,7 @@ impl Strong {
             }
             let record = cursor.ready.pop().and_then(|(_, record)| record);
             let (merged, left) = (page.items.len(), listing.items_max as usize - page.items.len());
-            let items = |given| refill(given, merged, left).max(skipped).min(PIECE_ITEMS);
+            let items = |taken| refill(taken, merged, left).max(skipped).min(PIECE_ITEMS);
             let following = self.next_key(cursor, items, chunk_bytes)?;
             let Some(key) = keys.replace_first(following) else { continue };
             let record = match record {
@@ -130,12 +130,12 @@ impl Strong {
                 end = end.min(keys::record(id, generation, &listing.end));
             }
             let next = next.filter(|next| *next < end);
-            cursors.push(Cursor { shard, term, expiry_policy, ready: Vec::new(), next, end, given: 0 });
+            cursors.push(Cursor { shard, term, expiry_policy, ready: Vec::new(), next, end, taken: 0 });
         }
         Ok(cursors)
     }
 
-    /// Takes the next key of a shard. If it has to read more keys, `items` says how many, from the number so far.
+    /// Takes the next key of a shard. If none is ready, it reads as many as `items(cursor.taken)` returns.
     fn next_key(
         &self,
         cursor: &mut Cursor,
@@ -146,10 +146,10 @@ impl Strong {
             && let Some(from) = cursor.next.take()
         {
             let state = cursor.shard.state.lock();
-            let page = self.engine().scan(&from, &cursor.end, items(cursor.given), bytes_max)?;
+            let page = self.engine().scan(&from, &cursor.end, items(cursor.taken), bytes_max)?;
             drop(state);
             cursor.next = page.items.last().filter(|_| page.more).map(|(key, _)| after(key));
-            cursor.given += page.items.len();
+            cursor.taken += page.items.len();
             cursor.ready.reserve(page.items.len());
             for (key, bytes) in page.without_values_above(bytes_max).into_iter().rev() {
                 cursor.ready.push((keys::user_key(key), bytes.as_ref().map(Record::decode).transpose()?));

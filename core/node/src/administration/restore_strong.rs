@@ -72,7 +72,7 @@ pub(super) async fn load_strong(
     Ok(())
 }
 
-/// Groups the writes that restore some values by their partition in this cluster. Leaves out expired values.
+/// Turns values into transactions, each within one partition of this cluster. Leaves out expired values.
 fn writes_of(core: &NodeCore, bucket: BucketId, values: Vec<(Bytes, FoundValue)>) -> Result<Vec<Group>> {
     let (topology, now) = (current(core.topology.as_ref())?, core.env.unix_ms());
     let mut partitions = BTreeMap::<_, Vec<Group>>::new();

@@ -345,6 +345,7 @@ impl NodeTopology {
             Some(topology) => self.confirm(Topology::try_from(topology)?).await,
             None => Ok(()),
         };
+        // A node with a broken disk needs the addresses, too: it forwards requests to these members.
         if confirmed.as_ref().err().is_none_or(|error| error.kind() == ErrorKind::Io) {
             reply.peers.iter().for_each(|peer| self.take_peer(peer));
         }

@@ -16,7 +16,7 @@ use ringkeep_ring::Topology;
 /// A topology that the disk has refused, if it is newer than the current one.
 #[derive(Debug, Default)]
 pub(super) struct Unstored {
-    /// Saves each request a lock.
+    /// Lets requests skip the lock while `topology` is `None`.
     is_set: AtomicBool,
     topology: Mutex<Option<Arc<Topology>>>,
 }
@@ -75,7 +75,7 @@ impl NodeTopology {
         self.unstored.get().is_some()
     }
 
-    /// Whether such a topology changes the owners of a key. Other members must then coordinate its requests.
+    /// Whether a refused topology changes the owners of a key. Other members must then coordinate its requests.
     pub(crate) fn is_outdated_for(&self, bucket: BucketId, key: &[u8]) -> bool {
         self.unstored.get().is_some_and(|unstored| {
             let partition = unstored.partition_of(bucket, key);

@@ -39,7 +39,7 @@ impl Source {
             };
             let wanted = match self.read {
                 0 => CHUNK.0.min(left.saturating_add(1)),
-                // More entries than items were read if many are deleted. Then more of these may follow.
+                // Deleted keys add nothing to the page. After many of them, read larger chunks.
                 read => refill(read, merged, left).max(read.saturating_sub(merged)).min(CHUNK.1),
             };
             let page = self.table.page(from, Bound::Excluded(to), wanted);
