@@ -35,7 +35,7 @@ impl NodeCore {
         if coordinates(role, from_member) {
             match coordinator.get(request).await {
                 Err(_) if !from_member && self.topology.is_outdated_for(request.bucket, &request.key) => {
-                    role = None
+                    role = None;
                 }
                 ended => return ended,
             }
