@@ -1,5 +1,5 @@
-//! Sets the pace of all background work of a node: repair, handoff, tombstone collection, and copies of
-//! partitions that move.
+//! Sets the pace of all background work of a node: repair, handoff, tombstone collection, copies of partitions
+//! that move, flushes and compactions.
 //!
 //! Background work is done in short units, so that requests wait for at most one of them. While the node has
 //! requests, it rests after each unit for several times as long as the unit took. It rests longer if the p99
@@ -131,10 +131,27 @@ impl Throttle {
         }
     }
 
+    /// How long a thread of the engine rests after it has worked for this time. Its work is a result of the writes,
+    /// so it does not count against the share of other background work.
+    #[must_use]
+    pub fn rest_of_thread(&self, took: Duration) -> Duration {
+        let mut state = self.state.lock();
+        let factor = if self.look(&mut state, self.env.now()) { 0.0 } else { state.factor };
+        took.mul_f64(factor).min(REST_MAX)
+    }
+
     /// Whether the node has had no requests for a moment.
     #[must_use]
     pub fn is_quiet(&self) -> bool {
         self.look(&mut self.state.lock(), self.env.now())
+    }
+
+    /// Whether the node had a request within about this time.
+    #[must_use]
+    pub fn had_requests(&self, within: Duration) -> bool {
+        let (mut state, now) = (self.state.lock(), self.env.now());
+        self.look(&mut state, now);
+        state.seen > 0 && now < state.quiet_at + within
     }
 
     /// Notices new requests. Returns whether the node is quiet.

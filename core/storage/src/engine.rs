@@ -4,6 +4,7 @@
 
 use std::fmt;
 use std::path::Path;
+use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::{Bytes, BytesMut};
@@ -13,6 +14,7 @@ use crate::key::{Bounds, DATA, STRONG, is_own};
 use ringkeep_base::env::BoxFuture;
 use ringkeep_base::error::{Error, Result};
 use ringkeep_base::settings::Durability;
+use ringkeep_base::throttle::Throttle;
 
 /// Maximum key length in bytes, set by the table format. User keys are far shorter.
 pub const KEY_BYTES_MAX: usize = u16::MAX as usize;
@@ -305,9 +307,15 @@ pub trait Engine: Send + Sync + fmt::Debug {
         false
     }
 
+    /// Lets a throttle pace flushes and compactions, as long as they keep up with the writes.
+    fn set_throttle(&self, _throttle: Arc<Throttle>) {}
+
     /// Applies a batch atomically. On return it is visible and handed to the operating system, so it survives
     /// a crash of the process, unless it is [buffered](Batch::buffered). An empty batch is a barrier: its
     /// number follows every earlier batch.
+    ///
+    /// Many puts with ascending keys are *ingested*: they stay together until the flush, which takes less time and
+    /// memory.
     ///
     /// # Errors
     /// - `StorageFull`: nothing was applied. Reads and batches that free space still work.

@@ -21,6 +21,8 @@ enum Step {
     Apply(Vec<(u16, Option<u16>)>),
     /// Writes many keys, to cause flushes and compactions.
     Fill(u16),
+    /// Writes a large sorted batch, from a key on and with gaps of this size.
+    Ingest(u16, u16),
     Get(u16),
     Scan(u16, u16, usize, usize),
     Sync,
@@ -39,6 +41,7 @@ fn steps() -> impl Strategy<Value = Vec<Step>> {
     let step = prop_oneof![
         30 => proptest::collection::vec(change, 0..5).prop_map(Step::Apply),
         3 => (0_u16..1_000).prop_map(Step::Fill),
+        4 => (0_u16..200, 1_u16..3).prop_map(|(first, gap)| Step::Ingest(first, gap)),
         20 => key().prop_map(Step::Get),
         10 => (key(), key(), 0_usize..20, 0_usize..3_000).prop_map(|(a, b, c, d)| Step::Scan(a, b, c, d)),
         3 => Just(Step::Sync),
@@ -216,6 +219,14 @@ fn live(engine: &dyn Engine, model: &mut Model, step: Step) {
                 let lsn = engine.apply(batch).unwrap();
                 model.applied(lsn);
             }
+        }
+        Step::Ingest(first, gap) => {
+            let mut batch = Batch::new();
+            for key in (0..100).map(|number| model.key(first + number * gap)).collect::<Vec<_>>() {
+                model.now.insert(key.to_vec(), value(first).to_vec());
+                batch.put(key, value(first));
+            }
+            model.applied(engine.apply(batch).unwrap());
         }
         Step::Get(number) => {
             let key = model.key(number);

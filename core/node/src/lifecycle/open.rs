@@ -166,6 +166,7 @@ fn compose(
     let joining = Joining::new(&context, &topology, &agreement, &gate);
     let gossip = Gossip::new(&context, &topology, &gate, &handshakes, &problems);
     let throttle = Arc::new(Throttle::new(context.env.clone()));
+    context.engine.set_throttle(Arc::clone(&throttle));
     let checks = RequestChecks::new(&context, &topology, &throttle);
     let slow = Duration::from_millis(context.settings.slow_log_ms);
     let moves = Moves::new(&context, &topology, &agreement, &gate);

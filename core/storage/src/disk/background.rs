@@ -95,7 +95,10 @@ fn merge_body(shared: &Shared) {
 }
 
 fn merge(shared: &Shared) -> Result<()> {
-    let go_on = || !shared.progress().stop;
+    let go_on = || {
+        shared.adjust_pace();
+        !shared.progress().stop
+    };
     for dropped in shared.dropped.settled() {
         shared.tables.drop_whole(&dropped.bounds)?;
     }

@@ -14,6 +14,7 @@ mod filter;
 mod frame;
 #[cfg(test)]
 mod fuzz;
+mod ingested;
 mod list;
 mod lock;
 mod log;
@@ -21,6 +22,7 @@ mod log;
 mod log_tests;
 mod manifest;
 mod metadata;
+mod pace;
 mod progress;
 mod reading;
 mod reclaim;
@@ -57,6 +59,7 @@ use super::engine::{Batch, Cached, Engine, EngineStats, Lost, Lsn, Older, Openin
 use ringkeep_base::env::BoxFuture;
 use ringkeep_base::error::{Error, ErrorKind, Result};
 use ringkeep_base::settings::{Durability, Settings};
+use ringkeep_base::throttle::Throttle;
 
 /// Settings of a disk engine.
 #[derive(Clone, Debug)]
@@ -148,6 +151,10 @@ impl Engine for DiskEngine {
 
     fn is_hanging(&self) -> bool {
         self.shared.log.is_hanging()
+    }
+
+    fn set_throttle(&self, throttle: Arc<Throttle>) {
+        self.shared.set_throttle(Some(throttle));
     }
 
     fn apply(&self, batch: Batch) -> Result<Lsn> {

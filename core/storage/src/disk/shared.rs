@@ -15,6 +15,7 @@ use super::dropped::Dropped;
 use super::entries::Entries;
 use super::log::Log;
 use super::metadata::NodeMetadata;
+use super::pace::Pace;
 use super::progress::Progress;
 use super::reading::Reading;
 use super::scan;
@@ -66,8 +67,9 @@ pub(super) struct Shared {
     metadata: NodeMetadata,
     /// Held during a flush, so that runs are added in batch order.
     pub(super) flushing: Mutex<()>,
+    pub(super) flush_pace: Arc<Pace>,
     pub(super) stack: RwLock<Stack>,
-    sealed: AtomicUsize,
+    pub(super) sealed: AtomicUsize,
     flushed: AtomicU64,
     progress: Mutex<Progress>,
     changed: Condvar,
@@ -97,6 +99,7 @@ impl Shared {
             found,
             metadata,
             flushing: Mutex::new(()),
+            flush_pace: Arc::default(),
             sealed: AtomicUsize::new(stack.sealed.len()),
             stack: RwLock::new(stack),
             flushed: AtomicU64::new(tables.persisted().0),
@@ -253,6 +256,7 @@ impl Shared {
         stack.active.cover(self.log.applied());
         stack.seal();
         self.sealed.store(stack.sealed.len(), Ordering::Release);
+        self.adjust_pace();
         Ok(())
     }
 
@@ -352,7 +356,9 @@ impl Shared {
         };
         let last = table.last();
         self.log.cover(last);
-        self.tables.add(last, &mut Entries::of(&table, newer, &self.dropped))?;
+        self.adjust_pace();
+        let mut rest = self.flush_pace.start();
+        self.tables.add(last, &mut Entries::of(&table, newer, &self.dropped).inspect(|_| rest()))?;
         let flushed = {
             let mut stack = self.stack.write();
             let flushed = stack.sealed.pop_front();
@@ -360,6 +366,7 @@ impl Shared {
             flushed
         };
         self.flushed.fetch_max(last.0, Ordering::AcqRel);
+        self.adjust_pace();
         self.dropped.flushed(last);
         self.log.release(last);
         self.notify(|progress| {
@@ -452,6 +459,7 @@ impl Shared {
     }
 
     pub(super) fn stop(&self) {
+        self.set_throttle(None);
         self.log.stop();
         self.notify(|progress| progress.stop = true);
     }

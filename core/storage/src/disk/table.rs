@@ -12,6 +12,7 @@ use parking_lot::{Mutex, MutexGuard};
 use smallvec::SmallVec;
 use xxhash_rust::xxh3::xxh3_64;
 
+use super::ingested::{Ingested, sorted_parts};
 use crate::engine::{Lsn, Operation};
 use crate::key::DATA;
 use crate::tree_key::TreeKey;
@@ -146,6 +147,8 @@ fn shard_of(hash: u64) -> usize {
 pub(super) struct MemoryTable {
     shards: [Mutex<Shard>; SHARDS],
     index: Mutex<Index>,
+    /// A slot hides the ingested version of its key.
+    ingested: Ingested,
     bytes: AtomicU64,
     last: AtomicU64,
 }
@@ -162,6 +165,7 @@ impl MemoryTable {
         Self {
             shards: std::array::from_fn(|_| Mutex::new(Shard::new())),
             index: Mutex::default(),
+            ingested: Ingested::default(),
             bytes: AtomicU64::new(0),
             last: AtomicU64::new(0),
         }
@@ -179,7 +183,7 @@ impl MemoryTable {
 
     /// Returns the value or tombstone of a key, or `None` if the table has neither.
     pub(super) fn get(&self, hash: u64, key: &[u8]) -> Option<Option<Bytes>> {
-        self.look(hash, key, Slot::value)
+        self.look(hash, key, Slot::value).or_else(|| self.ingested.get(key).map(Some))
     }
 
     fn look<T>(&self, hash: u64, key: &[u8], look: impl FnOnce(&Slot) -> T) -> Option<T> {
@@ -241,6 +245,22 @@ impl MemoryTable {
 
     /// Returns at most `max` entries between `from` and `to`.
     pub(super) fn page(&self, from: Bound<&[u8]>, to: Bound<&[u8]>, max: usize) -> Page {
+        let slots = self.page_of_slots(from, to, max);
+        let ingested = self.ingested.entries(from, slots.after.as_deref().map_or(to, Bound::Included), max);
+        if ingested.is_empty() {
+            return slots;
+        }
+        let mut entries = slots.entries;
+        entries.extend(ingested);
+        // The sort is stable, so a slot comes before the version that it hides.
+        entries.sort_by(|(a, _), (b, _)| a.cmp(b));
+        entries.dedup_by(|(a, _), (b, _)| a == b);
+        entries.truncate(max);
+        let last = entries.last().filter(|_| entries.len() == max).map(|(key, _)| key.clone());
+        Page { entries, after: last.or(slots.after) }
+    }
+
+    fn page_of_slots(&self, from: Bound<&[u8]>, to: Bound<&[u8]>, max: usize) -> Page {
         // One copy of all keys. References to each would take longer, as they are spread over the memory.
         let (mut keys, mut ends) = (Vec::new(), Vec::new());
         {
@@ -273,9 +293,9 @@ impl MemoryTable {
         page
     }
 
-    /// Removes all entries with `from <= key < to`, without tombstones.
+    /// Frees the entries of a dropped range, except for ingested batches that reach beyond it.
     pub(super) fn remove_range(&self, from: &[u8], to: &[u8]) {
-        let mut removed = 0;
+        let mut removed = self.ingested.remove_range(from, to);
         let keys: Vec<TreeKey> = {
             let mut index = self.index.lock();
             index.settle();
@@ -302,12 +322,21 @@ impl Locked<'_> {
     /// Inserts a batch that the log has accepted as `lsn`, which makes it visible.
     pub(super) fn insert(mut self, lsn: Lsn, operations: &[Operation]) {
         let mut crowded = false;
-        for (operation, hash) in operations.iter().zip(&self.hashes) {
-            let number = shard_of(*hash);
-            let Some((_, shard)) = self.guards.iter_mut().find(|(locked, _)| *locked == number) else {
-                unreachable!("lock took the shard of every operation");
-            };
-            crowded |= self.table.insert(shard, *hash, &operation.key, operation.value.as_deref());
+        let mut hashes = self.hashes.iter();
+        for part in sorted_parts(operations) {
+            let ingested = self.table.ingested.add(part);
+            if let Some(bytes) = ingested {
+                self.table.bytes.fetch_add(bytes, Ordering::Relaxed);
+            }
+            for (Operation { key, value }, hash) in part.iter().zip(&mut hashes) {
+                let number = shard_of(*hash);
+                let Some((_, shard)) = self.guards.iter_mut().find(|(locked, _)| *locked == number) else {
+                    unreachable!("lock took the shard of every operation");
+                };
+                if ingested.is_none() || shard.find(*hash, |slot| slot.has_key(*hash, key)).is_some() {
+                    crowded |= self.table.insert(shard, *hash, key, value.as_deref());
+                }
+            }
         }
         if crowded {
             // Sort twice as many keys as were added, to reduce the backlog from recovery.
@@ -350,6 +379,27 @@ mod tests {
         assert_eq!(table.bytes(), before / 2);
         assert_eq!(table.page(Bound::Unbounded, Bound::Unbounded, 1_000).entries.len(), 50);
         assert_eq!(table.get(hash(&10_u32.to_be_bytes()), &10_u32.to_be_bytes()), None);
+    }
+
+    #[test]
+    fn a_sorted_batch_takes_little_memory_and_is_ordered_with_other_writes() {
+        let key = |number: u32| Bytes::copy_from_slice(&number.to_be_bytes());
+        let table = filled(10);
+        let puts =
+            (5..1_005).map(|number| Operation { key: key(number), value: Some(Bytes::from("sorted")) });
+        let puts: Vec<_> = puts.collect();
+        table.lock(&puts).insert(Lsn(2), &puts);
+        assert!(table.bytes() < filled(1_000).bytes() / 3, "{} bytes", table.bytes());
+        table.replay(Lsn(3), &key(11), None);
+        let values = [Some("value"), Some("sorted"), Some("sorted"), None, Some("sorted")];
+        let expected =
+            [4, 5, 10, 11, 12].into_iter().zip(values).map(|(at, value)| (key(at), value.map(Bytes::from)));
+        let page = table.page(Bound::Excluded(&key(3)), Bound::Unbounded, 9);
+        assert_eq!((page.entries.len(), page.after), (9, Some(key(12))));
+        for (key, value) in expected {
+            assert_eq!(table.get(hash(&key), &key), Some(value.clone()));
+            assert!(page.entries.contains(&(key, value)));
+        }
     }
 
     #[test]

@@ -20,9 +20,10 @@ use rustix::process::{Resource, getrlimit};
 
 use super::directory::sync_directory;
 use super::dropped::Dropped;
-use super::filter::DropFilter;
+use super::filter::Filters;
 use super::list::{self, List};
 use super::manifest;
+use super::pace::Pace;
 use super::runs::{Item, Runs};
 use super::salvage::{self, SalvagedTable};
 use crate::engine::{Lost, Lsn};
@@ -89,7 +90,7 @@ pub(super) struct Tables {
     tree: RwLock<Tree>,
     cache: Arc<Cache>,
     descriptors: Arc<DescriptorTable>,
-    dropped: Arc<Dropped>,
+    pub(super) filters: Arc<Filters>,
     view: RwLock<Arc<View>>,
     /// Held while the view is renewed, so that views never go backwards. Contains the number of the table
     /// list that has a second copy.
@@ -118,23 +119,23 @@ impl Tables {
         let limit = getrlimit(Resource::Nofile).current.unwrap_or(u64::MAX);
         let descriptors = usize::try_from(DESCRIPTORS.min(limit / 4)).unwrap_or_default();
         let descriptors = Arc::new(DescriptorTable::new(descriptors));
-        let (tree, lost) = match open_tree(&folder, &cache, &descriptors, dropped) {
+        let filters = Arc::new(Filters { dropped: dropped.clone(), pace: Arc::<Pace>::default() });
+        let (tree, lost) = match open_tree(&folder, &cache, &descriptors, &filters) {
             Err(error) if error.kind() == ErrorKind::Corruption => {
                 doubt()?;
                 let lost = salvage::mend_closed(&folder)?;
                 if lost.is_empty() {
                     return Err(error);
                 }
-                (open_tree(&folder, &cache, &descriptors, dropped)?, lost)
+                (open_tree(&folder, &cache, &descriptors, &filters)?, lost)
             }
             opened => (opened?, Vec::new()),
         };
         let view = RwLock::new(Arc::new(view_of(&tree)));
         let known = manifest::has_spare(&folder).then(|| tree.current_version().id());
-        let (tree, dropped) = (RwLock::new(tree), dropped.clone());
-        let renewing = Mutex::new(known);
+        let (tree, renewing) = (RwLock::new(tree), Mutex::new(known));
         let tables =
-            Self { folder, tree, cache, descriptors, dropped, view, renewing, writing: RwLock::new(()) };
+            Self { folder, tree, cache, descriptors, filters, view, renewing, writing: RwLock::new(()) };
         tables.renew();
         Ok((tables, lost))
     }
@@ -335,7 +336,7 @@ impl Tables {
     /// Opens the tables that the list on disk names. After an error, the engine must be opened again.
     pub(super) fn reopen(&self) -> Result<()> {
         let next = self.tree().next_table_id();
-        let tree = open_tree(&self.folder, &self.cache, &self.descriptors, &self.dropped)?;
+        let tree = open_tree(&self.folder, &self.cache, &self.descriptors, &self.filters)?;
         // Never reuse a file number: when a reader drops a removed table, it deletes the file of that number.
         tree.table_id_counter.fetch_max(next);
         *self.tree.write() = tree;
@@ -384,12 +385,12 @@ fn open_tree(
     folder: &Path,
     cache: &Arc<Cache>,
     descriptors: &Arc<DescriptorTable>,
-    dropped: &Arc<Dropped>,
+    filters: &Arc<Filters>,
 ) -> Result<Tree> {
     let opened = Config::new(folder, Default::default(), Default::default())
         .use_cache(cache.clone())
         .use_descriptor_table(Some(descriptors.clone()))
-        .with_compaction_filter_factory(Some(Arc::new(DropFilter::new(dropped.clone()))))
+        .with_compaction_filter_factory(Some(filters.clone()))
         .open()
         .map_err(|error| table_error(error).in_folder(folder))?;
     match opened {

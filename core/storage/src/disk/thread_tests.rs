@@ -56,6 +56,17 @@ impl Worker<'_> {
         self.engine.apply(batch).unwrap();
     }
 
+    /// Writes a sorted batch that is large enough to be ingested.
+    fn ingest(&mut self) {
+        let (mut batch, first) = (Batch::new(), self.draw(KEYS - 100));
+        for number in first..first + 100 {
+            let (key, value) = (self.key(self.generation, number), Bytes::from(self.random.to_string()));
+            batch.put(key.clone(), value.clone());
+            self.model.insert(key, value);
+        }
+        self.engine.apply(batch).unwrap();
+    }
+
     fn check(&self) {
         let (from, to) = (self.key(0, 0), self.key(u32::MAX, 0));
         let page = self.engine.scan(&from, &to, usize::MAX, usize::MAX).unwrap();
@@ -65,7 +76,8 @@ impl Worker<'_> {
     fn work(&mut self, steps: u64) {
         for _ in 0..steps {
             match self.draw(100) {
-                0..70 => self.change(),
+                0..66 => self.change(),
+                66..70 => self.ingest(),
                 70..95 => {
                     let drawn = self.draw(KEYS);
                     let key = self.key(self.generation, drawn);

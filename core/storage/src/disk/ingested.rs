@@ -1,0 +1,134 @@
+//! Ingestion of large sorted batches, such as the pages of a partition that moves. A memtable keeps each of them
+//! in one allocation, without a hash slot and an index entry for every key. Their key ranges never overlap.
+
+use std::collections::BTreeMap;
+use std::ops::{Bound, RangeBounds};
+use std::sync::atomic::{AtomicBool, Ordering};
+
+use bytes::Bytes;
+use parking_lot::RwLock;
+
+use super::table::Entry;
+use crate::engine::Operation;
+
+/// The fewest puts that are ingested together. Each ingested batch slows down lookups a little.
+pub(super) const PUTS_MIN: usize = 96;
+
+/// The positions of a key and its value in a sorted batch.
+#[derive(Clone, Copy, Debug)]
+struct Span {
+    key: usize,
+    value: usize,
+    end: usize,
+}
+
+/// Keys and values in key order.
+#[derive(Debug)]
+struct SortedBatch {
+    bytes: Bytes,
+    spans: Box<[Span]>,
+}
+
+impl SortedBatch {
+    fn new(puts: &[Operation]) -> Self {
+        let size = |put: &Operation| put.key.len() + put.value.as_ref().map_or(0, Bytes::len);
+        let mut bytes = Vec::with_capacity(puts.iter().map(size).sum());
+        let append = |put: &Operation| {
+            let key = bytes.len();
+            bytes.extend_from_slice(&put.key);
+            bytes.extend_from_slice(put.value.as_deref().unwrap_or_default());
+            Span { key, value: key + put.key.len(), end: bytes.len() }
+        };
+        let spans = puts.iter().map(append).collect();
+        Self { bytes: bytes.into(), spans }
+    }
+
+    fn key(&self, span: &Span) -> &[u8] {
+        self.bytes.get(span.key..span.value).unwrap_or_default()
+    }
+
+    fn first_key(&self) -> &[u8] {
+        self.spans.first().map_or(&[], |span| self.key(span))
+    }
+
+    /// Memory use in bytes.
+    fn size(&self) -> u64 {
+        (self.bytes.len() + size_of_val(&*self.spans)) as u64
+    }
+}
+
+/// The sorted batches of a memtable.
+#[derive(Debug, Default)]
+pub(super) struct Ingested {
+    /// The batches by their last key.
+    batches: RwLock<BTreeMap<Box<[u8]>, SortedBatch>>,
+    /// Whether there are any batches. In the usual case a lookup then costs one atomic load.
+    any: AtomicBool,
+}
+
+/// Splits operations into the longest sequences of puts with ascending keys, and single deletes.
+pub(super) fn sorted_parts(operations: &[Operation]) -> impl Iterator<Item = &[Operation]> {
+    let is_large = operations.len() >= PUTS_MIN;
+    operations.chunk_by(move |a, b| is_large && a.value.is_some() && b.value.is_some() && a.key < b.key)
+}
+
+impl Ingested {
+    /// Adds one of the `sorted_parts` and returns its memory use. Returns `None` and adds nothing if the part is
+    /// small, or if it overlaps an earlier one.
+    pub(super) fn add(&self, puts: &[Operation]) -> Option<u64> {
+        let [first, .., last] = puts else { return None };
+        if puts.len() < PUTS_MIN {
+            return None;
+        }
+        let mut batches = self.batches.write();
+        let next = batches.range::<[u8], _>((Bound::Included(&*first.key), Bound::Unbounded)).next();
+        if next.is_some_and(|(_, next)| *next.first_key() <= *last.key) {
+            return None;
+        }
+        let batch = SortedBatch::new(puts);
+        let size = batch.size();
+        batches.insert(Box::from(&*last.key), batch);
+        self.any.store(true, Ordering::Release);
+        Some(size)
+    }
+
+    /// Returns a copy of a key's value. A slice would keep its whole batch in memory.
+    pub(super) fn get(&self, key: &[u8]) -> Option<Bytes> {
+        if !self.any.load(Ordering::Acquire) {
+            return None;
+        }
+        let batches = self.batches.read();
+        let (_, batch) = batches.range::<[u8], _>((Bound::Included(key), Bound::Unbounded)).next()?;
+        let span = batch.spans.get(batch.spans.binary_search_by(|span| batch.key(span).cmp(key)).ok()?)?;
+        batch.bytes.get(span.value..span.end).map(Bytes::copy_from_slice)
+    }
+
+    /// Returns at most `max` entries between `from` and `to`.
+    pub(super) fn entries(&self, from: Bound<&[u8]>, to: Bound<&[u8]>, max: usize) -> Vec<Entry> {
+        if !self.any.load(Ordering::Acquire) {
+            return Vec::new();
+        }
+        let has_begun = |key: &[u8]| RangeBounds::<[u8]>::contains(&(from, Bound::Unbounded), key);
+        let is_before_end = |key: &[u8]| RangeBounds::<[u8]>::contains(&(Bound::Unbounded, to), key);
+        let batches = self.batches.read();
+        let spans = batches.range::<[u8], _>((from, Bound::Unbounded)).flat_map(|(_, batch)| {
+            let skipped = batch.spans.partition_point(|span| !has_begun(batch.key(span)));
+            batch.spans.iter().skip(skipped).map(move |span| (batch, span))
+        });
+        let entry = |(batch, span): (&SortedBatch, &Span)| {
+            (batch.bytes.slice(span.key..span.value), Some(batch.bytes.slice(span.value..span.end)))
+        };
+        spans.take_while(|(batch, span)| is_before_end(batch.key(span))).take(max).map(entry).collect()
+    }
+
+    /// Removes the batches that lie entirely within `from <= key < to`. Returns their memory use.
+    pub(super) fn remove_range(&self, from: &[u8], to: &[u8]) -> u64 {
+        let mut removed = 0;
+        self.batches.write().retain(|last, batch| {
+            let is_within = from <= batch.first_key() && **last < *to;
+            removed += if is_within { batch.size() } else { 0 };
+            !is_within
+        });
+        removed
+    }
+}
