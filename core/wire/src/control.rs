@@ -11,6 +11,7 @@ use ringkeep_ring::Topology;
 pub const CLIENT_BYTES_MAX: usize = 16 << 10;
 
 mod buckets;
+mod patch;
 pub mod proto;
 mod topology;
 

@@ -21,8 +21,8 @@ use ringkeep_membership::chain::{Change, Decree, Founders};
 use ringkeep_membership::consensus::Ballot;
 use ringkeep_ring::moves::{Report, Reports};
 use ringkeep_ring::{Departure, Member, Topology, majority};
-use ringkeep_wire::Request;
 use ringkeep_wire::control::{self, Kind, decode_topology, encode_topology, proto};
+use ringkeep_wire::{Request, Response};
 
 /// Pause after a failed attempt, times a random number from 1 to 4, so that competing proposers separate.
 const PAUSE: Duration = Duration::from_millis(25);
@@ -239,6 +239,8 @@ impl Agreement {
     /// Confirms a topology and sends it to every member.
     async fn announce(&self, topology: Topology) -> Result<()> {
         let before = self.topology.current();
+        let old = before.as_deref().map(encode_topology).unwrap_or_default();
+        let patch = Some(proto::Patch::between(&old, &encode_topology(&topology)));
         let before: BTreeSet<_> = before.iter().flat_map(|before| before.members.keys().copied()).collect();
         self.topology.learn(topology.clone()).await?;
         self.topology.locate_joiners(&topology);
@@ -246,25 +248,44 @@ impl Agreement {
         peers.retain(|peer| !before.contains(&NodeNumber(peer.number)));
         // Former members too, so that they learn that they have left.
         let recipients = before.iter().chain(topology.members.keys()).map(|node| node.0).collect();
-        self.pass_on(proto::Learn { topology: Some((&topology).into()), peers, recipients });
+        self.pass_on(proto::Learn {
+            topology: None,
+            peers,
+            recipients,
+            epoch: Some(topology.epoch.into()),
+            patch,
+        });
         Ok(())
     }
 
     /// Answers a member that announces a topology.
-    pub(crate) async fn answer_learn(&self, learn: proto::Learn, from_member: bool) -> Result<Kind> {
+    pub(crate) async fn answer_learn(&self, mut learn: proto::Learn, from_member: bool) -> Result<Kind> {
         // A joining node learns the topology from the reply to its own request. It ignores any other.
         if self.topology.current().is_some() {
             if !from_member {
                 return Err(Error::new(ErrorKind::Unauthorized, "only members may announce a topology"));
             }
-            if let Some(topology) = learn.topology.clone() {
-                self.topology.learn(Topology::try_from(topology)?).await?;
+            let whole = learn.topology.take().map(Topology::try_from).transpose()?;
+            let topology = if whole.is_some() { whole } else { self.patched(&learn).await? };
+            if let Some(topology) = topology {
+                self.topology.learn(topology).await?;
+            }
+            if !self.topology.is_behind(control::epoch(learn.epoch)) {
                 learn.peers.iter().for_each(|peer| self.topology.take_peer(peer));
                 self.pass_on(learn);
             }
         }
         let epoch = self.topology.current().map(|topology| topology.epoch.into());
         Ok(Kind::TopologyReply(proto::TopologyReply { epoch, ..proto::TopologyReply::default() }))
+    }
+
+    /// Applies the patch of an announcement. `None` if this node has another topology than its sender had.
+    async fn patched(&self, learn: &proto::Learn) -> Result<Option<Topology>> {
+        // The previous topology may still wait for the disk.
+        drop(self.topology.confirming.lock().await);
+        let old = self.topology.current().filter(|old| old.epoch < control::epoch(learn.epoch));
+        let new = old.zip(learn.patch.as_ref()).and_then(|(old, patch)| patch.apply(&encode_topology(&old)));
+        new.map(|new| decode_topology(&new)).transpose()
     }
 
     /// Divides the recipients of a topology into groups, and sends it to one member of each. That member passes
@@ -278,9 +299,27 @@ impl Agreement {
             let healthy = group.iter().find(|node| self.peers.is_healthy(**node));
             let Some(first) = healthy.or(group.first()) else { continue };
             let recipients = group.iter().filter(|node| *node != first).map(|node| node.0).collect();
-            let learn = Kind::Learn(proto::Learn { recipients, ..learn.clone() });
-            self.peers.submit(*first, Request::Control(control::encode(learn)), deadline, Box::new(drop));
+            self.send(*first, proto::Learn { recipients, ..learn.clone() }, deadline);
         }
+    }
+
+    /// Sends an announcement. If the member answers with an older epoch, it could not apply the patch, and gets
+    /// the whole topology.
+    fn send(&self, member: NodeNumber, learn: proto::Learn, deadline: Deadline) {
+        let request = |learn| Request::Control(control::encode(Kind::Learn(learn)));
+        let (peers, topology, first) =
+            (Arc::clone(&self.peers), Arc::clone(&self.topology), request(learn.clone()));
+        let answered = move |reply| {
+            if let Ok(Response::Control(bytes)) = reply
+                && let Ok(Kind::TopologyReply(proto::TopologyReply { epoch: Some(theirs), .. })) =
+                    control::decode(&bytes)
+                && Epoch::from(theirs) < control::epoch(learn.epoch)
+            {
+                let topology = topology.current().map(|topology| topology.as_ref().into());
+                peers.submit(member, request(proto::Learn { topology, ..learn }), deadline, Box::new(drop));
+            }
+        };
+        self.peers.submit(member, first, deadline, Box::new(answered));
     }
 
     /// Starts a new era, whose voters are members that can be reached. Returns once a

@@ -73,7 +73,7 @@ pub(crate) struct NodeTopology {
     fetching: AtomicBool,
     /// This node's copies, and the lease from which they get new numbers.
     copies: OnceLock<(Arc<Replica>, Arc<Lease>)>,
-    confirming: tokio::sync::Mutex<()>,
+    pub(super) confirming: tokio::sync::Mutex<()>,
 }
 
 impl fmt::Debug for NodeTopology {

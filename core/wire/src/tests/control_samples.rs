@@ -186,7 +186,16 @@ fn topologies() -> Vec<(&'static str, Kind)> {
     let relocating = proto::TopologyReply { epoch, topology: relocated, peers: peers() };
     let joined = proto::JoinReply { number: 5, topology: topology.clone(), peers: peers() };
     vec![
-        ("learn", Kind::Learn(proto::Learn { topology, peers: peers(), recipients: vec![4, 300] })),
+        (
+            "learn",
+            Kind::Learn(proto::Learn {
+                topology,
+                peers: peers(),
+                recipients: vec![4, 300],
+                epoch: Some(proto::Epoch { era: 0, number: 7 }),
+                patch: Some(proto::Patch::between(b"the old topology", b"the new topology")),
+            }),
+        ),
         ("fetch_topology", Kind::FetchTopology(proto::FetchTopology { cluster: cluster(), have: epoch })),
         ("topology_reply", Kind::TopologyReply(reply)),
         ("join", Kind::Join(join)),

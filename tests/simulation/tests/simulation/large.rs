@@ -7,6 +7,8 @@ use ringkeep_ring::{BucketSettings, Replicas};
 use ringkeep_simulation::cluster::Plan;
 use ringkeep_simulation::faults::Fault;
 use ringkeep_simulation::{Scale, World, run, scenes};
+use ringkeep_wire::Kind;
+use ringkeep_wire::control::encode_topology;
 
 use super::seeds::{number, on_all_threads};
 
@@ -36,6 +38,28 @@ fn a_new_topology_reaches_all_members_at_once_and_passes_those_that_hang() {
         let paused: Vec<u32> = (1..NODES).step_by(2).filter(|machine| !votes(*machine)).collect();
         paused.iter().for_each(|node| world.cluster.apply(&Fault::Pause { node: *node }));
         assert_eq!(lacking(world, "second", Duration::from_secs(3)).await, paused);
+    });
+}
+
+#[test]
+fn members_receive_a_patch_unless_they_lack_the_previous_topology() {
+    scenes::play(Plan::new(1, NODES, Durability::Interval), async |world| {
+        let (network, soon) = (world.cluster.network(), Duration::from_millis(50));
+        let whole = encode_topology(&world.cluster.node(0).topology().unwrap()).len();
+        let large_frames = || {
+            let frames = network.take_log().into_iter().filter(|frame| frame.to == "m39" && frame.arrived);
+            frames.filter(|frame| frame.bytes > whole * 3 / 4).map(|frame| frame.kind).collect::<Vec<_>>()
+        };
+        network.record();
+        assert_eq!(lacking(world, "first", soon).await, [0; 0]);
+        assert_eq!(large_frames(), []);
+        // This member cannot store the second topology.
+        world.cluster.break_disk(39, true);
+        lacking(world, "second", soon).await;
+        world.cluster.break_disk(39, false);
+        network.record();
+        assert_eq!(lacking(world, "third", soon).await, [0; 0]);
+        assert_eq!(large_frames(), [Kind::ControlRequest]);
     });
 }
 

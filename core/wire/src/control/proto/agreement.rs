@@ -80,6 +80,7 @@ pub struct Accepted {
 /// Announces a decided topology. Answered by `TopologyReply` with the receiver's epoch.
 #[derive(Clone, PartialEq, prost::Message)]
 pub struct Learn {
+    /// The whole topology. Only for a receiver that could not apply the patch.
     #[prost(message, optional, tag = "1")]
     pub topology: Option<Topology>,
     /// The addresses of new members.
@@ -88,6 +89,22 @@ pub struct Learn {
     /// The members to which the receiver passes the topology on.
     #[prost(uint32, repeated, tag = "3")]
     pub recipients: Vec<u32>,
+    /// The epoch of the topology.
+    #[prost(message, optional, tag = "4")]
+    pub epoch: Option<Epoch>,
+    #[prost(message, optional, tag = "5")]
+    pub patch: Option<Patch>,
+}
+
+/// The difference between an encoded topology and the one before it.
+#[derive(Clone, PartialEq, Eq, Hash, prost::Message)]
+pub struct Patch {
+    /// LZ4 blocks of 16 KiB each.
+    #[prost(bytes = "bytes", repeated, tag = "1")]
+    pub pieces: Vec<Bytes>,
+    /// The 64-bit xxh3 of the result.
+    #[prost(fixed64, tag = "2")]
+    pub checksum: u64,
 }
 
 #[derive(Clone, PartialEq, Eq, Hash, prost::Message)]

@@ -11,8 +11,8 @@ mod topology;
 
 pub use super::buckets::{Bucket, Earlier, Level, PerDataCentre, bucket, earlier, level};
 pub use agreement::{
-    Accept, Accepted, AskMoves, Ballot, Decree, FetchTopology, Join, JoinReply, Learn, MovesReply, Prepare,
-    Promise, Reached, TopologyReply, Vote,
+    Accept, Accepted, AskMoves, Ballot, Decree, FetchTopology, Join, JoinReply, Learn, MovesReply, Patch,
+    Prepare, Promise, Reached, TopologyReply, Vote,
 };
 pub use health::{Digest, Gossip, GossipDelta, GossipReply, NodeStatus, Peer, State, Status, StatusReply};
 pub use inquiry::{
