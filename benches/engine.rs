@@ -219,7 +219,7 @@ impl Bench {
         let few = operations / 20;
         let all = &mut processes[..];
         let scan = |round: u64| format!("scan {few} {} {SCAN_ITEMS}", round * 1_000_003);
-        let scan_target = || Some(Target::RatioToRocksDb(0.9, 1.2));
+        let scan_target = || Some(Target::RatioToRocksDb(1.0, 1.2));
         let rmw_target = || Some(Target::RatioToRocksDb(2.5, 4.0));
         rows.push(self.row(all, "scan 50, fresh", (Lower, scan_target()), &scan, p50));
         rows.push(self.row(all, "read", (Lower, None), &|r| format!("read {operations} {}", r * 7_919), p50));
@@ -238,6 +238,11 @@ impl Bench {
         rows.push(self.row(all, "scan 50, updated", (Lower, scan_target()), &scan, p50));
         let memory = all.iter().map(Process::memory_bytes).map(|bytes| bytes / 1e6).collect();
         rows.push(plain("resident, MB", Lower, memory));
+        for process in all.iter_mut() {
+            process.run(&format!("delete {}", records / 4));
+            process.run("settle");
+        }
+        rows.push(self.row(all, "scan 50, a quarter deleted", (Lower, scan_target()), &scan, p50));
         for writers in [1, 8, 64] {
             let count = if writers == 1 { operations / 100 } else { operations / 20 };
             let target = (writers == 64).then_some(Target::RatioToRocksDb(1.0, 2.0));

@@ -36,6 +36,12 @@ impl Ours {
         self.0.apply(batch).unwrap()
     }
 
+    pub(crate) fn delete(&self, key: &[u8]) {
+        let mut batch = Batch::new();
+        batch.delete(Bytes::copy_from_slice(key));
+        self.0.apply(batch).unwrap();
+    }
+
     /// Puts a value and waits until it is durable.
     pub(crate) fn put_synced(&self, key: &[u8], value: Vec<u8>) {
         let lsn = self.put(key, value);

@@ -100,6 +100,16 @@ static void load(uint64_t count) {
     printf("0 0 %.1f\n", (double)count * 1e9 / (double)(now() - start));
 }
 
+static void delete_keys(uint64_t count) {
+    for (uint64_t i = 0; i < count; i++) {
+        char key[KEY_BYTES], *error = NULL;
+        make_key(key, i);
+        rocksdb_delete(db, writing, key, KEY_BYTES, &error);
+        check(error);
+    }
+    puts("0 0 0");
+}
+
 static void read_modify_write(int zipf, uint64_t count, uint64_t seed) {
     uint32_t *times = malloc(count * sizeof *times);
     if (zipf) zipf_prepare(records);
@@ -236,6 +246,7 @@ int main(void) {
     while (fgets(line, sizeof line, stdin)) {
         if (sscanf(line, "open %llu %llu %3071[^\n]", &a, &b, path) == 3) open_db(path, a, b);
         else if (sscanf(line, "load %llu", &a) == 1) load(a);
+        else if (sscanf(line, "delete %llu", &a) == 1) delete_keys(a);
         else if (sscanf(line, "rmw %31s %llu %llu", word, &a, &b) == 3) read_modify_write(word[0] == 'z', a, b);
         else if (sscanf(line, "read %llu %llu", &a, &b) == 2) read_keys(0, a, b);
         else if (sscanf(line, "miss %llu %llu", &a, &b) == 2) read_keys(1, a, b);

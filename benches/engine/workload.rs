@@ -126,6 +126,10 @@ impl Session {
             "miss" => self.read(number(1), number(2), self.records),
             "scan" => self.scan(number(1), number(2), number(3)),
             "sync" => self.synced(number(1), number(2)),
+            "delete" => {
+                (0..number(1)).for_each(|number| self.engine().delete(&key(number)));
+                "0 0 0".to_owned()
+            }
             "flush" => {
                 self.engine().flush();
                 self.engine().settle();
