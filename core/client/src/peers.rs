@@ -264,8 +264,11 @@ impl Peers {
         let (env, origin, began) = (self.env.clone(), self.origin, self.nanos());
         circuit.begin(began);
         // The duration of control messages and shipments depends on the work, so it is no latency sample.
-        let measured =
-            if matches!(request, Request::Control(_) | Request::Ship(_)) { None } else { Some(began) };
+        let measured = if matches!(request, Request::Control(_) | Request::Ship(_) | Request::Ingest(_)) {
+            None
+        } else {
+            Some(began)
+        };
         let observer = Arc::clone(&self.observer);
         let tell = move |observation, error: Option<&Error>| {
             if let Some(observer) = observer.get() {

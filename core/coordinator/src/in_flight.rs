@@ -52,6 +52,11 @@ impl InFlightLimit {
         }
     }
 
+    /// The number of permits that requests hold.
+    pub(super) fn taken(&self) -> usize {
+        (self.all as usize).saturating_sub(self.free.available_permits())
+    }
+
     /// The number of permits for this many bytes. A request larger than the limit takes all permits.
     fn of(&self, bytes: usize) -> u32 {
         let permits = 1 + bytes as u64 / PERMIT_BYTES;

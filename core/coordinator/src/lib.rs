@@ -40,6 +40,8 @@ pub struct Coordinator {
     hints: Arc<Hints>,
     lease: Arc<Lease>,
     in_flight: InFlightLimit,
+    /// Writes that will share the next write to the log.
+    queued: parking_lot::Mutex<Vec<put::Queued>>,
     peer_timeout: Duration,
     clock_skew_max_ms: u64,
 }
@@ -119,7 +121,8 @@ impl Coordinator {
             peer_timeout,
             clock_skew_max_ms,
         } = parts;
-        Self { env, replica, peers, source, hints, lease, in_flight, peer_timeout, clock_skew_max_ms }
+        let queued = parking_lot::Mutex::default();
+        Self { env, replica, peers, source, hints, lease, in_flight, queued, peer_timeout, clock_skew_max_ms }
     }
 
     /// The role in which this node may coordinate a key: owner, or fallback for a sloppy request. `None` if

@@ -18,16 +18,72 @@ use ringkeep_base::planted::{self, Bug};
 use ringkeep_base::settings::Durability;
 use ringkeep_causality::Payload;
 use ringkeep_client::{Caller, WriteRequest, Written};
-use ringkeep_replica::{Basis, CopyId, CopyRole, Mint, Minted, PendingFetch};
+use ringkeep_replica::{Basis, CopyId, CopyRole, Mint, Minted, PendingFetch, Refusal};
 use ringkeep_ring::Resolver;
 use ringkeep_storage::Lsn;
 use ringkeep_wire::{Change, Expiry, Request};
+
+/// Writes are queued once this many permits are in use. Queuing would only delay the writes of a single caller.
+const QUEUED_FROM: usize = 3;
 
 /// A write that is minted and stored here, and sent to the other owners.
 struct Begun {
     replicas: KeyReplicas,
     minted: Minted,
     sent: Option<Sent>,
+}
+
+/// How a write starts: at once, or in its turn. With neither, it has to wait for something else.
+#[derive(Default)]
+struct Start<'a> {
+    begun: Option<Begun>,
+    turn: Option<Turn<'a>>,
+}
+
+/// A write that may be minted.
+struct Admitted {
+    mint: Mint,
+    replicas: KeyReplicas,
+    requirement: Requirement,
+    permit: InFlightPermit,
+    deadline: Deadline,
+}
+
+/// A write that waits to be minted together with others.
+pub(super) struct Queued {
+    write: Admitted,
+    done: oneshot::Sender<Result<Option<Begun>>>,
+}
+
+impl std::fmt::Debug for Queued {
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        f.debug_struct("Queued").field("mint", &self.write.mint).finish_non_exhaustive()
+    }
+}
+
+/// The caller's side of a queued write.
+struct Turn<'a> {
+    queue: DrainOnDrop<'a>,
+    begun: oneshot::Receiver<Result<Option<Begun>>>,
+}
+
+/// Begins all queued writes when it is dropped. So no write stays in the queue if its caller gives up.
+struct DrainOnDrop<'a>(&'a Coordinator);
+
+impl Drop for DrainOnDrop<'_> {
+    fn drop(&mut self) {
+        self.0.begin_queued();
+    }
+}
+
+impl Turn<'_> {
+    /// Lets other requests that are ready join the queue. The first one that continues begins them all.
+    async fn take(self) -> Result<Option<Begun>> {
+        tokio::task::yield_now().await;
+        drop(self.queue);
+        let panicked = || Error::new(ErrorKind::Internal, "a write caused a panic").maybe_applied_if(true);
+        self.begun.await.unwrap_or_else(|_| Err(panicked()))
+    }
 }
 
 /// The request to the other owners, and the channel for its result.
@@ -47,7 +103,11 @@ impl Coordinator {
         // The block drops its values before a rare case is awaited: the future is as large as its largest
         // await.
         let anew = {
-            let Some(mut begun) = self.begin(request)? else {
+            let Start { mut begun, turn } = self.begin(request)?;
+            if let Some(turn) = turn {
+                begun = turn.take().await?;
+            }
+            let Some(mut begun) = begun else {
                 return Box::pin(self.put_with_wait(request)).await;
             };
             let ended = self.finish(begun.sent.take(), &begun.minted, request).await;
@@ -62,16 +122,46 @@ impl Coordinator {
         anew.await
     }
 
-    /// Mints, stores and sends a write without waiting. Returns `None` if it would have to wait.
-    fn begin(&self, request: &WriteRequest) -> Result<Option<Begun>> {
+    /// Starts a write without waiting. While many requests are in flight to other members, it is queued to share
+    /// a write to the log. Otherwise it is minted at once, on the caller's thread.
+    fn begin(&self, request: &WriteRequest) -> Result<Start<'_>> {
         let (replicas, requirement) = self.replicas_of(request)?;
         self.check_floor(request.floor)?;
         if self.needs_read_first(&replicas, request) {
-            return Ok(None);
+            return Ok(Start::default());
         }
-        let Some(permit) = self.permit_now(&replicas, request) else { return Ok(None) };
-        let Some(minted) = self.mint_at_once(&replicas, request)? else { return Ok(None) };
-        let sent = self.send(&replicas, &requirement, &minted, request, permit);
+        let Some(permit) = self.permit_now(&replicas, request) else { return Ok(Start::default()) };
+        let mint = self.mint_of(request, &replicas);
+        if self.may_block(&mint, request) {
+            return Ok(Start::default());
+        }
+        let write = Admitted { mint, replicas, requirement, permit, deadline: request.deadline };
+        if write.permit.is_none() || self.in_flight.taken() < QUEUED_FROM {
+            let minted = self.replica.mint(&write.mint);
+            return Ok(Start { begun: self.send_minted(write, minted)?, turn: None });
+        }
+        let (done, begun) = oneshot::channel();
+        self.queued.lock().push(Queued { write, done });
+        Ok(Start { begun: None, turn: Some(Turn { queue: DrainOnDrop(self), begun }) })
+    }
+
+    /// Mints, stores and sends all queued writes.
+    fn begin_queued(&self) {
+        let queued = std::mem::take(&mut *self.queued.lock());
+        let results = self.replica.mint_all(queued.iter().map(|queued| &queued.write.mint));
+        for (Queued { write, done }, minted) in queued.into_iter().zip(results) {
+            let _caller_has_gone = done.send(self.send_minted(write, minted));
+        }
+    }
+
+    /// Sends a write to the other owners. Returns `None` if the clock's lease must be extended first.
+    fn send_minted(&self, write: Admitted, minted: Result<Minted, Refusal>) -> Result<Option<Begun>> {
+        let Admitted { mint, replicas, requirement, permit, deadline } = write;
+        let minted = match minted {
+            Ok(minted) => minted,
+            Err(refusal) => return refusal.lease().map(|_| None),
+        };
+        let sent = self.send(&replicas, &requirement, &minted, (mint.key, deadline), permit);
         Ok(Some(Begun { replicas, minted, sent }))
     }
 
@@ -85,8 +175,9 @@ impl Coordinator {
         let permit = self.permit(&replicas, request).await?;
         let (replicas, requirement) = self.replicas_of(request)?;
         let minted = self.mint(&self.mint_of(request, &replicas), request.deadline).await?;
-        let ended =
-            self.finish(self.send(&replicas, &requirement, &minted, request, permit), &minted, request).await;
+        let sent =
+            self.send(&replicas, &requirement, &minted, (request.key.clone(), request.deadline), permit);
+        let ended = self.finish(sent, &minted, request).await;
         self.retry_replication(replicas, ended, minted, request).await
     }
 
@@ -128,9 +219,9 @@ impl Coordinator {
             let requirement;
             (replicas, requirement) =
                 self.replicas_of(request).map_err(|error| error.maybe_applied_if(true))?;
-            ended = self
-                .finish(self.send(&replicas, &requirement, &minted, request, None), &minted, request)
-                .await;
+            let sent =
+                self.send(&replicas, &requirement, &minted, (request.key.clone(), request.deadline), None);
+            ended = self.finish(sent, &minted, request).await;
         }
     }
 
@@ -176,21 +267,13 @@ impl Coordinator {
         }
     }
 
-    /// Mints without waiting. Returns `None` if the clock's lease must be extended, or if the disk could
-    /// block this thread. An event loop's thread never waits for the disk, and other threads not while it is
-    /// slow.
-    fn mint_at_once(&self, replicas: &KeyReplicas, request: &WriteRequest) -> Result<Option<Minted>> {
-        let mint = self.mint_of(request, replicas);
+    /// Whether minting could block a thread that must not wait. An event loop's thread never waits for the disk,
+    /// and other threads not while it is slow.
+    fn may_block(&self, mint: &Mint, request: &WriteRequest) -> bool {
         let reads = || self.replica.read_cached(mint.copy, mint.bucket, &mint.key).is_none();
         let (engine, event_loop) = (self.replica.engine(), request.caller == Caller::EventLoop);
         let may_wait = !event_loop && !engine.is_slow();
-        if request.deadline.passed() || event_loop && engine.is_behind() || !may_wait && reads() {
-            return Ok(None);
-        }
-        match self.replica.mint(&mint) {
-            Ok(minted) => Ok(Some(minted)),
-            Err(refusal) => refusal.lease().map(|_| None),
-        }
+        request.deadline.passed() || event_loop && engine.is_behind() || !may_wait && reads()
     }
 
     async fn mint(&self, mint: &Mint, deadline: Deadline) -> Result<Minted> {
@@ -256,7 +339,7 @@ impl Coordinator {
         replicas: &KeyReplicas,
         requirement: &Requirement,
         minted: &Minted,
-        request: &WriteRequest,
+        (key, deadline): (Bytes, Deadline),
         permit: InFlightPermit,
     ) -> Option<Sent> {
         if self.is_alone(replicas) {
@@ -271,11 +354,11 @@ impl Coordinator {
         let fallbacks = tally.next_fallbacks();
         let apply = Request::Apply {
             route: replicas.route(),
-            key: request.key.clone(),
+            key,
             captured: minted.captured,
             record: minted.record.clone(),
         };
-        let (mut call, result) = QuorumCall::new(self, apply, request.deadline, tally, applied);
+        let (mut call, result) = QuorumCall::new(self, apply, deadline, tally, applied);
         // A fallback copy needs no hints, as its drain reaches every owner.
         call.hints = is_owner.then(|| (Arc::clone(&self.hints), replicas.owners.clone()));
         call.state.get_mut().permit = permit;

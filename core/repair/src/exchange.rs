@@ -65,9 +65,7 @@ impl Exchanged {
 #[derive(Clone, Debug)]
 pub struct Exchange {
     pub(super) context: RepairContext,
-    pub(super) peer_timeout: Duration,
-    /// In-flight limit of records sent to one owner.
-    pub(super) window: u32,
+    peer_timeout: Duration,
     /// Rate limit shared by all exchanges with other data centres.
     remote_pace: Arc<Mutex<Pace>>,
     syncs: Arc<Mutex<BTreeMap<NodeNumber, Arc<Syncs>>>>,
@@ -120,7 +118,6 @@ impl Exchange {
             syncs: Arc::default(),
             context,
             peer_timeout: Duration::from_millis(settings.timeouts.peer_ms),
-            window: settings.repair.handoff_in_flight_max,
             remote_pace: Arc::new(Mutex::new(remote_pace)),
         }
     }
@@ -164,7 +161,7 @@ impl Exchange {
         Ok(response)
     }
 
-    async fn call(&self, peer: NodeNumber, request: Request) -> Result<Response> {
+    pub(super) async fn call(&self, peer: NodeNumber, request: Request) -> Result<Response> {
         let deadline = self.context.env.deadline(self.peer_timeout);
         match self.context.peers.call(peer, request, deadline).await.and_then(Response::into_result)? {
             Response::StaleEpoch { epoch } | Response::NotOwner { epoch } => {
@@ -204,11 +201,17 @@ impl Exchange {
 
     /// Counts bytes exchanged with a member. Returns how long to wait before the next request to it.
     pub(super) fn spend_with(&self, peer: NodeNumber, bytes: usize) -> Duration {
+        if self.is_remote(peer) {
+            self.remote_pace.lock().spend(bytes, self.context.env.now())
+        } else {
+            Duration::ZERO
+        }
+    }
+
+    /// Whether a member is in another data centre.
+    pub(super) fn is_remote(&self, peer: NodeNumber) -> bool {
         let here = self.context.replica.number();
-        let remote = self
-            .topology()
-            .is_ok_and(|topology| topology.data_centre_of(peer) != topology.data_centre_of(here));
-        if remote { self.remote_pace.lock().spend(bytes, self.context.env.now()) } else { Duration::ZERO }
+        self.topology().is_ok_and(|topology| topology.data_centre_of(peer) != topology.data_centre_of(here))
     }
 
     /// Counts bytes exchanged with a member, and waits until the rate limit allows the next request to it.

@@ -1,24 +1,27 @@
-//! Hinted handoff: sends the current record of each hinted key to its owner, at least once. An in-flight
-//! limit and the throttle keep other requests fast.
+//! Hinted handoff: sends the current record of each hinted key to its owner, at least once and in batches. An
+//! in-flight limit and the throttle keep other requests fast.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::time::Duration;
 
-use bytes::Bytes;
 use parking_lot::Mutex;
-use tokio::sync::{OwnedSemaphorePermit, Semaphore};
+use tokio::sync::Semaphore;
 
 use super::context::RepairContext;
 use super::hint_state::HintState;
+use super::ingest::{Batcher, LOOKUPS_MAX};
 use ringkeep_base::error::{ErrorKind, Result};
 use ringkeep_base::ids::{Epoch, NodeNumber, Time};
 use ringkeep_base::settings::Settings;
-use ringkeep_replica::{Hint, Hints, Noted, Replica, is_left_out};
-use ringkeep_wire::{Request, Response};
+use ringkeep_replica::{Hint, Hints, Noted, Replica};
+use ringkeep_wire::{Ingest, Request, Response};
 
 /// Hints read per page.
 const PAGE: usize = 256;
+
+/// Hints in key order.
+type Hinted = Vec<(Hint, Noted)>;
 
 /// Delivers hints to owners.
 #[derive(Debug)]
@@ -46,6 +49,8 @@ struct Flight {
     window: Arc<Semaphore>,
     halted: AtomicBool,
     refused: AtomicBool,
+    /// The owner refused a batch, perhaps because of a single record. Send the records one by one.
+    splits: AtomicBool,
     /// The latest clock that the owner reported; records read from now on are stamped no earlier.
     heard: AtomicU64,
     /// The owner's epoch, if it rejected this node's.
@@ -60,7 +65,7 @@ impl Handoff {
         Self { context, window: settings.repair.handoff_in_flight_max, peer_timeout }
     }
 
-    /// Delivers all hints of an owner. Records that the owner refused as stale are sent a second time.
+    /// Delivers all hints of an owner. Batches that the owner refused are sent a second time.
     pub async fn deliver(&self, owner: NodeNumber) -> Round {
         if self.context.hints.pending_hint_count(owner) == 0 {
             return Round::Delivered;
@@ -71,12 +76,13 @@ impl Handoff {
             window: Arc::new(Semaphore::new(self.window as usize)),
             halted: AtomicBool::new(false),
             refused: AtomicBool::new(false),
+            splits: AtomicBool::new(false),
             heard: AtomicU64::new(0),
             epoch: Mutex::new(None),
         });
         self.pass(owner, &flight).await;
-        if flight.heard() > Time::default() {
-            // Its clock is far ahead of this node's. Read the records again and stamp them with its clock.
+        // If its clock is far ahead of this node's, the records are read again and stamped with its clock.
+        if flight.heard() > Time::default() || flight.splits.load(Ordering::Acquire) {
             self.pass(owner, &flight).await;
         }
         let newer = flight.epoch.lock().take();
@@ -94,53 +100,64 @@ impl Handoff {
 
     async fn pass(&self, owner: NodeNumber, flight: &Arc<Flight>) {
         let mut after: Option<Hint> = None;
-        'pages: loop {
+        while !flight.halted.load(Ordering::Acquire) {
             let page = self.context.hints.pending_hints(owner, after.as_ref(), PAGE);
             let Some((last, _)) = page.last() else { break };
             after = Some(last.clone());
-            for (hint, noted) in page {
-                let Ok(permit) = Arc::clone(&flight.window).acquire_owned().await else { break 'pages };
-                if flight.halted.load(Ordering::Acquire) {
-                    break 'pages;
-                }
-                let began = self.context.env.now();
-                if self.send(hint, noted, flight, permit).is_err() {
-                    // The local disk cannot be read, or there is no topology.
-                    flight.halted.store(true, Ordering::Release);
-                }
-                self.context.throttle.rest(began).await;
-            }
+            self.send_page(owner, page, flight).await;
         }
-        // Wait for all answers: each one returns its permit.
+        // Wait for all answers: each one returns its permits.
         let _landed = flight.window.acquire_many(self.window).await;
     }
 
-    /// Sends the current record of a key, if there is one.
-    fn send(
-        &self,
-        hint: Hint,
-        noted: Noted,
-        flight: &Arc<Flight>,
-        permit: OwnedSemaphorePermit,
-    ) -> Result<()> {
-        let (route, captured, record) = match self.context.resolve(&hint, noted, flight.heard())? {
-            HintState::Record { route, captured, record } => (route, captured, record),
-            HintState::Void => return Ok(()),
-            HintState::Forgotten => {
-                flight.refused.store(true, Ordering::Release);
-                return Ok(());
+    /// Sends the current records of hinted keys in batches.
+    async fn send_page(&self, owner: NodeNumber, page: Hinted, flight: &Arc<Flight>) {
+        let (mut batcher, mut hints) = (Batcher::default(), Hinted::new());
+        let (mut began, mut is_unreadable) = (self.context.env.now(), false);
+        for (number, (hint, noted)) in (1..).zip(page) {
+            let full = match self.context.resolve(&hint, noted, flight.heard()) {
+                Ok(HintState::Record { route, captured, record }) => {
+                    let single = flight.splits.load(Ordering::Acquire).then(|| batcher.finish()).flatten();
+                    let full = batcher.add(route, captured, hint.key.clone(), record).or(single);
+                    let full = full.map(|batch| (batch, std::mem::take(&mut hints)));
+                    hints.push((hint, noted));
+                    full
+                }
+                Ok(HintState::Void) => None,
+                // The local disk cannot be read, or there is no topology.
+                Err(_) => {
+                    is_unreadable = true;
+                    break;
+                }
+                Ok(HintState::Forgotten) => {
+                    flight.refused.store(true, Ordering::Release);
+                    None
+                }
+            };
+            if full.is_some() || number % LOOKUPS_MAX == 0 {
+                self.context.throttle.rest(began).await;
+                self.send(owner, full, flight).await;
+                began = self.context.env.now();
             }
-        };
-        let apply = Request::Apply { route, key: hint.key.clone(), captured, record: record.clone() };
-        let deadline = self.context.env.deadline(self.peer_timeout);
-        let flight = Arc::clone(flight);
-        let owner = hint.owner;
+        }
+        self.send(owner, batcher.finish().map(|batch| (batch, hints)), flight).await;
+        flight.halted.fetch_or(is_unreadable, Ordering::AcqRel);
+    }
+
+    /// Sends a batch once the in-flight limit has room for it. A batch above the limit travels alone.
+    async fn send(&self, owner: NodeNumber, batch: Option<(Ingest, Hinted)>, flight: &Arc<Flight>) {
+        let Some((batch, hints)) = batch else { return };
+        let records = u32::try_from(hints.len()).unwrap_or(u32::MAX).min(self.window);
+        let permits = Arc::clone(&flight.window).acquire_many_owned(records).await;
+        if flight.halted.load(Ordering::Acquire) {
+            return;
+        }
+        let (flight, deadline) = (Arc::clone(flight), self.context.env.deadline(self.peer_timeout));
         let done = Box::new(move |reply| {
-            flight.take((&hint, noted), &record, reply);
-            drop(permit);
+            flight.take(&hints, reply);
+            drop(permits);
         });
-        self.context.peers.submit(owner, apply, deadline, done);
-        Ok(())
+        self.context.peers.submit(owner, Request::Ingest(batch), deadline, done);
     }
 }
 
@@ -149,12 +166,17 @@ impl Flight {
         Time(self.heard.load(Ordering::Acquire))
     }
 
-    fn take(&self, (hint, noted): (&Hint, Noted), record: &Bytes, reply: Result<Response>) {
+    fn take(&self, hints: &Hinted, reply: Result<Response>) {
         match reply {
-            Ok(Response::Applied { winner, .. }) if is_left_out(winner, record) => {
-                return self.refused.store(true, Ordering::Release);
+            Ok(Response::Shipped { confirmed, .. }) if confirmed.len() == hints.len() => {
+                for ((hint, noted), mask) in hints.iter().zip(confirmed) {
+                    match mask {
+                        0 => self.refused.store(true, Ordering::Release),
+                        _ => self.hints.delivered(hint, *noted),
+                    }
+                }
+                return;
             }
-            Ok(Response::Applied { .. }) => return self.hints.delivered(hint, noted),
             Ok(Response::StaleRecord { now }) => {
                 self.replica.absorb(now);
                 self.heard.fetch_max(now.0, Ordering::AcqRel);
@@ -163,10 +185,11 @@ impl Flight {
             Ok(Response::StaleEpoch { epoch } | Response::NotOwner { epoch }) => {
                 *self.epoch.lock() = Some(epoch);
             }
-            // Only this record is refused, or is too large to send: go on with the others.
+            // Only this batch is refused, or is too large to send: go on with the others.
             Ok(Response::Failed(error)) | Err(error)
                 if matches!(error.kind(), ErrorKind::InvalidArgument | ErrorKind::Corruption) =>
             {
+                self.splits.fetch_or(hints.len() > 1, Ordering::AcqRel);
                 return self.refused.store(true, Ordering::Release);
             }
             _ => {}

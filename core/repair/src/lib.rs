@@ -1,5 +1,5 @@
-//! Repair: brings the copies of a partition back into agreement. Hinted handoff delivers missed writes key by
-//! key, and fallback copies are drained to the owners. Anti-entropy compares copies in the background by
+//! Repair: brings the copies of a partition back into agreement. Hinted handoff delivers missed writes,
+//! and fallback copies are drained to the owners. Anti-entropy compares copies in the background by
 //! Merkle trees, or by an ordered listing where no trees are known. Tombstones that every owner holds are
 //! collected.
 
@@ -13,6 +13,7 @@ mod gc_participant;
 mod handoff;
 mod handoff_scheduler;
 mod hint_state;
+mod ingest;
 mod merkle;
 mod ordered;
 mod pace;
@@ -31,6 +32,7 @@ pub use exchange::{Exchange, Exchanged};
 pub use gc_participant::{GcParticipant, GcRequest};
 pub use handoff::{Handoff, Round};
 pub use handoff_scheduler::{Comparison, HandoffScheduler};
+pub use ingest::{Batcher, Delivery};
 pub use quarantine::{Quarantine, StrongDamageHandler};
 pub use rebalance::Rebalance;
 pub use sweep::Sweep;

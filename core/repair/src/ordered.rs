@@ -101,8 +101,8 @@ impl Exchange {
                     settings.is_some_and(|settings| topology.owners(partition, settings).contains(&owner));
                 within(position) && owns && theirs.hashes.get(*position) != Some(*hash)
             });
-            let lacking = lacking.map(|(position, _)| (position.clone(), None)).collect();
-            self.push(copy, owner, lacking, &mut exchanged).await?;
+            let lacking: Vec<_> = lacking.map(|(position, _)| (position.clone(), None)).collect();
+            self.push(copy, owner, &lacking, &mut exchanged).await?;
             if exchanged.left_out > 0 {
                 // The owner ignores this record during the collection. If the collection fails, it accepts
                 // the record in a later round.

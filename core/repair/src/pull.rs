@@ -58,11 +58,9 @@ impl Exchange {
                 return Err(Error::corrupt("a page that makes no progress"));
             }
             exchanged.compared += items.len() as u64;
-            let number = self.context.replica.number();
+            let owned = self.shared(&topology, partition, self.context.replica.number());
             items.retain(|item| {
-                let settings = topology.buckets.get(&item.bucket);
-                settings.is_some_and(|settings| topology.owners(partition, settings).contains(&number))
-                    && topology.partition_of(item.bucket, &item.key) == partition
+                owned.contains(&item.bucket) && topology.partition_of(item.bucket, &item.key) == partition
             });
             self.merge_all(partition, peer, &items, &pending, exchanged).await?;
             if !more {

@@ -7,7 +7,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use parking_lot::Mutex;
-use tokio::sync::Semaphore;
+use tokio::sync::{Semaphore, SemaphorePermit};
 
 use super::context::RepairContext;
 use super::exchange::{Exchange, Exchanged};
@@ -47,6 +47,8 @@ pub struct Rebalance {
     exchange: Exchange,
     progress: Mutex<Progress>,
     copying: Semaphore,
+    /// Has a single permit. See `turn_with`.
+    turn: Semaphore,
 }
 
 #[derive(Debug, Default)]
@@ -81,7 +83,8 @@ impl Rebalance {
     /// Creates the task; `run` starts it.
     #[must_use]
     pub fn new(context: RepairContext, exchange: Exchange) -> Self {
-        Self { context, exchange, progress: Mutex::default(), copying: Semaphore::new(AT_ONCE) }
+        let (copying, turn) = (Semaphore::new(AT_ONCE), Semaphore::new(1));
+        Self { context, exchange, progress: Mutex::default(), copying, turn }
     }
 
     /// Runs until the environment stops.
@@ -299,9 +302,19 @@ impl Rebalance {
         Ok(())
     }
 
+    /// While there are requests, transfers take turns. They then cause no bursts of work, and the rests of the
+    /// other node set their pace. Round trips to another data centre take too long for this.
+    async fn turn_with(&self, peer: NodeNumber) -> Option<SemaphorePermit<'_>> {
+        if !self.context.throttle.had_requests(LOOK) || self.exchange.is_remote(peer) {
+            return None;
+        }
+        self.turn.acquire().await.ok()
+    }
+
     /// Pulls the first owner's copy as a whole, unless most of it survived a restart. Other owners are
     /// compared.
     async fn copy_from(&self, partition: PartitionId, since: Epoch, owner: NodeNumber) -> Result<Exchanged> {
+        let _turn = self.turn_with(owner).await;
         let mut exchanged = Exchanged::default();
         let is_pulled = self.progress.lock().pulled.get(&partition) == Some(&since);
         let compares = is_pulled || self.exchange.has_most(partition, owner, &mut exchanged).await?;
@@ -334,7 +347,7 @@ impl Rebalance {
         let (mut sent, mut handed) = (0, Vec::new());
         for owner in &owners {
             handed.push((*owner, self.exchange.persist(*owner).await?));
-            let _turn = self.copying.acquire().await;
+            let _turns = (self.copying.acquire().await, self.turn_with(*owner).await);
             for bucket in &buckets {
                 if !self.exchange.owner_has_equal_copy(*owner, partition, *bucket).await? {
                     sent += self.exchange.hand_over_copy(partition.into(), *bucket, *owner).await?;

@@ -1,42 +1,26 @@
-//! Moves records between two copies: pulls and merges them in batches, and pushes many at a time with a
-//! confirmation for each. Every record carries the time at which it was read. If the receiver finds it stale,
-//! it is read and sent again.
+//! Moves records between two copies in batches: pulls and stores them, or pushes them. Every batch carries the
+//! time at which it was read. If the receiver of a push finds it stale, it is read and sent again.
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::sync::Arc;
 
 use bytes::Bytes;
-use parking_lot::Mutex;
-use tokio::sync::Semaphore;
 
 use super::exchange::{Exchange, Exchanged, Position, RECORD_BYTES_MIN};
-use ringkeep_base::error::{Error, Result};
-use ringkeep_base::ids::{BucketId, NodeNumber, PartitionId, Time, TraceId};
+use super::ingest::{Batcher, Delivery, LOOKUPS_MAX};
+use ringkeep_base::error::{Error, ErrorKind, Result};
+use ringkeep_base::ids::{BucketId, Epoch, NodeNumber, PartitionId, Time, TraceId};
 use ringkeep_replica::merkle::Region;
-use ringkeep_replica::{CopyId, PendingFetch, Replica, is_left_out};
+use ringkeep_replica::{CopyId, PendingFetch};
 use ringkeep_wire::merkle::MerkleRequest;
-use ringkeep_wire::{HEADER_BYTES, PageItem, Request, Response, Route};
+use ringkeep_wire::{Ingest, PageItem, Request, Response, Route};
 
 /// Records per pull: few enough that reading them does not delay other requests.
 const PULL_KEYS: usize = 64;
 /// Most bytes of records in one response.
 const PULL_BYTES: u32 = 1 << 20;
-/// Records merged before other tasks get a turn.
-const MERGED_MAX: usize = 48;
-/// Bytes of an `Apply` request beside key and record.
-const APPLY_BYTES: usize = HEADER_BYTES + 29;
 
-/// State of the pushes in flight to one owner.
-#[derive(Debug, Default)]
-struct Pushed {
-    sent: u64,
-    stale: Vec<(Position, Option<Bytes>)>,
-    /// The latest clock that the owner reported.
-    heard: Time,
-    failed: Option<Error>,
-    /// Records that the owner ignored because it had just collected them.
-    left_out: u64,
-}
+/// A key to push, with the peer's record if that is known.
+type Push = (Position, Option<Bytes>);
 
 impl Exchange {
     /// Repairs keys whose records may differ. The flag says whether the peer has a record of the key.
@@ -54,8 +38,9 @@ impl Exchange {
                 let there = one.iter().filter(|(there, _)| *there).map(|(_, (_, key))| key.clone()).collect();
                 theirs.extend(self.pull(partition, peer, *bucket, there, exchanged).await?);
             }
-            let push = keys.iter().map(|(_, position)| (position.clone(), theirs.remove(position))).collect();
-            self.push(partition.into(), peer, push, exchanged).await?;
+            let push: Vec<_> =
+                keys.iter().map(|(_, position)| (position.clone(), theirs.remove(position))).collect();
+            self.push(partition.into(), peer, &push, exchanged).await?;
         }
         Ok(())
     }
@@ -114,8 +99,8 @@ impl Exchange {
         loop {
             let page = self.context.replica.region_page(partition, bucket, &everything, &after)?;
             exchanged.compared += page.keys.len() as u64;
-            let keys = page.keys.into_iter().map(|(key, _)| ((bucket, key), None)).collect();
-            self.push(partition.into(), peer, keys, exchanged).await?;
+            let keys: Vec<_> = page.keys.into_iter().map(|(key, _)| ((bucket, key), None)).collect();
+            self.push(partition.into(), peer, &keys, exchanged).await?;
             match page.until {
                 Some(last) => after = last,
                 None => return Ok(()),
@@ -123,7 +108,7 @@ impl Exchange {
         }
     }
 
-    /// Merges records from a peer within the rate limits.
+    /// Stores records from a peer within the rate limits.
     pub(super) async fn merge_all(
         &self,
         partition: PartitionId,
@@ -132,116 +117,90 @@ impl Exchange {
         pending: &PendingFetch<'_>,
         exchanged: &mut Exchanged,
     ) -> Result<()> {
-        let replica = &self.context.replica;
-        for items in items.chunks(MERGED_MAX) {
-            let began = self.context.env.now();
-            while let Err(refusal) = replica.merge_all_fetched(partition, items, pending) {
-                self.context.lease.extend(refusal.lease()?).await?;
+        for items in items.chunk_by(|a, b| a.bucket == b.bucket) {
+            let Some(first) = items.first() else { continue };
+            let records = items.iter().map(|item| (item.key.clone(), item.content.clone())).collect();
+            let route = route(partition, first.bucket, Epoch::default());
+            let batch = Ingest { route, captured: pending.since(), records };
+            if let Delivery::Stale(_) = self.ingest(&batch).await? {
+                return Err(too_slow(peer));
             }
             exchanged.pulled += items.len() as u64;
-            let size = |item: &PageItem| (item.key.len() + item.content.len()).max(RECORD_BYTES_MIN);
-            let bytes = items.iter().map(size).sum();
             // Between data centres only the next request waits. If merging waited, the fetched records would
             // become stale.
-            let _before_the_next = self.spend_with(peer, bytes);
-            self.rest(began).await;
+            let _before_the_next = self.spend_with(peer, cost_of(&batch));
         }
         Ok(())
     }
 
-    /// Pushes a copy's records of these keys to an owner, which merges them. Each key comes with the peer's
-    /// record if it is known; equal records are skipped. On success the owner has confirmed all others,
-    /// except those counted as `left_out`.
+    /// Pushes a copy's records of these keys to an owner. Records that equal the peer's are skipped. On success
+    /// the owner has confirmed all others, except those counted as `left_out`.
     pub(super) async fn push(
         &self,
         copy: CopyId,
         peer: NodeNumber,
-        mut keys: Vec<(Position, Option<Bytes>)>,
+        mut keys: &[Push],
         exchanged: &mut Exchanged,
     ) -> Result<()> {
         let mut heard = Time::default();
-        while !keys.is_empty() {
-            let pushed = Arc::new(Mutex::new(Pushed { heard, ..Pushed::default() }));
-            let window = Arc::new(Semaphore::new(self.window as usize));
-            let sent = self.push_once(copy, peer, keys, &window, &pushed, exchanged).await;
-            // Wait for all answers: each one returns its permit.
-            let _landed = window.acquire_many(self.window).await;
-            let mut pushed = std::mem::take(&mut *pushed.lock());
-            exchanged.pushed += pushed.sent;
-            exchanged.left_out += pushed.left_out;
-            if let Some(error) = sent.err().or(pushed.failed.take()) {
-                return Err(error);
+        let mut is_repeated = false;
+        while let Some((batch, rest)) = self.read_batch(copy, keys, heard).await? {
+            let cost = cost_of(&batch);
+            exchanged.bytes +=
+                batch.records.iter().map(|(key, record)| key.len() + record.len()).sum::<usize>() as u64;
+            match self.deliver(peer, batch).await? {
+                Delivery::Stored(confirmed) => {
+                    exchanged.pushed += confirmed.iter().filter(|has| **has).count() as u64;
+                    exchanged.left_out += confirmed.iter().filter(|has| !**has).count() as u64;
+                    (keys, is_repeated) = (rest, false);
+                }
+                Delivery::Stale(_) if is_repeated => return Err(too_slow(peer)),
+                // The peer's clock may be ahead. Read the records again, and stamp them with its time.
+                Delivery::Stale(now) => (heard, is_repeated) = (now, true),
             }
-            if !pushed.stale.is_empty() && pushed.heard <= heard {
-                return Err(Error::corrupt("a member refused a record as too old, against its own clock"));
-            }
-            (keys, heard) = (pushed.stale, pushed.heard);
+            self.wait_for_rate_limit(peer, cost).await;
         }
         Ok(())
     }
 
-    async fn push_once(
+    /// Reads the records of the first keys. Returns them with the remaining keys, or `None` if none is to be sent.
+    async fn read_batch<'a>(
         &self,
         copy: CopyId,
-        peer: NodeNumber,
-        keys: Vec<(Position, Option<Bytes>)>,
-        window: &Arc<Semaphore>,
-        pushed: &Arc<Mutex<Pushed>>,
-        exchanged: &mut Exchanged,
-    ) -> Result<()> {
-        let epoch = self.topology()?.epoch;
-        for ((bucket, key), theirs) in keys {
-            let Ok(permit) = Arc::clone(window).acquire_owned().await else { break };
-            let heard = {
-                let pushed = pushed.lock();
-                if pushed.failed.is_some() {
-                    break;
-                }
-                pushed.heard
-            };
-            let began = self.context.env.now();
-            // Read right before sending, so that the record is as recent as its timestamp says.
-            let captured = self.context.replica.capture(heard);
-            let Some(ours) = self.context.replica.read(copy, bucket, &key)? else { continue };
-            if theirs.as_ref() == Some(&ours) {
-                continue;
+        keys: &'a [Push],
+        heard: Time,
+    ) -> Result<Option<(Ingest, &'a [Push])>> {
+        let (epoch, replica) = (self.topology()?.epoch, &self.context.replica);
+        let (mut batcher, mut began) = (Batcher::default(), self.context.env.now());
+        for (index, ((bucket, key), theirs)) in keys.iter().enumerate() {
+            // The time must be earlier than the read.
+            let captured = replica.capture(heard);
+            let ours = replica.read(copy, *bucket, key)?.filter(|ours| theirs.as_ref() != Some(ours));
+            let route = route(copy.partition, *bucket, epoch);
+            if let Some(batch) = ours.and_then(|ours| batcher.add(route, captured, key.clone(), ours)) {
+                return Ok(Some((batch, keys.split_at(index).1)));
             }
-            let bytes = key.len() + ours.len();
-            exchanged.bytes += (bytes + APPLY_BYTES) as u64;
-            let route =
-                Route { bucket, partition: copy.partition, epoch, sloppy: false, trace: TraceId::default() };
-            let apply = Request::Apply { route, key: key.clone(), captured, record: ours.clone() };
-            let (pushed, replica) = (Arc::clone(pushed), Arc::clone(&self.context.replica));
-            let done = Box::new(move |reply| {
-                pushed.lock().take(&replica, ((bucket, key), theirs), &ours, reply);
-                drop(permit);
-            });
-            self.context.peers.submit(peer, apply, self.context.env.deadline(self.peer_timeout), done);
-            self.rest(began).await;
-            self.wait_for_rate_limit(peer, bytes.max(RECORD_BYTES_MIN)).await;
+            if (index + 1) % LOOKUPS_MAX == 0 {
+                self.rest(began).await;
+                began = self.context.env.now();
+            }
         }
-        Ok(())
+        Ok(batcher.finish().map(|batch| (batch, &[][..])))
     }
 }
 
-impl Pushed {
-    fn take(
-        &mut self,
-        replica: &Replica,
-        key: (Position, Option<Bytes>),
-        ours: &Bytes,
-        reply: Result<Response>,
-    ) {
-        match reply {
-            Ok(Response::Applied { winner, .. }) if is_left_out(winner, ours) => self.left_out += 1,
-            Ok(Response::Applied { .. }) => self.sent += 1,
-            Ok(Response::StaleRecord { now }) => {
-                replica.absorb(now);
-                self.heard = self.heard.max(now);
-                self.stale.push(key);
-            }
-            Ok(Response::Failed(error)) | Err(error) => self.failed = Some(error),
-            Ok(_) => self.failed = Some(Error::corrupt("unexpected answer to a record")),
-        }
-    }
+fn route(partition: PartitionId, bucket: BucketId, epoch: Epoch) -> Route {
+    Route { bucket, partition, epoch, sloppy: false, trace: TraceId::default() }
+}
+
+/// The bytes that a batch counts for in the rate limit between data centres.
+fn cost_of(batch: &Ingest) -> usize {
+    batch.records.iter().map(|(key, record)| (key.len() + record.len()).max(RECORD_BYTES_MIN)).sum()
+}
+
+fn too_slow(peer: NodeNumber) -> Error {
+    Error::new(
+        ErrorKind::Timeout,
+        format!("records took longer than limits.record_age_ms to or from n{peer}"),
+    )
 }

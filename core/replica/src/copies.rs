@@ -198,6 +198,11 @@ impl Copies {
         Ok(self.slot(partition)?.read())
     }
 
+    /// Like `hold`, but returns `None` instead of waiting.
+    pub(super) fn try_hold(&self, partition: PartitionId) -> Option<RwLockReadGuard<'_, Option<CopyState>>> {
+        self.slot(partition).ok()?.try_read()
+    }
+
     /// Drops a whole copy if `may_go` agrees. A later write starts a new copy with new numbers.
     pub(super) fn drop_copy(
         &self,

@@ -6,6 +6,7 @@ mod copies;
 mod damage;
 mod fallbacks;
 mod full;
+mod group;
 mod hints;
 mod lease;
 mod leftover_records;

@@ -11,7 +11,7 @@ use ringkeep_causality::{CausalContext, Clock, Payload, Record, Sibling};
 use ringkeep_storage::engine::Lsn;
 
 use super::copies::CopyId;
-use super::store::Limits;
+use super::store::{Limits, Target};
 
 /// The versions that a write supersedes.
 #[derive(Clone, Debug)]
@@ -42,6 +42,12 @@ pub struct Mint {
     pub basis: Basis,
     /// The latest clock that the client's handle has seen.
     pub floor: Time,
+}
+
+impl Mint {
+    pub(super) fn target(&self) -> Target<'_> {
+        Target { copy: self.copy, bucket: self.bucket, key: &self.key }
+    }
 }
 
 /// A version that was minted and stored.

@@ -11,9 +11,8 @@ use super::copies::CopyId;
 use super::mint::Refusal;
 use super::store::{Merged, Replica, Target};
 use ringkeep_base::error::Result;
-use ringkeep_base::ids::{BucketId, Dot, PartitionId, Time};
-use ringkeep_storage::{Batch, Lsn};
-use ringkeep_wire::PageItem;
+use ringkeep_base::ids::{BucketId, Dot, Time};
+use ringkeep_storage::Batch;
 
 /// A pending request for a peer's record. It is held until the answer is merged.
 #[derive(Debug)]
@@ -85,30 +84,6 @@ impl Replica {
         let merged = self.merge(copy, bucket, key, bytes, pending.since())?;
         self.write_log(merged.lsn)?;
         Ok(merged)
-    }
-
-    /// Merges several records that this node requested. They share one write to the log.
-    ///
-    /// # Errors
-    /// See `merge`. Records before the one that failed stay merged.
-    pub fn merge_all_fetched(
-        &self,
-        partition: PartitionId,
-        items: &[PageItem],
-        pending: &PendingFetch<'_>,
-    ) -> Result<(), Refusal> {
-        self.check_age(pending.since())?;
-        let copy = partition.into();
-        let mut open = self.open_copy(copy)?;
-        open.is_buffered = true;
-        let mut last = Lsn(0);
-        let merged = items.iter().try_for_each(|item| {
-            let target = Target { copy, bucket: item.bucket, key: &item.key };
-            last = self.merge_into(&open, target, &item.content, pending.since())?.lsn;
-            Ok(())
-        });
-        self.write_log(last)?;
-        merged
     }
 
     /// Ignores a record that was collected here by an order which other owners may still have to carry out.

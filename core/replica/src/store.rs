@@ -18,7 +18,7 @@ use super::stored_trees;
 use super::trees::{RecordChange, Trees};
 use super::unsynced::Unsynced;
 use ringkeep_base::env::Env;
-use ringkeep_base::error::{ErrorKind, Result};
+use ringkeep_base::error::{Error, ErrorKind, Result};
 use ringkeep_base::hlc::Hlc;
 use ringkeep_base::ids::{Actor, BucketId, CopyNumber, Dot, NodeNumber, PartitionId, Time};
 use ringkeep_base::planted::{self, Bug};
@@ -27,7 +27,7 @@ use ringkeep_causality::encoding::{self, decode, encode};
 use ringkeep_causality::{Clock, Record};
 use ringkeep_ring as ring;
 use ringkeep_storage::engine::{Batch, Cached, Engine, Lsn};
-use ringkeep_storage::key::data_key;
+use ringkeep_storage::key::{DATA_PREFIX_BYTES, data_key};
 
 /// Number of lock stripes: enough that 64 concurrent writers rarely collide, few enough to stay in the CPU
 /// cache.
@@ -88,6 +88,13 @@ pub(super) struct OpenCopy<'a> {
     pub(super) is_buffered: bool,
 }
 
+impl<'a> OpenCopy<'a> {
+    /// Opens an owner's copy, if the locked slot has one.
+    pub(super) fn of_owner(held: RwLockReadGuard<'a, Option<CopyState>>) -> Option<Self> {
+        Some(Self { state: (*held)?, _owner: Some(held), fallback: None, is_buffered: false })
+    }
+}
+
 /// A key of a copy.
 #[derive(Clone, Copy, Debug)]
 pub(super) struct Target<'a> {
@@ -99,6 +106,16 @@ pub(super) struct Target<'a> {
 impl Target<'_> {
     pub(super) fn engine_key(&self, open: &OpenCopy<'_>) -> Bytes {
         data_key(self.copy.partition, open.state.generation, self.bucket, self.key)
+    }
+
+    fn change<'a>(
+        &'a self,
+        open: &OpenCopy<'_>,
+        before: Option<&'a Bytes>,
+        after: Option<&'a Bytes>,
+    ) -> RecordChange<'a> {
+        let (partition, generation) = (self.copy.partition, open.state.generation);
+        RecordChange { partition, generation, bucket: self.bucket, key: self.key, before, after }
     }
 }
 
@@ -124,7 +141,7 @@ pub struct Replica {
     pub(super) env: Env,
     pub(super) hlc: Arc<Hlc>,
     number: NodeNumber,
-    stripes: Vec<Stripe>,
+    pub(super) stripes: Vec<Stripe>,
     /// Pending requests for records of any key whose answers may still be merged.
     pub(super) fetches: AtomicU32,
     pub(super) limits: Limits,
@@ -274,10 +291,21 @@ impl Replica {
     /// `Refusal::Lease` if the clock's lease is used up. No refusal stores anything.
     pub fn mint(&self, mint: &Mint) -> Result<Minted, Refusal> {
         let open = self.open_copy(mint.copy)?;
-        let target = Target { copy: mint.copy, bucket: mint.bucket, key: &mint.key };
         let _stripe = self.stripe(mint.bucket, &mint.key).lock.lock();
+        let (before, minted) = self.next_version(&open, mint)?;
+        let lsn = self.write(&open, mint.target(), before.as_ref(), Some(&minted.record))?;
+        Ok(Minted { lsn, ..minted })
+    }
+
+    /// Returns the stored record, and the version that replaces it. Call this under the key's stripe lock, and
+    /// store the version before the lock is released.
+    pub(super) fn next_version(
+        &self,
+        open: &OpenCopy<'_>,
+        mint: &Mint,
+    ) -> Result<(Option<Bytes>, Minted), Refusal> {
         self.retired.check(mint.bucket)?;
-        let before = self.engine.get(&target.engine_key(&open))?;
+        let before = self.engine.get(&mint.target().engine_key(open))?;
         let stored = match &before {
             Some(bytes) => decode(bytes)?,
             None => Record::default(),
@@ -289,14 +317,13 @@ impl Replica {
         let (record, dot) = next_record(stored, mint, actor, tick, captured.unix_ms(), &self.limits)?;
         self.sibling_stats.note(record.values());
         let bytes = encode(&record);
-        let lsn = self.write(&open, target, before.as_ref(), Some(&bytes))?;
         let seen = match &mint.basis {
             _ if planted::is(Bug::ReceiptCoversRecord) => record.clock,
             Basis::Stored => record.clock,
             Basis::Seen(context) => context.clock.clone(),
             Basis::Nothing => Clock::new(),
         };
-        Ok(Minted { dot, seen, record: bytes, captured, lsn, losses })
+        Ok((before, Minted { dot, seen, record: bytes, captured, lsn: Lsn::default(), losses }))
     }
 
     /// Merges a peer's record into the stored one and returns the winner. `captured` is when the peer read
@@ -319,17 +346,7 @@ impl Replica {
         self.check_age(captured)?;
         let copy: CopyId = copy.into();
         let open = OpenCopy { is_buffered: true, ..self.open_copy(copy)? };
-        self.merge_into(&open, Target { copy, bucket, key }, bytes, captured)
-    }
-
-    pub(super) fn merge_into(
-        &self,
-        open: &OpenCopy<'_>,
-        target: Target<'_>,
-        bytes: &Bytes,
-        captured: Time,
-    ) -> Result<Merged, Refusal> {
-        let Target { bucket, key, .. } = target;
+        let (open, target) = (&open, Target { copy, bucket, key });
         let mut ordered = self.stripe(bucket, key).lock.lock();
         self.retired.check(bucket)?;
         self.check_age(captured)?;
@@ -343,7 +360,7 @@ impl Replica {
                 self.sibling_stats.note(merged.siblings);
                 let lsn = self.write(open, target, stored.as_ref(), Some(&changed))?;
                 if planted::is(Bug::TreeMissesMerge) {
-                    self.record_changed(open, target, Some(&changed), stored.as_ref());
+                    self.trees.record_changed(&target.change(open, Some(&changed), stored.as_ref()));
                 }
                 lsn
             }
@@ -370,18 +387,18 @@ impl Replica {
         after: Option<&Bytes>,
     ) -> Result<Lsn> {
         let key = target.engine_key(open);
-        let new = after.map_or(0, |after| size(&key, after));
-        let old = before.map_or(0, |before| size(&key, before));
         let mut slot = self.unsynced.begin(target.bucket, target.key);
         let Some(held) = &open.fallback else {
-            let lsn = self.change(open, target, &key, before, after)?;
+            // A build of the Merkle tree must see both the record and its hash, or neither.
+            let _entered = self.trees.enter(target.copy.partition)?;
+            let applied = self.apply(open, &key, before, after);
+            let lsn = applied.inspect_err(|error| self.write_failed(target.copy.partition, error))?;
             slot.applied(lsn);
-            self.shrunk(old, new);
-            if let Some(after) = after {
-                self.gc_schedule.note(target.copy.partition, after);
-            }
+            self.stored(&target.change(open, before, after));
             return Ok(lsn);
         };
+        let new = after.map_or(0, |after| size(&key, after));
+        let old = before.map_or(0, |before| size(&key, before));
         self.fallbacks.reserve(held, new)?;
         match self.apply(open, &key, before, after) {
             Ok(lsn) => {
@@ -397,41 +414,21 @@ impl Replica {
         }
     }
 
-    /// Changes a record of an owner's copy and its Merkle tree together, so that a tree build sees both or
-    /// neither. Call this under the key's stripe lock.
-    fn change(
-        &self,
-        open: &OpenCopy<'_>,
-        target: Target<'_>,
-        key: &Bytes,
-        before: Option<&Bytes>,
-        after: Option<&Bytes>,
-    ) -> Result<Lsn> {
-        let _entered = self.trees.enter(target.copy.partition)?;
-        match self.apply(open, key, before, after) {
-            Ok(lsn) => {
-                self.record_changed(open, target, before, after);
-                Ok(lsn)
-            }
-            Err(error) => {
-                if error.kind() == ErrorKind::Io {
-                    // The write may be visible, now or after the next start.
-                    self.trees.doubt(target.copy.partition);
-                }
-                Err(error)
-            }
+    /// Updates the Merkle tree and the schedule of collection after a record of an owner's copy was stored.
+    pub(super) fn stored(&self, change: &RecordChange<'_>) {
+        self.trees.record_changed(change);
+        let size = |record: &Bytes| size(change.key, record) + DATA_PREFIX_BYTES as u64;
+        self.shrunk(change.before.map_or(0, size), change.after.map_or(0, size));
+        if let Some(after) = change.after {
+            self.gc_schedule.note(change.partition, after);
         }
     }
 
-    fn record_changed(
-        &self,
-        open: &OpenCopy<'_>,
-        Target { copy, bucket, key }: Target<'_>,
-        before: Option<&Bytes>,
-        after: Option<&Bytes>,
-    ) {
-        let (partition, generation) = (copy.partition, open.state.generation);
-        self.trees.record_changed(&RecordChange { partition, generation, bucket, key, before, after });
+    /// After an I/O error the write may be visible, now or after the next start. So the trees may be wrong.
+    pub(super) fn write_failed(&self, partition: PartitionId, error: &Error) {
+        if error.kind() == ErrorKind::Io {
+            self.trees.doubt(partition);
+        }
     }
 
     /// Drops an owner's whole copy of a partition, if `may_go` still agrees while no write is active. The new
@@ -447,11 +444,9 @@ impl Replica {
         let engine = self.engine.as_ref();
         match copy.role {
             CopyRole::Owner => loop {
-                let held = self.copies.hold(copy.partition)?;
-                if let Some(state) = *held {
-                    return Ok(OpenCopy { state, _owner: Some(held), fallback: None, is_buffered: false });
+                if let Some(open) = OpenCopy::of_owner(self.copies.hold(copy.partition)?) {
+                    return Ok(open);
                 }
-                drop(held);
                 self.copies.get_or_start(copy.partition, || self.copy_number(), engine)?;
             },
             CopyRole::Fallback => {
@@ -474,10 +469,11 @@ impl Replica {
     }
 
     pub(super) fn stripe(&self, bucket: BucketId, key: &[u8]) -> &Stripe {
-        // The low bits, as the high bits choose the partition.
-        let index = usize::try_from(ring::token(bucket, key) & (STRIPES as u64 - 1)).unwrap_or(0);
-        // The index is always in range. The first stripe is a fallback that avoids a panic.
-        let stripe = self.stripes.get(index).or(self.stripes.first());
-        stripe.expect("a replica has at least one stripe")
+        self.stripes.get(stripe_of(bucket, key)).expect("`stripe_of` returns less than `STRIPES`")
     }
+}
+
+/// The number of a key's stripe: the low bits of its token, as the high bits choose the partition.
+pub(super) fn stripe_of(bucket: BucketId, key: &[u8]) -> usize {
+    usize::try_from(ring::token(bucket, key) & (STRIPES as u64 - 1)).unwrap_or(0)
 }

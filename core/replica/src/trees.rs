@@ -117,6 +117,11 @@ impl Trees {
         Ok(gate)
     }
 
+    /// Like `enter`, but returns `None` instead of waiting or failing.
+    pub(super) fn try_enter(&self, partition: PartitionId) -> Option<RwLockReadGuard<'_, ()>> {
+        self.slot(partition)?.gate.try_read().filter(|_| !self.sealed.load(Ordering::Acquire))
+    }
+
     /// Updates the trees with a change that the engine has applied.
     pub(super) fn record_changed(&self, change: &RecordChange<'_>) {
         let Some(slot) = self.slot(change.partition) else { return };

@@ -43,7 +43,10 @@ impl Slot<'_> {
 
 impl Drop for Slot<'_> {
     fn drop(&mut self) {
-        self.last.store(self.lsn, Ordering::Release);
+        // If a failed batch has two keys of this slot, the first one restores it.
+        if self.lsn != STORING {
+            self.last.store(self.lsn, Ordering::Release);
+        }
     }
 }
 
@@ -155,7 +158,7 @@ impl Replica {
 }
 
 #[cfg(test)]
-mod tests {
+pub(crate) mod tests {
     use std::sync::Arc;
 
     use bytes::Bytes;
@@ -169,10 +172,10 @@ mod tests {
     use ringkeep_causality::{Payload, Record, Sibling, encode};
     use ringkeep_storage::{MemoryDisk, MemoryEngine};
 
-    const PARTITION: PartitionId = PartitionId(0);
-    const BUCKET: BucketId = BucketId(0);
+    pub(crate) const PARTITION: PartitionId = PartitionId(0);
+    pub(crate) const BUCKET: BucketId = BucketId(0);
 
-    fn open(disk: &MemoryDisk) -> Replica {
+    pub(crate) fn open(disk: &MemoryDisk) -> Replica {
         let env = Env::new(tokio::runtime::Handle::current(), Arc::new(SystemClock), 1, String::new());
         let hlc = Arc::new(Hlc::above(Time(0)));
         hlc.extend(Time(u64::MAX >> 2));

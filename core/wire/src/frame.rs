@@ -72,6 +72,8 @@ kinds! {
     Records = 0x1a,
     /// Sends records to another data centre, where the receiver merges and forwards them.
     Ship = 0x1b,
+    /// Asks an owner to store many records of one partition.
+    Ingest = 0x1c,
     /// Tombstone garbage collection: asks whether keys can be collected, or orders it.
     Collect = 0x1d,
     /// A control request, encoded as protobuf.
@@ -98,7 +100,7 @@ kinds! {
     StaleEpoch = 0x95,
     /// The node has no copy of the partition.
     NotOwner = 0x96,
-    /// Response to `Apply`: the record was captured too long ago.
+    /// Response to `Apply` or `Ingest`: the record was captured too long ago.
     StaleRecord = 0x97,
     /// Response to `Roots`.
     RootsReply = 0x98,
@@ -108,7 +110,7 @@ kinds! {
     SumsReply = 0x9a,
     /// Response to `Leaves`.
     LeavesReply = 0x9b,
-    /// Response to `Ship`.
+    /// Response to `Ship` or `Ingest`.
     Shipped = 0x9c,
     /// Response to `Collect`.
     Collected = 0x9d,

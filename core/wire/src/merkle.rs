@@ -13,7 +13,7 @@ use ringkeep_base::ids::{BucketId, Epoch, NodeNumber, PartitionId, Time};
 pub const ROOTS_MAX: usize = 16_384;
 /// Maximum number of regions in a request, and of sums in a response.
 pub const REGIONS_MAX: usize = 1 << 16;
-/// Maximum number of keys in a request for records.
+/// Maximum number of keys in a request for records, and of records to ingest.
 pub const RECORDS_MAX: usize = 4_096;
 
 /// The Merkle root of one partition, over the buckets that both nodes own.

@@ -1,18 +1,17 @@
-//! Requests and their binary layouts. A large value or record comes last, so that it is sent without a copy.
+//! The requests that one side of a connection can send to the other.
 
-use bytes::{BufMut, Bytes};
+mod layout;
 
-use super::codec::{Reader, flag, flagged, put_epoch, put_short_bytes, put_trace, read_flags};
+use bytes::Bytes;
+
 use super::frame::Kind;
+use super::ingest::Ingest;
 use super::listing::Listing;
 use super::merkle::MerkleRequest;
-use super::message::{
-    Change, EMPTY, Expiry, KEY_BYTES_MAX, POSITION_BYTES_MAX, RequestedLevel, Route, SettledItem,
-};
+use super::message::{Change, Expiry, RequestedLevel, Route, SettledItem};
 use super::shipment::Shipment;
-use super::strong::{Ballot, Update, put_updates, read_updates};
-use super::transaction::{RequestId, Step, put_steps, read_steps};
-use ringkeep_base::error::{Error, Result};
+use super::strong::{Ballot, Update};
+use super::transaction::{RequestId, Step};
 use ringkeep_base::ids::{BucketId, Epoch, PartitionId, Time, TraceId};
 
 /// A request from one side of a connection to the other.
@@ -145,6 +144,8 @@ pub enum Request {
     Merkle(MerkleRequest),
     /// Asks a member of another data centre to merge records and forward them to the other owners there.
     Ship(Shipment),
+    /// Asks an owner to store many records.
+    Ingest(Ingest),
     /// A control message, encoded as protobuf.
     Control(Bytes),
     /// Runs a client's transaction on keys of one shard of a strong bucket.
@@ -175,15 +176,6 @@ pub enum Request {
     List(Listing),
 }
 
-const FLAG_INCLUSIVE: u8 = 1;
-const FLAG_CONTENTS: u8 = 2;
-const FLAG_PARTITION: u8 = 4;
-const FLAG_BUCKET: u8 = 8;
-const FLAG_SLOPPY: u8 = 16;
-const FLAG_CONFIRMED: u8 = 1;
-const FLAG_ORDER: u8 = 2;
-const FLAG_COUNTS: u8 = 32;
-
 impl Request {
     /// The frame kind of this request.
     #[must_use]
@@ -198,6 +190,7 @@ impl Request {
             Self::Collect { .. } => Kind::Collect,
             Self::Merkle(request) => request.kind(),
             Self::Ship(_) => Kind::Ship,
+            Self::Ingest(_) => Kind::Ingest,
             Self::Control(_) => Kind::ControlRequest,
             Self::Transact { .. } => Kind::Transact,
             Self::Replicate { .. } => Kind::Replicate,
@@ -218,283 +211,11 @@ impl Request {
             Self::Collect { .. }
             | Self::Merkle(_)
             | Self::Ship(_)
+            | Self::Ingest(_)
             | Self::Control(_)
             | Self::Replicate { .. }
             | Self::Ballot(_) => None,
             Self::List(listing) => Some(&mut listing.trace),
         }
-    }
-
-    /// Appends the message to `head`, except for a large last field, which is returned and follows `head`.
-    pub fn encode<'a>(&'a self, version: u8, head: &mut Vec<u8>) -> &'a Bytes {
-        match self {
-            Self::Apply { route, key, captured, record } => {
-                route.put(version, head);
-                head.put_u64_le(captured.0);
-                put_short_bytes(head, key);
-                return record;
-            }
-            Self::Fetch { route, key, full } => {
-                route.put(version, head);
-                head.put_u8(u8::from(*full));
-                put_short_bytes(head, key);
-            }
-            Self::Read { route, key, need, timeout_ms } => {
-                route.put(version, head);
-                need.put(head);
-                head.put_u32_le(*timeout_ms);
-                put_short_bytes(head, key);
-            }
-            Self::Write { .. } => return self.encode_write(version, head),
-            Self::Page { .. } => return self.encode_page(version, head),
-            Self::Scan { .. } => return self.encode_scan(version, head),
-            Self::Collect { .. } => return self.encode_collect(head),
-            Self::Merkle(request) => request.put(head),
-            Self::Ship(shipment) => {
-                head.put_u32_le(shipment.raw_bytes);
-                return &shipment.packed;
-            }
-            Self::Control(bytes) => return bytes,
-            Self::Transact { route, id, again, seen, timeout_ms, steps } => {
-                route.put(version, head);
-                id.put(head);
-                head.put_u8(u8::from(*again));
-                head.put_u64_le(seen.0);
-                head.put_u32_le(*timeout_ms);
-                return put_steps(head, steps);
-            }
-            Self::Replicate { epoch, updates } => {
-                put_epoch(head, *epoch);
-                return put_updates(head, updates);
-            }
-            Self::Ballot(ballot) => ballot.put(head),
-            Self::List(listing) => listing.put(version, head),
-        }
-        &EMPTY
-    }
-
-    fn encode_write<'a>(&'a self, version: u8, head: &mut Vec<u8>) -> &'a Bytes {
-        let Self::Write { route, key, change, expires, context, need, floor, timeout_ms } = self else {
-            return &EMPTY;
-        };
-        route.put(version, head);
-        need.put(head);
-        head.put_u64_le(floor.0);
-        head.put_u32_le(*timeout_ms);
-        expires.put(head);
-        put_short_bytes(head, key);
-        head.put_u8(u8::from(context.is_some()));
-        if let Some(context) = context {
-            put_short_bytes(head, context);
-        }
-        let (tag, value) = match change {
-            Change::Tombstone => (0, &EMPTY),
-            Change::Value(value) => (1, value),
-        };
-        head.put_u8(tag);
-        value
-    }
-
-    fn encode_page<'a>(&'a self, version: u8, head: &mut Vec<u8>) -> &'a Bytes {
-        let Self::Page {
-            epoch,
-            trace,
-            partition,
-            bucket,
-            after,
-            inclusive,
-            end,
-            prefix,
-            items_max,
-            bytes_max,
-            records,
-            sloppy,
-            counts,
-        } = self
-        else {
-            return &EMPTY;
-        };
-        put_epoch(head, *epoch);
-        put_trace(head, version, *trace);
-        let mut flags = flag(*inclusive, FLAG_INCLUSIVE) | flag(*records, FLAG_CONTENTS);
-        flags |= flag(partition.is_some(), FLAG_PARTITION) | flag(bucket.is_some(), FLAG_BUCKET);
-        flags |= flag(*sloppy, FLAG_SLOPPY) | flag(*counts, FLAG_COUNTS);
-        head.put_u8(flags);
-        head.put_u16_le(partition.unwrap_or_default().0);
-        head.put_u32_le(bucket.unwrap_or_default().0);
-        head.put_u32_le(*items_max);
-        head.put_u32_le(*bytes_max);
-        [after, end, prefix].into_iter().for_each(|bytes| put_short_bytes(head, bytes));
-        &EMPTY
-    }
-
-    fn encode_collect<'a>(&'a self, head: &mut Vec<u8>) -> &'a Bytes {
-        let Self::Collect { epoch, partition, bucket, confirmed, order, items } = self else {
-            return &EMPTY;
-        };
-        put_epoch(head, *epoch);
-        head.put_u16_le(partition.0);
-        head.put_u32_le(bucket.0);
-        head.put_u8(flag(confirmed.is_some(), FLAG_CONFIRMED) | flag(order.is_some(), FLAG_ORDER));
-        head.put_u64_le(confirmed.unwrap_or_default().0);
-        head.put_u64_le(order.unwrap_or_default().0);
-        head.put_u16_le(u16::try_from(items.len()).expect("a sender keeps to SETTLED_ITEMS_MAX"));
-        items.iter().for_each(|item| item.put(head));
-        &EMPTY
-    }
-
-    fn encode_scan<'a>(&'a self, version: u8, head: &mut Vec<u8>) -> &'a Bytes {
-        let Self::Scan {
-            bucket,
-            epoch,
-            trace,
-            after,
-            inclusive,
-            end,
-            prefix,
-            items_max,
-            bytes_max,
-            need,
-            timeout_ms,
-            values,
-            sloppy,
-        } = self
-        else {
-            return &EMPTY;
-        };
-        head.put_u32_le(bucket.0);
-        put_epoch(head, *epoch);
-        put_trace(head, version, *trace);
-        let flags = flag(*inclusive, FLAG_INCLUSIVE) | flag(*values, FLAG_CONTENTS);
-        head.put_u8(flags | flag(*sloppy, FLAG_SLOPPY));
-        need.put(head);
-        head.put_u32_le(*timeout_ms);
-        head.put_u32_le(*items_max);
-        head.put_u32_le(*bytes_max);
-        [after, end, prefix].into_iter().for_each(|bytes| put_short_bytes(head, bytes));
-        &EMPTY
-    }
-
-    /// Decodes a request. Its fields are slices of `body`.
-    ///
-    /// # Errors
-    /// `Corruption` if the body is invalid or exceeds a limit, or if `kind` is not a request.
-    pub fn decode(version: u8, kind: Kind, body: Bytes) -> Result<Self> {
-        let mut reader = Reader::new(body);
-        let request = match kind {
-            Kind::Apply => Self::Apply {
-                route: Route::read(version, &mut reader)?,
-                captured: reader.time()?,
-                key: reader.short_bytes(KEY_BYTES_MAX)?,
-                record: reader.rest(usize::MAX)?,
-            },
-            Kind::Fetch => Self::Fetch {
-                route: Route::read(version, &mut reader)?,
-                full: reader.bool()?,
-                key: reader.short_bytes(KEY_BYTES_MAX)?,
-            },
-            Kind::Read => Self::Read {
-                route: Route::read(version, &mut reader)?,
-                need: RequestedLevel::read(&mut reader)?,
-                timeout_ms: reader.u32()?,
-                key: reader.short_bytes(KEY_BYTES_MAX)?,
-            },
-            Kind::Write => Self::decode_write(version, &mut reader)?,
-            Kind::Page => Self::decode_page(version, &mut reader)?,
-            Kind::Scan => Self::decode_scan(version, &mut reader)?,
-            Kind::Collect => Self::decode_collect(&mut reader)?,
-            Kind::Roots | Kind::Trees | Kind::Sums | Kind::Leaves | Kind::Records => {
-                Self::Merkle(MerkleRequest::read(kind, &mut reader)?)
-            }
-            Kind::Ship => Self::Ship(Shipment { raw_bytes: reader.u32()?, packed: reader.rest(usize::MAX)? }),
-            Kind::ControlRequest => Self::Control(reader.rest(usize::MAX)?),
-            Kind::Transact => Self::Transact {
-                route: Route::read(version, &mut reader)?,
-                id: RequestId::read(&mut reader)?,
-                again: reader.bool()?,
-                seen: reader.time()?,
-                timeout_ms: reader.u32()?,
-                steps: read_steps(&mut reader)?,
-            },
-            Kind::Replicate => {
-                Self::Replicate { epoch: reader.epoch()?, updates: read_updates(&mut reader)? }
-            }
-            Kind::Ballot => Self::Ballot(Ballot::read(&mut reader)?),
-            Kind::List => Self::List(Listing::read(version, &mut reader)?),
-            other => return Err(Error::corrupt(format!("{other:?} is not a request"))),
-        };
-        reader.end()?;
-        Ok(request)
-    }
-
-    fn decode_write(version: u8, reader: &mut Reader) -> Result<Self> {
-        Ok(Self::Write {
-            route: Route::read(version, reader)?,
-            need: RequestedLevel::read(reader)?,
-            floor: reader.time()?,
-            timeout_ms: reader.u32()?,
-            expires: Expiry::read(reader)?,
-            key: reader.short_bytes(KEY_BYTES_MAX)?,
-            context: if reader.bool()? { Some(reader.short_bytes(usize::MAX)?) } else { None },
-            change: if reader.bool()? {
-                Change::Value(reader.rest(crate::VALUE_BYTES_MAX)?)
-            } else {
-                Change::Tombstone
-            },
-        })
-    }
-
-    fn decode_page(version: u8, reader: &mut Reader) -> Result<Self> {
-        let (epoch, trace) = (reader.epoch()?, reader.trace(version)?);
-        let known = FLAG_INCLUSIVE | FLAG_CONTENTS | FLAG_PARTITION | FLAG_BUCKET | FLAG_SLOPPY | FLAG_COUNTS;
-        let flags = read_flags(reader, known)?;
-        let (partition, bucket) = (reader.partition()?, reader.bucket()?);
-        Ok(Self::Page {
-            epoch,
-            trace,
-            partition: flagged(partition, flags & FLAG_PARTITION != 0)?,
-            bucket: flagged(bucket, flags & FLAG_BUCKET != 0)?,
-            inclusive: flags & FLAG_INCLUSIVE != 0,
-            records: flags & FLAG_CONTENTS != 0,
-            sloppy: flags & FLAG_SLOPPY != 0,
-            counts: flags & FLAG_COUNTS != 0,
-            items_max: reader.u32()?,
-            bytes_max: reader.u32()?,
-            after: reader.short_bytes(POSITION_BYTES_MAX)?,
-            end: reader.short_bytes(POSITION_BYTES_MAX)?,
-            prefix: reader.short_bytes(KEY_BYTES_MAX)?,
-        })
-    }
-
-    fn decode_collect(reader: &mut Reader) -> Result<Self> {
-        let (epoch, partition, bucket) = (reader.epoch()?, reader.partition()?, reader.bucket()?);
-        let flags = read_flags(reader, FLAG_CONFIRMED | FLAG_ORDER)?;
-        let confirmed = flagged(reader.time()?, flags & FLAG_CONFIRMED != 0)?;
-        let order = flagged(reader.time()?, flags & FLAG_ORDER != 0)?;
-        if order.is_some() && confirmed.is_none() {
-            return Err(Error::corrupt("message requests the removal of keys that were not confirmed"));
-        }
-        let items = SettledItem::read_all(reader)?;
-        Ok(Self::Collect { epoch, partition, bucket, confirmed, order, items })
-    }
-
-    fn decode_scan(version: u8, reader: &mut Reader) -> Result<Self> {
-        let (bucket, epoch, trace) = (reader.bucket()?, reader.epoch()?, reader.trace(version)?);
-        let flags = read_flags(reader, FLAG_INCLUSIVE | FLAG_CONTENTS | FLAG_SLOPPY)?;
-        Ok(Self::Scan {
-            bucket,
-            epoch,
-            trace,
-            inclusive: flags & FLAG_INCLUSIVE != 0,
-            values: flags & FLAG_CONTENTS != 0,
-            sloppy: flags & FLAG_SLOPPY != 0,
-            need: RequestedLevel::read(reader)?,
-            timeout_ms: reader.u32()?,
-            items_max: reader.u32()?,
-            bytes_max: reader.u32()?,
-            after: reader.short_bytes(KEY_BYTES_MAX)?,
-            end: reader.short_bytes(KEY_BYTES_MAX)?,
-            prefix: reader.short_bytes(KEY_BYTES_MAX)?,
-        })
     }
 }

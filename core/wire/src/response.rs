@@ -78,7 +78,7 @@ pub enum Response {
     },
     /// A response about Merkle trees, or the keys below them.
     Merkle(MerkleResponse),
-    /// The result of forwarding a shipment.
+    /// The result of forwarding a shipment, or of ingesting records. The receiver is the only owner of those.
     Shipped {
         /// One byte per record. Bit `i` is set if the record's owner `i` has stored it.
         confirmed: Vec<u8>,

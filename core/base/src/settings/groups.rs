@@ -74,8 +74,8 @@ define_settings! {
         hints_max: u64 = 500_000, 0..=1 << 32;
         /// Maximum size of the keys with pending hints. They are also kept in memory.
         hint_bytes_max: u64 = 64 << 20, 0..=1 << 40;
-        /// Maximum number of hinted records in flight to one owner. Enough to fill a round trip, without
-        /// delaying other requests to that owner.
+        /// Maximum number of hinted records in flight to one owner. Records of one partition travel in
+        /// batches of up to 128, and a batch above this limit travels alone.
         handoff_in_flight_max: u32 = 16, 1..=4_096;
         /// Interval in which each replica is compared with every other owner's, in the background. It limits
         /// how long a replica can lack a write unnoticed. Equal replicas cost 20 bytes. 0 turns this off.

@@ -1,5 +1,5 @@
 //! Restores backups of another cluster. The records of a key from all backups are merged first. The result is
-//! then sent to the key's owners in this cluster.
+//! then sent to the key's owners in this cluster, in sorted batches.
 
 use std::collections::BTreeMap;
 use std::path::PathBuf;
@@ -7,8 +7,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
-use parking_lot::Mutex;
-use tokio::sync::Semaphore;
+use futures_util::future::{join_all, try_join_all};
 
 use super::backup::{OnProgress, Restored, verify_backup};
 use super::backup_set::{Backup, check_buckets, check_set, notes};
@@ -16,21 +15,22 @@ use super::restore_strong::load_strong;
 use crate::NodeCore;
 use crate::lifecycle::Serving;
 use ringkeep_base::error::{Error, ErrorKind, Result};
-use ringkeep_base::ids::{BucketId, NodeNumber, PartitionId, TraceId};
+use ringkeep_base::ids::{BucketId, PartitionId, Time, TraceId};
 use ringkeep_causality::encoding;
-use ringkeep_client::{Caller, Peers, ScanRequest, TopologySource};
+use ringkeep_client::{Caller, ScanRequest, TopologySource, current};
 use ringkeep_membership::chain::Change;
+use ringkeep_repair::{Batcher, Delivery};
 use ringkeep_ring::{BucketChanges, Consistency, Kind, Level, Topology};
 use ringkeep_storage::backup::{RESTORING, data_of, unpack};
 use ringkeep_storage::key::{Bounds, DATA, after, copy_bounds, split_data_key};
 use ringkeep_storage::{Batch, DiskEngine, DiskSettings, Engine};
 use ringkeep_wire::control::decode_topology;
-use ringkeep_wire::{Request, RequestedLevel, Response, Route};
+use ringkeep_wire::{Ingest, RequestedLevel, Route};
 
-/// Maximum number of records in flight to owners.
-const WINDOW: u32 = 256;
-/// Number of records that are sent before failed ones are retried.
-const SENT_MAX: u64 = 1_024;
+/// Number of batches in flight to owners.
+const TOGETHER: usize = 8;
+/// The most records and bytes that are sorted into batches at a time.
+const SORTED: (usize, usize) = (16_384, 4 << 20);
 /// Page size for reading a backup: records, and bytes.
 const PAGE: (usize, usize) = (256, 1 << 20);
 /// Block cache of each open backup, in bytes.
@@ -183,105 +183,73 @@ async fn load(
     restored: &mut Restored,
     on_progress: OnProgress<'_>,
 ) -> Result<()> {
-    let (loading, mut sent) = (Arc::new(Loading::default()), 0_u64);
     for copies in copies_of(opened)?.into_values() {
         let mut runs: Vec<_> =
             copies.into_iter().map(|(engine, bounds)| Run::new(engine, bounds)).collect::<Result<_>>()?;
-        while let Some(MergedRecord { bucket, key, record, copies }) = next_of(&mut runs)? {
+        let (mut records, mut bytes) = (Vec::new(), 0);
+        while let Some(merged) = next_of(&mut runs)? {
             // The bucket was dropped before the newest backup.
-            let Some(bucket) = buckets.get(&bucket) else { continue };
-            load_one(core, *bucket, &key, &record, &loading).await?;
-            restored.records += copies;
-            sent += 1;
-            if sent.is_multiple_of(SENT_MAX) {
-                send_again(core, &loading).await?;
+            let Some(bucket) = buckets.get(&merged.bucket) else { continue };
+            restored.records += merged.copies;
+            bytes += merged.key.len() + merged.record.len();
+            records.push(MergedRecord { bucket: *bucket, ..merged });
+            if records.len() >= SORTED.0 || bytes >= SORTED.1 {
+                send_all(core, std::mem::take(&mut records)).await?;
                 on_progress(restored.records, 0);
+                bytes = 0;
             }
         }
-    }
-    send_again(core, &loading).await?;
-    on_progress(restored.records, 0);
-    Ok(())
-}
-
-/// Merges a record at each of its owners in this cluster.
-async fn load_one(
-    core: &Arc<NodeCore>,
-    bucket: BucketId,
-    key: &Bytes,
-    record: &Bytes,
-    loading: &Arc<Loading>,
-) -> Result<()> {
-    let topology = core.topology.current().ok_or_else(ringkeep_client::no_cluster)?;
-    let Some(bucket_settings) = topology.buckets.get(&bucket) else { return Ok(()) };
-    let partition = topology.partition_of(bucket, key);
-    for owner in topology.owners(partition, bucket_settings) {
-        let one = Load { owner, partition, bucket, key: key.clone(), record: record.clone() };
-        send(core, one, loading).await?;
+        send_all(core, records).await?;
+        on_progress(restored.records, 0);
     }
     Ok(())
 }
 
-async fn send(core: &NodeCore, one: Load, loading: &Arc<Loading>) -> Result<()> {
-    let Serving { replica, .. } = core.serving()?;
-    let captured = replica.capture(ringkeep_base::ids::Time(0));
-    if one.owner == replica.number() {
-        loop {
-            match replica.merge(one.partition, one.bucket, &one.key, &one.record, captured) {
-                Ok(_) => return Ok(()),
-                Err(refusal) => core.lease.extend(refusal.lease()?).await?,
+/// Sends records to their owners in this cluster, in sorted batches.
+async fn send_all(core: &NodeCore, mut records: Vec<MergedRecord>) -> Result<()> {
+    let topology = current(core.topology.as_ref())?;
+    // The sort is stable, so the keys of a partition stay in order.
+    records.sort_by_cached_key(|one| topology.partition_of(one.bucket, &one.key));
+    let (mut batcher, mut batches) = (Batcher::default(), Vec::new());
+    for MergedRecord { bucket, key, record, .. } in records {
+        let partition = topology.partition_of(bucket, &key);
+        let route =
+            Route { bucket, partition, epoch: topology.epoch, sloppy: false, trace: TraceId::default() };
+        batches.extend(batcher.add(route, Time::default(), key, record));
+    }
+    batches.extend(batcher.finish());
+    for batches in batches.chunks(TOGETHER) {
+        try_join_all(batches.iter().map(|batch| send(core, batch))).await?;
+    }
+    Ok(())
+}
+
+/// Sends a batch until all of its owners have confirmed it.
+async fn send(core: &NodeCore, batch: &Ingest) -> Result<()> {
+    let Serving { replica, exchange, .. } = core.serving()?;
+    let mut tries = 0;
+    loop {
+        // The owners may have changed since the last try.
+        let topology = current(core.topology.as_ref())?;
+        let Some(settings) = topology.buckets.get(&batch.route.bucket) else { return Ok(()) };
+        let route = Route { epoch: topology.epoch, ..batch.route };
+        let deliver = async |owner| {
+            let batch = Ingest { route, captured: replica.now(), records: batch.records.clone() };
+            match exchange.deliver(owner, batch).await {
+                Ok(Delivery::Stored(_)) => None,
+                Ok(Delivery::Stale(_)) => Some((owner, "its clock is ahead".to_owned())),
+                Err(error) => Some((owner, error.to_string())),
             }
-        }
-    }
-    let Ok(permit) = Arc::clone(&loading.window).acquire_owned().await else { return Ok(()) };
-    let epoch = core.topology.current().map(|topology| topology.epoch).unwrap_or_default();
-    let route = Route {
-        bucket: one.bucket,
-        partition: one.partition,
-        epoch,
-        sloppy: false,
-        trace: TraceId::default(),
-    };
-    let apply = Request::Apply { route, key: one.key.clone(), captured, record: one.record.clone() };
-    let deadline = core.env.deadline(Duration::from_millis(core.settings.timeouts.peer_ms));
-    let loading = Arc::clone(loading);
-    let (peers, owner): (&Arc<Peers>, NodeNumber) = (&core.peers, one.owner);
-    peers.submit(
-        owner,
-        apply,
-        deadline,
-        Box::new(move |reply| {
-            let reply = reply.and_then(Response::into_result);
-            if !matches!(reply, Ok(Response::Applied { .. })) {
-                let why = reply.err().map_or_else(|| "refused".to_owned(), |error| error.to_string());
-                loading.failed.lock().push((one, why));
-            }
-            drop(permit);
-        }),
-    );
-    Ok(())
-}
-
-/// Retries failed records until every owner has confirmed them.
-async fn send_again(core: &Arc<NodeCore>, loading: &Arc<Loading>) -> Result<()> {
-    loading.land().await;
-    for tried in 0.. {
-        let failed = std::mem::take(&mut *loading.failed.lock());
-        let Some((one, why)) = failed.first() else { return Ok(()) };
-        if tried == TRIES {
-            let text = format!("n{} did not accept {} records: {why}", one.owner, failed.len());
+        };
+        let failures = join_all(topology.owners(route.partition, settings).into_iter().map(deliver)).await;
+        let Some((owner, why)) = failures.into_iter().flatten().next() else { return Ok(()) };
+        if tries == TRIES {
+            let text = format!("n{owner} did not accept {} records: {why}", batch.records.len());
             return Err(Error::new(ErrorKind::QuorumUnavailable, text).maybe_applied_if(true));
         }
+        tries += 1;
         core.env.sleep(PAUSE).await;
-        let records: BTreeMap<_, _> =
-            failed.into_iter().map(|(one, _)| ((one.bucket, one.key), one.record)).collect();
-        for ((bucket, key), record) in records {
-            // To all owners, because they may have changed.
-            load_one(core, bucket, &key, &record, loading).await?;
-        }
-        loading.land().await;
     }
-    Ok(())
 }
 
 /// A temporary directory, deleted on drop. It has only links and copies.
@@ -374,38 +342,10 @@ fn next_of(runs: &mut [Run<'_>]) -> Result<Option<MergedRecord>> {
     Ok(merged.map(|record| MergedRecord { bucket, key, record, copies }))
 }
 
-/// A record to send to an owner.
-struct Load {
-    owner: NodeNumber,
-    partition: PartitionId,
-    bucket: BucketId,
-    key: Bytes,
-    record: Bytes,
-}
-
-/// Limits the records in flight and collects failures.
-struct Loading {
-    window: Arc<Semaphore>,
-    failed: Mutex<Vec<(Load, String)>>,
-}
-
-impl Default for Loading {
-    fn default() -> Self {
-        Self { window: Arc::new(Semaphore::new(WINDOW as usize)), failed: Mutex::default() }
-    }
-}
-
-impl Loading {
-    /// Waits until no record is in flight.
-    async fn land(&self) {
-        let _landed = self.window.acquire_many(WINDOW).await;
-    }
-}
-
 #[cfg(test)]
 mod tests {
     use super::*;
-    use ringkeep_base::ids::{Actor, CopyNumber, Dot, Time};
+    use ringkeep_base::ids::{Actor, CopyNumber, Dot, NodeNumber};
     use ringkeep_base::settings::Settings;
     use ringkeep_causality::{Payload, Record, Sibling, encode};
     use ringkeep_storage::key::data_key;

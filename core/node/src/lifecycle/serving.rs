@@ -25,6 +25,7 @@ use ringkeep_strong::{Strong, StrongDeps};
 pub(crate) struct Serving {
     pub(crate) replica: Arc<Replica>,
     pub(crate) coordinator: Coordinator,
+    pub(crate) exchange: Exchange,
     pub(crate) scheduler: Arc<HandoffScheduler>,
     pub(crate) sweep: Arc<Sweep>,
     pub(crate) collector: Arc<Collector>,
@@ -66,11 +67,13 @@ impl Serving {
         replica.retire(topology);
         let sweep = Arc::new(Sweep::new(core.env.clone(), Arc::clone(&replica), Arc::clone(&core.hints)));
         core.env.spawn(Arc::clone(&sweep).run(core.topology.watched()));
-        let (scheduler, anti_entropy, rebalance) = start_repair(core, &replica, &strong)?;
+        let exchange = Exchange::new(repair_context(core, &replica), settings);
+        let (scheduler, anti_entropy, rebalance) = start_repair(core, &replica, exchange.clone(), &strong)?;
         let (collector, gc_participant) = start_collecting(core, &replica);
         Ok(Self {
             replica,
             coordinator,
+            exchange,
             scheduler,
             sweep,
             collector,
@@ -135,10 +138,10 @@ fn repair_context(core: &NodeCore, replica: &Arc<Replica>) -> RepairContext {
 fn start_repair(
     core: &NodeCore,
     replica: &Arc<Replica>,
+    exchange: Exchange,
     strong: &Arc<Strong>,
 ) -> Result<(Arc<HandoffScheduler>, Arc<AntiEntropy>, Arc<Rebalance>)> {
     let (context, settings) = (|| repair_context(core, replica), &core.settings);
-    let exchange = Exchange::new(context(), settings);
     let strong = Arc::clone(strong);
     let strong_damage = StrongDamageHandler(Box::new(move |ranges| strong.damaged(ranges)));
     core.env.spawn(Drain::new(context(), exchange.clone()).run());

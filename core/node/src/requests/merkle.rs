@@ -2,6 +2,7 @@
 //! before any lookup. The root of a partition that the two nodes do not share is "unknown".
 
 use std::collections::BTreeSet;
+use std::time::Duration;
 
 use bytes::Bytes;
 
@@ -19,8 +20,10 @@ use ringkeep_wire::{PageItem, Response};
 const BYTES_MAX: usize = 4 << 20;
 /// Maximum number of keys in one answer. Comparing them must not delay other requests.
 const KEYS_MAX: usize = 512;
-/// Maximum number of pages that one answer reads. Other tasks run in between.
+/// Maximum number of pages that one answer reads. The node rests in between.
 const LOOKS_MAX: usize = 256;
+/// Time after which an answer with keys ends, so that the rests cause no timeout.
+const LEAVES_TIME_MAX: Duration = Duration::from_millis(50);
 
 impl ReplicaService {
     /// Answers a request about trees. `peer` is the sender, if its connection identifies it.
@@ -65,7 +68,7 @@ impl ReplicaService {
             }
             MerkleRequest::Trees { partition, .. } => trees(replica, &topology, partition),
             MerkleRequest::Sums { regions, parts_bits, .. } => sums(replica, &regions, parts_bits)?,
-            MerkleRequest::Leaves { regions, after, .. } => leaves(replica, &regions, after).await?,
+            MerkleRequest::Leaves { regions, after, .. } => self.leaves(&regions, after).await?,
             MerkleRequest::Records { partition, bucket, bytes_max, keys, .. } => {
                 let read =
                     move |replica: &Replica| records(replica, (partition, bucket), &keys, bytes_max as usize);
@@ -77,6 +80,33 @@ impl ReplicaService {
         // The hashes must not include records that a crash would lose.
         replica.write_log_of_all()?;
         Ok(Response::Merkle(response))
+    }
+
+    async fn leaves(&self, named: &Regions, mut after: Bytes) -> Result<MerkleResponse> {
+        let replica = &self.serving()?.replica;
+        let deadline = self.env.deadline(LEAVES_TIME_MAX);
+        let regions: BTreeSet<Region> = checked(named)?.into_iter().collect();
+        let counts = replica.counts(named.partition);
+        let (mut keys, mut bytes) = (Vec::new(), 0);
+        for _ in 0..LOOKS_MAX {
+            let began = self.env.now();
+            let page = replica.region_page(named.partition, named.bucket, &regions, &after)?;
+            self.throttle.rest(began).await;
+            bytes += page.bytes;
+            keys.extend(page.keys.into_iter().map(|(key, hash)| (key, hash.0)));
+            match page.until {
+                None => {
+                    let counts = counts && replica.counts(named.partition);
+                    return Ok(MerkleResponse::Leaves { counts, until: Bytes::new(), keys });
+                }
+                Some(last) => after = last,
+            }
+            if keys.len() >= KEYS_MAX || bytes >= BYTES_MAX || deadline.passed() {
+                break;
+            }
+        }
+        let counts = counts && replica.counts(named.partition);
+        Ok(MerkleResponse::Leaves { counts, until: after, keys })
     }
 
     fn compare_root(
@@ -137,30 +167,6 @@ fn sums(replica: &Replica, named: &Regions, parts_bits: u8) -> Result<MerkleResp
     let counts = replica.counts(named.partition);
     let sums = replica.tree_sums(named.partition, named.bucket, &regions, parts_bits);
     Ok(MerkleResponse::Sums { counts, sums })
-}
-
-async fn leaves(replica: &Replica, named: &Regions, mut after: Bytes) -> Result<MerkleResponse> {
-    let regions: BTreeSet<Region> = checked(named)?.into_iter().collect();
-    let counts = replica.counts(named.partition);
-    let (mut keys, mut bytes) = (Vec::new(), 0);
-    for _ in 0..LOOKS_MAX {
-        let page = replica.region_page(named.partition, named.bucket, &regions, &after)?;
-        bytes += page.bytes;
-        keys.extend(page.keys.into_iter().map(|(key, hash)| (key, hash.0)));
-        match page.until {
-            None => {
-                let counts = counts && replica.counts(named.partition);
-                return Ok(MerkleResponse::Leaves { counts, until: Bytes::new(), keys });
-            }
-            Some(last) => after = last,
-        }
-        if keys.len() >= KEYS_MAX || bytes >= BYTES_MAX {
-            break;
-        }
-        tokio::task::yield_now().await;
-    }
-    let counts = counts && replica.counts(named.partition);
-    Ok(MerkleResponse::Leaves { counts, until: after, keys })
 }
 
 fn records(

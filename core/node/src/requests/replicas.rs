@@ -15,10 +15,11 @@ use ringkeep_base::settings::{Durability, Settings};
 use ringkeep_base::throttle::Throttle;
 use ringkeep_causality::encoding;
 use ringkeep_client::{Peers, TopologySource, no_cluster};
-use ringkeep_repair::GcRequest;
+use ringkeep_repair::{Delivery, GcRequest};
 use ringkeep_replica::{CopyId, CopyRole, Lease, Merged, Refusal, Replica};
-use ringkeep_storage::{Engine, Lsn};
-use ringkeep_wire::{Request, Response, Route};
+use ringkeep_ring::Topology;
+use ringkeep_storage::{Batch, Engine, Lsn};
+use ringkeep_wire::{Ingest, Request, Response, Route};
 
 /// Serves this node's copies to other members.
 pub(crate) struct ReplicaService {
@@ -76,10 +77,7 @@ impl ReplicaService {
         let Some(role) = self.checks.role(&topology, bucket, route).map_err(Response::Failed)? else {
             return Err(Response::NotOwner { epoch: topology.epoch });
         };
-        if topology.partition_of(route.bucket, key) != route.partition {
-            let text = format!("the key does not lie in partition {}", route.partition);
-            return Err(Response::Failed(Error::invalid(text)));
-        }
+        check_partition(&topology, route, key).map_err(Response::Failed)?;
         Ok((Arc::clone(&serving.replica), CopyId { partition: route.partition, role }))
     }
 
@@ -97,7 +95,7 @@ impl ReplicaService {
             Ok(merged) => merged,
             Err(response) => return Ok(response),
         };
-        // Repair sends records without a trace id.
+        // Records from another data centre are forwarded without a trace id.
         if route.trace == TraceId::default() {
             Box::pin(self.throttle.rest(began)).await;
         }
@@ -147,11 +145,7 @@ impl ReplicaService {
             Ok(held) => held,
             Err(response) => return Ok(Err(response)),
         };
-        let waits = || self.engine.durability() == Durability::Sync || self.engine.is_behind();
-        if self.engine.is_hanging() && waits() {
-            // The record would only fill the memory. Its sender stores a hint.
-            return Err(Error::new(ErrorKind::Overloaded, "the disk does not answer"));
-        }
+        self.check_disk()?;
         replica.prefetch(copy, route.bucket, key).await;
         loop {
             match replica.merge(copy, route.bucket, key, record, captured) {
@@ -168,6 +162,50 @@ impl ReplicaService {
                 Err(refusal) => Box::pin(self.lease.extend(refusal.lease()?)).await?,
             }
         }
+    }
+
+    /// Refuses records while the disk hangs, because they would only fill the memory. Their sender keeps hints.
+    fn check_disk(&self) -> Result<()> {
+        let waits = || self.engine.durability() == Durability::Sync || self.engine.is_behind();
+        if self.engine.is_hanging() && waits() {
+            return Err(Error::new(ErrorKind::Overloaded, "the disk does not answer"));
+        }
+        Ok(())
+    }
+
+    /// Stores a batch of records in this node's copy as an owner.
+    pub(super) async fn ingest(&self, batch: &Ingest) -> Result<Response> {
+        let route = Route { sloppy: false, ..batch.route };
+        let Some((first, _)) = batch.records.first() else {
+            return Err(Error::invalid("a batch without records"));
+        };
+        if let Err(response) = self.held(route, first) {
+            return Ok(response);
+        }
+        let topology = self.topology.current().ok_or_else(no_cluster)?;
+        for (key, _) in &batch.records {
+            self.checks.key(key)?;
+            check_partition(&topology, route, key)?;
+        }
+        self.check_disk()?;
+        // Leave the task that reads the connection, so that other requests do not wait for this one.
+        tokio::task::yield_now().await;
+        let serving = self.serving()?;
+        let confirmed = match serving.exchange.ingest(batch).await? {
+            Delivery::Stored(confirmed) => confirmed.into_iter().map(u8::from).collect(),
+            Delivery::Stale(now) => {
+                self.rejections.report("stale_record", None, "a batch of records was captured too long ago");
+                return Ok(Response::StaleRecord { now });
+            }
+        };
+        self.stored(self.engine.apply(Batch::new().buffered())?).await?;
+        // A node that has copied the partition since may lack the records.
+        Ok(match self.checks.current(route) {
+            Ok(topology) => {
+                Response::Shipped { confirmed, epoch: topology.epoch, now: serving.replica.now() }
+            }
+            Err(stale) => stale,
+        })
     }
 
     pub(super) async fn fetch(&self, route: Route, key: &Bytes, full: bool) -> Result<Response> {
@@ -226,4 +264,11 @@ impl ReplicaService {
         let request = GcRequest { epoch, partition, bucket, confirmed, order, items };
         self.serving()?.gc_participant.answer(&request).await
     }
+}
+
+fn check_partition(topology: &Topology, route: Route, key: &[u8]) -> Result<()> {
+    if topology.partition_of(route.bucket, key) != route.partition {
+        return Err(Error::invalid(format!("the key does not lie in partition {}", route.partition)));
+    }
+    Ok(())
 }

@@ -136,6 +136,11 @@ impl NodeCore {
                 self.handshakes.check_asker(hello)?;
                 self.replicas.fetch(route, &key, full).await
             }
+            Request::Ingest(batch) => {
+                self.topology.catch_up(batch.route.epoch).await;
+                self.handshakes.check_sender(from_member, self.handshakes.speaker(hello))?;
+                Box::pin(self.replicas.ingest(&batch)).await
+            }
             Request::Ship(shipment) => {
                 self.handshakes.check_sender(from_member, self.handshakes.speaker(hello))?;
                 Box::pin(self.replicas.take_shipment(&shipment)).await

@@ -9,7 +9,7 @@ use ringkeep::{Env, ErrorKind, Node};
 use ringkeep_base::ids::{BucketId, NodeNumber, PartitionId, Time, TraceId};
 use ringkeep_testing::{Cluster, stranger};
 use ringkeep_wire::{
-    Connection, Hello, Limits, Request, RequestedLevel, Response, Role, Route, TcpTransport,
+    Connection, Hello, Ingest, Limits, Request, RequestedLevel, Response, Role, Route, TcpTransport,
 };
 
 fn metric(node: &Node, name: &str) -> u64 {
@@ -69,6 +69,28 @@ async fn an_overwritten_key_has_one_hint_which_delivers_the_latest_value() {
     assert_eq!(metric(&holder, "hints_delivered"), 1);
     let value = cluster.node(2).unwrap().default_bucket().get("key").r(1).await.unwrap();
     assert_eq!(value, Some(Bytes::from("value 19")));
+    cluster.close().await.unwrap();
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_record_that_an_owner_refuses_does_not_hold_up_the_others_in_its_batch() {
+    let mut options = crate::eventual_cluster();
+    (options.size, options.settings.partitions, options.settings.repair.anti_entropy_interval_ms) = (2, 1, 0);
+    let mut strict = options.settings.clone();
+    strict.limits.key_bytes = 64;
+    let mut cluster = Cluster::start(options).await.unwrap();
+    let third = cluster.join(strict).await.unwrap();
+    let (holder, env) = (cluster.node(0).unwrap(), Env::system(tokio::runtime::Handle::current()).unwrap());
+    holder.default_bucket().put("first", "write").await.unwrap();
+    cluster.settle(PATIENCE).await.unwrap();
+    let before = metric(&holder, "hints_delivered");
+    cluster.kill(third).await.unwrap();
+    for key in ["a", &"b".repeat(65), "c"] {
+        holder.default_bucket().put(key.to_owned(), "value").await.unwrap();
+    }
+    until(&env, "every key has a hint", || metric(&holder, "hints_pending") == 3).await;
+    cluster.restart(third).await.unwrap();
+    until(&env, "the short keys are delivered", || metric(&holder, "hints_delivered") == before + 2).await;
     cluster.close().await.unwrap();
 }
 
@@ -136,6 +158,24 @@ async fn stale_records_and_records_from_strangers_are_refused() {
     let counted = ["stale_record", "unknown_partition", "unknown_bucket", "unknown_member"]
         .map(|what| metric(&node, &format!("refused_{what}")));
     assert_eq!(counted, [1, 1, 1, 2]);
+
+    let batch = |captured, route, records: &[(&'static str, &Bytes)]| {
+        let records = records.iter().map(|(key, record)| (Bytes::from(*key), (*record).clone())).collect();
+        Request::Ingest(Ingest { route, captured, records })
+    };
+    let (sound, invalid) = (("sent", &record), ("sent", &Bytes::from("no record")));
+    assert!(matches!(member.call(batch(old, own, &[sound])).await, Response::StaleRecord { .. }));
+    assert!(matches!(member.call(batch(now, unknown, &[sound])).await, Response::NotOwner { .. }));
+    let refused = [
+        member.call(batch(now, own, &[])).await,
+        member.call(batch(now, own, &[invalid])).await,
+        member.call(batch(now, own, &[sound, ("of another partition", &record)])).await,
+        member.call(batch(now, nowhere, &[sound])).await,
+        stranger.call(batch(now, own, &[sound])).await,
+        client.call(batch(now, own, &[sound])).await,
+    ];
+    assert!(refused.iter().all(|response| matches!(response, Response::Failed(_))), "{refused:?}");
+    assert_eq!(held().await.unwrap(), None);
 
     // Measured by the clock in the rejection, the same record is recent enough.
     assert!(matches!(member.call(apply(now, own)).await, Response::Applied { .. }));

@@ -13,8 +13,8 @@ use ringkeep_testing::{Cluster, Logged, stranger};
 use ringkeep_wire::control::{self, Kind, proto};
 use ringkeep_wire::merkle::MerkleRequest;
 use ringkeep_wire::{
-    Change, Connection, Expiry, Hello, Limits, Request, RequestedLevel, Response, Role, Route, Shipment,
-    ShippedRecord, TcpTransport,
+    Change, Connection, Expiry, Hello, Ingest, Limits, Request, RequestedLevel, Response, Role, Route,
+    Shipment, ShippedRecord, TcpTransport,
 };
 
 const CENTURY_MS: u64 = 100 * 365 * 86_400_000;
@@ -277,6 +277,7 @@ fn asked_under(epoch: Epoch, topology: &Topology, now: Time) -> [Vec<Request>; 2
     let shipped = ShippedRecord { route, captured: now, owners, key: key.clone(), record: record.clone() };
     let of_members = vec![
         Request::Fetch { route, key: key.clone(), full: true },
+        Request::Ingest(Ingest { route, captured: now, records: vec![(key.clone(), record.clone())] }),
         Request::Apply { route, key, captured: now, record },
         Request::Page {
             epoch,

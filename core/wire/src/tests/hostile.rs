@@ -115,6 +115,10 @@ fn keys_values_and_times_over_their_limits_are_refused() {
                 *keys = vec![Bytes::from_static(b"k"); RECORDS_MAX + 1];
                 true
             }
+            Request::Ingest(ingest) => {
+                ingest.records = vec![ingest.records[0].clone(); RECORDS_MAX + 1];
+                true
+            }
             Request::Merkle(MerkleRequest::Leaves { after, .. }) => {
                 *after = vec![0; 4_097].into();
                 true

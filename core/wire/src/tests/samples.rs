@@ -10,8 +10,8 @@ use proptest::prelude::*;
 use super::merkle_samples as merkle;
 use super::strong_samples as strong;
 use crate::{
-    Change, Confirmation, Expiry, Hello, KEY_BYTES_MAX, PageItem, Request, RequestedLevel, Response, Role,
-    Route, SettledItem, Shipment, ShippedRecord,
+    Change, Confirmation, Expiry, Hello, Ingest, KEY_BYTES_MAX, PageItem, Request, RequestedLevel, Response,
+    Role, Route, SettledItem, Shipment, ShippedRecord,
 };
 use ringkeep_base::error::{Detail, Error, ErrorKind};
 use ringkeep_base::ids::{
@@ -79,6 +79,11 @@ fn shipment() -> Shipment {
     Shipment::pack(&[record("user:1"), record("user:2")]).expect("two siblings are below the limit")
 }
 
+fn ingest() -> Ingest {
+    let records = ["user:1", "user:2"].map(|key| (bytes(key), bytes("record"))).into();
+    Ingest { route: ROUTE, captured: Time(77), records }
+}
+
 /// At least one named request of every kind. Those with a trace id use the given one.
 pub(super) fn requests(trace: TraceId) -> Vec<(&'static str, Request)> {
     let key = bytes("user:1");
@@ -143,7 +148,7 @@ pub(super) fn requests(trace: TraceId) -> Vec<(&'static str, Request)> {
         ("control request", Request::Control(bytes("protobuf"))),
     ]
     .into_iter()
-    .chain([("ship", Request::Ship(shipment()))])
+    .chain([("ship", Request::Ship(shipment())), ("ingest", Request::Ingest(ingest()))])
     .chain(settled_requests())
     .chain(strong::requests(route))
     .chain(merkle::requests(ROUTE.epoch).into_iter().map(|(name, request)| (name, Request::Merkle(request))))
@@ -370,6 +375,8 @@ pub(super) fn any_request() -> impl Strategy<Value = Request> {
             let shipped = ShippedRecord { route, captured, owners: vec![NodeNumber(9)], key, record };
             Request::Ship(Shipment::pack(&[shipped]).expect("one sibling is below the limit"))
         }),
+        (any_route(), any_time(), prop::collection::vec((any_key(), any_bytes(300)), 0..4))
+            .prop_map(|(route, captured, records)| Request::Ingest(Ingest { route, captured, records })),
         (any_route(), any::<u64>()).prop_map(|(route, seed)| strong::any_request(route, seed)),
         any_bytes(300).prop_map(Request::Control),
     ]

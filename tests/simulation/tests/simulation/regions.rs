@@ -167,7 +167,7 @@ fn a_region_that_lost_its_power_has_everything_once_it_is_back() {
 
 /// Number of frames with records that were sent between the regions, and their total size in bytes.
 fn crossings(world: &World) -> (usize, usize) {
-    crossings_of(world, &[Kind::Apply, Kind::Ship])
+    crossings_of(world, &[Kind::Apply, Kind::Ingest, Kind::Ship])
 }
 
 fn crossings_of(world: &World, kinds: &[Kind]) -> (usize, usize) {
