@@ -21,9 +21,10 @@ const FACTOR_FIRST: f64 = 4.0;
 const FACTOR_MIN: f64 = 1.0;
 /// Background work must go on even if requests are slow for other reasons.
 const FACTOR_MAX: f64 = 16.0;
-/// One adjustment multiplies the rest factor by a number between these two.
-const STEP_MIN: f64 = 0.7;
-const STEP_MAX: f64 = 3.0;
+/// One adjustment multiplies the rest factor by a number between these two. They cancel out, so that
+/// single slow seconds do not drive the factor to its maximum.
+const STEP_MIN: f64 = 0.5;
+const STEP_MAX: f64 = 2.0;
 /// The target for the p99 latency, as a multiple of the baseline. It leaves room below the limit of 2.
 const SLOWDOWN: f64 = 1.4;
 /// A p99 needs at least this many requests.

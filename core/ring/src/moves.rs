@@ -14,7 +14,7 @@ use ringkeep_base::{BucketId, Epoch, Error, NodeNumber, PartitionId, Result};
 /// Maximum partitions that one node copies at once while any member has requests, for each 256 partitions. A
 /// request waits if its partition has just changed its stage, so only few may do so together. Without requests,
 /// all partitions move at once.
-const TAKEN_AT_ONCE_MAX: u32 = 16;
+const TAKEN_AT_ONCE_MAX: u32 = 64;
 /// Maximum partitions that start to move in one epoch while any member has requests, for each 256 partitions.
 const STARTED_AT_ONCE_MAX: u32 = 64;
 

@@ -25,9 +25,9 @@ const LOOK_MIN: Duration = Duration::from_millis(5);
 const LOOK: Duration = Duration::from_millis(50);
 /// Minimum time between steps while other partitions are still being copied, or while any member has requests.
 /// Each step costs every voter several disk syncs, which delay other writes.
-const GATHERING: Duration = Duration::from_millis(500);
-/// The same if no partition waits to start, so that copying does not depend on the next step.
-const GATHERING_ALL: Duration = Duration::from_secs(2);
+const GATHERING: Duration = Duration::from_secs(2);
+/// Polling interval of a voter that has taken over from the first one.
+const LOOK_LATER: Duration = Duration::from_millis(500);
 /// Polling interval while nothing moves. Each poll also checks whether this node is still a member.
 const IDLE: Duration = Duration::from_millis(100);
 /// Time limit for progress reports. Slower members are asked again in the next round.
@@ -115,16 +115,11 @@ impl Moves {
             let mut advance = topology.advance(&reports);
             advance.abandon = topology.stranded(&reports);
             advance.abandon.extend(awaited.in_vain(topology.held_up(&reports), self.env.now()));
-            let gathering = match topology.is_whole(&advance) {
-                true if reports.values().any(|report| report.busy) => GATHERING,
-                true => Duration::ZERO,
-                false if advance.start.is_empty() => GATHERING_ALL,
-                false => GATHERING,
-            };
-            let gathers =
-                advance.abandon.is_empty() && self.env.now().saturating_duration_since(proposed) < gathering;
+            let is_due = topology.is_whole(&advance) && !reports.values().any(|report| report.busy);
+            let is_recent = self.env.now().saturating_duration_since(proposed) < GATHERING;
+            let gathers = is_recent && !is_due && advance.abandon.is_empty();
             if advance.is_empty() || gathers {
-                self.env.sleep(if turn == Some(0) { pause } else { GATHERING }).await;
+                self.env.sleep(if turn == Some(0) { pause } else { LOOK_LATER }).await;
                 pause = LOOK.min(pause * 2);
                 continue;
             }
