@@ -32,6 +32,7 @@ mod reserve;
 mod runs;
 mod salvage;
 mod scan;
+mod seeks;
 mod segment;
 mod shared;
 mod stack;

@@ -110,7 +110,7 @@ pub(super) fn page(
     let mut memory: Vec<Source> = memory.into_iter().map(source).collect();
     memory.retain_mut(|source| source.peek(to, (0, items_max)).is_some());
     let mut merge = Merge { to, memory, tables: view.range(from, to)? };
-    let mut page = ScanPage::default();
+    let mut page = ScanPage { items: Vec::with_capacity(items_max.min(CHUNK.1)), more: false };
     let mut bytes = 0;
     while let Some((key, value)) = merge.next((page.items.len(), items_max - page.items.len()))? {
         let Some(value) = value else { continue };

@@ -201,6 +201,9 @@ impl Shared {
             return Ok(page);
         }
         let (view, limits) = (self.tables.view(), (items_max, bytes_max));
+        if view.seeks.count(view.runs) {
+            self.request_merge();
+        }
         self.noting(scan::page(memory, &view, &dropped, (from, to), limits))
     }
 

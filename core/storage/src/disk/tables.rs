@@ -10,7 +10,6 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
 use bytes::Bytes;
-use lsm_tree::compaction::Leveled;
 use lsm_tree::table::filter::standard_bloom;
 use lsm_tree::{
     AbstractTree, AnyTree, Cache, Config, DescriptorTable, InternalValue, SeqNo, Tree, UserKey, ValueType,
@@ -26,6 +25,7 @@ use super::manifest;
 use super::pace::Pace;
 use super::runs::{Item, Runs};
 use super::salvage::{self, SalvagedTable};
+use super::seeks::Seeks;
 use crate::engine::{Lost, Lsn};
 use crate::key::{Bounds, ENGINE};
 use crate::unreadable::is_unreadable;
@@ -39,7 +39,7 @@ const NOW: SeqNo = u64::MAX;
 /// only 256 by default.
 const DESCRIPTORS: u64 = 256;
 /// Target size of a table file. One compaction step cannot be interrupted, and should end within a second.
-const TABLE_BYTES: u64 = 32 << 20;
+pub(super) const TABLE_BYTES: u64 = 32 << 20;
 /// Engine key that a flush writes if it has no values, only tombstones. It preserves the LSN of the flush. It
 /// sorts after every other key.
 const CHECKPOINT: [u8; 2] = [ENGINE, b'z'];
@@ -57,6 +57,7 @@ pub(super) struct View {
     pub(super) tables: usize,
     pub(super) runs: usize,
     pub(super) bytes: u64,
+    pub(super) seeks: Seeks,
 }
 
 impl std::fmt::Debug for View {
@@ -224,14 +225,13 @@ impl Tables {
 
     /// Compacts until nothing is left to do. `go_on` is checked between steps, which take up to a second.
     pub(super) fn compact(&self, go_on: &dyn Fn() -> bool) -> Result<()> {
-        let strategy = Arc::new(Leveled::default().with_table_target_size(TABLE_BYTES));
         while go_on() {
-            let tree = self.tree();
+            let (tree, strategy) = (self.tree(), Arc::new(self.view().seeks.strategy()));
             let before = tree.current_version().id();
             let first_file = tree.next_table_id();
             let merged = {
                 let _writing = self.writing.read();
-                tree.compact(strategy.clone(), GARBAGE_BELOW).map_err(table_error)
+                tree.compact(strategy, GARBAGE_BELOW).map_err(table_error)
             };
             if let Err(error) = merged {
                 self.clear_after(&error, first_file);
@@ -442,7 +442,7 @@ fn view_of(tree: &Tree) -> View {
         });
         Runs::new(runs, to)
     });
-    View { find, scan, number, tables, runs, bytes }
+    View { find, scan, number, tables, runs, bytes, seeks: Seeks::default() }
 }
 
 /// Converts an `lsm-tree` error of a read.
