@@ -33,13 +33,6 @@ struct Begun {
     sent: Option<Sent>,
 }
 
-/// How a write starts: at once, or in its turn. With neither, it has to wait for something else.
-#[derive(Default)]
-struct Start<'a> {
-    begun: Option<Begun>,
-    turn: Option<Turn<'a>>,
-}
-
 /// A write that may be minted.
 struct Admitted {
     mint: Mint,
@@ -61,28 +54,12 @@ impl std::fmt::Debug for Queued {
     }
 }
 
-/// The caller's side of a queued write.
-struct Turn<'a> {
-    queue: DrainOnDrop<'a>,
-    begun: oneshot::Receiver<Result<Option<Begun>>>,
-}
-
 /// Begins all queued writes when it is dropped. So no write stays in the queue if its caller gives up.
 struct DrainOnDrop<'a>(&'a Coordinator);
 
 impl Drop for DrainOnDrop<'_> {
     fn drop(&mut self) {
         self.0.begin_queued();
-    }
-}
-
-impl Turn<'_> {
-    /// Lets other requests that are ready join the queue. The first one that continues begins them all.
-    async fn take(self) -> Result<Option<Begun>> {
-        tokio::task::yield_now().await;
-        drop(self.queue);
-        let panicked = || Error::new(ErrorKind::Internal, "a write caused a panic").maybe_applied_if(true);
-        self.begun.await.unwrap_or_else(|_| Err(panicked()))
     }
 }
 
@@ -103,11 +80,7 @@ impl Coordinator {
         // The block drops its values before a rare case is awaited: the future is as large as its largest
         // await.
         let anew = {
-            let Start { mut begun, turn } = self.begin(request)?;
-            if let Some(turn) = turn {
-                begun = turn.take().await?;
-            }
-            let Some(mut begun) = begun else {
+            let Some(mut begun) = self.begin(request).await? else {
                 return Box::pin(self.put_with_wait(request)).await;
             };
             let ended = self.finish(begun.sent.take(), &begun.minted, request).await;
@@ -122,27 +95,38 @@ impl Coordinator {
         anew.await
     }
 
-    /// Starts a write without waiting. While many requests are in flight to other members, it is queued to share
-    /// a write to the log. Otherwise it is minted at once, on the caller's thread.
-    fn begin(&self, request: &WriteRequest) -> Result<Start<'_>> {
+    /// Mints, stores and sends a write. While many requests are in flight to other members, it is queued to share
+    /// a write to the log. Returns `None` if it would have to wait for anything else.
+    async fn begin(&self, request: &WriteRequest) -> Result<Option<Begun>> {
+        let begun = {
+            let Some(write) = self.admit(request)? else { return Ok(None) };
+            if write.permit.is_none() || self.in_flight.taken() < QUEUED_FROM {
+                let minted = self.replica.mint(&write.mint);
+                return self.send_minted(write, minted);
+            }
+            let (done, begun) = oneshot::channel();
+            self.queued.lock().push(Queued { write, done });
+            begun
+        };
+        // Let other requests that are ready join the queue. The first one that continues begins them all.
+        let queue = DrainOnDrop(self);
+        tokio::task::yield_now().await;
+        drop(queue);
+        let panicked = || Error::new(ErrorKind::Internal, "a write caused a panic").maybe_applied_if(true);
+        begun.await.unwrap_or_else(|_| Err(panicked()))
+    }
+
+    /// Checks a write and takes its permits. Returns `None` if it would have to wait.
+    fn admit(&self, request: &WriteRequest) -> Result<Option<Admitted>> {
         let (replicas, requirement) = self.replicas_of(request)?;
         self.check_floor(request.floor)?;
         if self.needs_read_first(&replicas, request) {
-            return Ok(Start::default());
+            return Ok(None);
         }
-        let Some(permit) = self.permit_now(&replicas, request) else { return Ok(Start::default()) };
+        let Some(permit) = self.permit_now(&replicas, request) else { return Ok(None) };
         let mint = self.mint_of(request, &replicas);
-        if self.may_block(&mint, request) {
-            return Ok(Start::default());
-        }
         let write = Admitted { mint, replicas, requirement, permit, deadline: request.deadline };
-        if write.permit.is_none() || self.in_flight.taken() < QUEUED_FROM {
-            let minted = self.replica.mint(&write.mint);
-            return Ok(Start { begun: self.send_minted(write, minted)?, turn: None });
-        }
-        let (done, begun) = oneshot::channel();
-        self.queued.lock().push(Queued { write, done });
-        Ok(Start { begun: None, turn: Some(Turn { queue: DrainOnDrop(self), begun }) })
+        Ok(Some(write).filter(|write| !self.may_block(&write.mint, request)))
     }
 
     /// Mints, stores and sends all queued writes.

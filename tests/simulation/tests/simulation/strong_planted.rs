@@ -206,7 +206,9 @@ fn a_commit_by_the_present_owners_alone_is_caught() {
         resize(world, &key, 3).await;
         cluster.apply(&Fault::Isolate { node: 2 });
         let acknowledged = counted.load(Ordering::Relaxed);
-        jobs.incr(key, 0).timeout(SETTLED).await.is_ok_and(|sum| sum < acknowledged)
+        // A read finds the next leader. It could not tell whether the last one has executed a repeated write.
+        jobs.get(key.clone()).timeout(SETTLED).await.unwrap();
+        jobs.incr(key, 0).await.unwrap() < acknowledged
     });
 }
 
