@@ -115,9 +115,8 @@ pub(super) fn closed() -> Error {
 
 impl NodeCore {
     async fn answer(self: &Arc<Self>, request: Request, peer: &Connection) -> Result<Response> {
-        let hello = peer.hello();
         // A node that connected before it joined keeps the role of a joining node on that connection.
-        let from_member = hello.role != Role::Client;
+        let (hello, from_member) = (peer.hello(), peer.hello().role != Role::Client);
         if self.gate.is_closed() {
             return Err(closed());
         }
@@ -176,8 +175,7 @@ impl NodeCore {
                     return Err(Error::invalid("not a read"));
                 };
                 let deadline = self.limit(timeout_ms);
-                let read = (route, key, need);
-                Box::pin(self.coordinate_read(read, deadline, from_member)).await
+                Box::pin(self.coordinate_read((route, key, need), deadline, from_member)).await
             }
             scan @ Request::Scan { .. } => {
                 let _guard = self.gate.enter()?;

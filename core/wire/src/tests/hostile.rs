@@ -142,12 +142,8 @@ fn keys_values_and_times_over_their_limits_are_refused() {
             Request::Replicate { .. } | Request::Ballot(_) => false,
             Request::Write { .. } | Request::Merkle(_) | Request::Ship(_) | Request::Control(_) => false,
         };
-        assert_eq!(
-            Request::decode(VERSION, request.kind(), encode(&request)).is_err(),
-            broken,
-            "{:?}",
-            request.kind()
-        );
+        let kind = request.kind();
+        assert_eq!(Request::decode(VERSION, kind, encode(&request)).is_err(), broken, "{kind:?}");
     }
 }
 
