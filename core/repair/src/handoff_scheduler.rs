@@ -57,6 +57,8 @@ struct Progress {
     /// Per partition: the actor number of this node's copy, and the owners that it was compared with under
     /// that number. True if the owner's copy counted in quorums then.
     met: BTreeMap<PartitionId, (Option<CopyNumber>, BTreeMap<NodeNumber, bool>)>,
+    /// Partitions whose copies have recovered since the start.
+    recovered: BTreeSet<PartitionId>,
     exchanged: Exchanged,
 }
 
@@ -301,15 +303,23 @@ impl HandoffScheduler {
         // A new owner may not have copied anything yet, even if its copy counts.
         let sound = sound && topology.holders(partition).contains(&owner);
         let actor = self.actor(partition);
-        let met = {
+        let (met, is_late) = {
             let mut progress = self.progress.lock();
+            let has_recovered = progress.recovered.contains(&partition);
             let met = progress.met.entry(partition).or_default();
             if met.0 != actor {
                 *met = (actor, BTreeMap::new());
             }
+            let is_late = has_recovered && !met.1.contains_key(&owner);
             *met.1.entry(owner).or_default() |= sound;
-            met.1.clone()
+            (met.1.clone(), is_late)
         };
+        if is_late {
+            // This owner may have returned a write whose hints were lost with it. The others may still lack it.
+            for other in met.keys().filter(|other| **other != owner) {
+                self.context.hints.note_comparison(*other, partition);
+            }
+        }
         self.recover(partition, actor, &met);
     }
 
@@ -399,6 +409,7 @@ impl HandoffScheduler {
                 // The copy stays recovering, which is safe. `run` tries again soon.
                 return;
             }
+            self.progress.lock().recovered.insert(partition);
             // This comparison may have restored writes that owners compared earlier still lack. Compare with
             // them again.
             for owner in self.others(&topology, partition) {

@@ -4,10 +4,12 @@ use std::time::Duration;
 
 use ringkeep::{BucketChanges, Replicas, ScanOptions};
 use ringkeep_base::settings::Durability;
+use ringkeep_ring::BucketSettings;
 use ringkeep_simulation::World;
 use ringkeep_simulation::cluster::Plan;
 use ringkeep_simulation::faults::Fault;
 use ringkeep_simulation::history::{Key, Outcome, Space};
+use ringkeep_simulation::run::converged;
 use ringkeep_simulation::scenes::{
     LONG, act, begin, delete_at_an_owner_without_the_value, deletes_by_an_old_context, held, key_where, play,
     shows, start_cluster, write,
@@ -359,5 +361,27 @@ fn a_node_that_is_killed_after_a_pause_lets_no_value_expire_early() {
         world.cluster.apply(&Fault::Restart { node: 1 });
         ms(world, 3_000).await;
         assert!(values().get("k").r(3).await.unwrap().is_some());
+    });
+}
+
+/// Found by seed 5588. The coordinator loses a write and its hints. Its copy counts again before it meets the only
+/// owner that has the write.
+#[test]
+fn a_write_that_a_copy_gets_back_after_its_recovery_reaches_all_owners() {
+    play(Plan::new(1, 5, Durability::Interval), async |world| {
+        let World { cluster, .. } = world;
+        let wide = BucketSettings::eventual("wide", Replicas::Count(5));
+        cluster.node(0).create_bucket(wide).await.unwrap();
+        world.settle().await;
+        cluster.apply(&Fault::Split { groups: vec![0, 1, 0, 1, 0] });
+        cluster.node(1).bucket("wide").put("key", "value").w(2).await.unwrap();
+        cluster.apply(&Fault::Crash { node: 1, random: 0 });
+        cluster.apply(&Fault::Heal);
+        cluster.apply(&Fault::Isolate { node: 3 });
+        cluster.apply(&Fault::Restart { node: 1 });
+        ms(world, 5_000).await;
+        cluster.apply(&Fault::Heal);
+        world.settle().await;
+        assert_eq!(converged(cluster), []);
     });
 }
