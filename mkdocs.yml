@@ -38,6 +38,7 @@ nav:
       - Strong or eventual?: docs/STRONG-OR-EVENTUAL.md
       - Concepts: docs/CONCEPTS.md
       - Promises: docs/PROMISES.md
+      - Known issues: docs/KNOWN_ISSUES.md
       - Benchmarks: docs/BENCHMARKS.md
   - Operations:
       - Operations: docs/OPERATIONS.md
