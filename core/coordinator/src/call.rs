@@ -60,6 +60,8 @@ pub(super) struct QuorumCall<T, C = Tally> {
     accept: fn(Response) -> Result<T, Response>,
     /// For a write: the owners that get a hint if they do not confirm it.
     pub(super) hints: Option<(Arc<Hints>, Nodes)>,
+    /// For a write: counts it in `Coordinator::writes_in_flight`.
+    pub(super) counted: Option<Arc<()>>,
     pub(super) state: Mutex<CallState<T, C>>,
     /// Notified when a member fails.
     pub(super) failure: Notify,
@@ -97,6 +99,7 @@ impl<T: Send + 'static, C: Count> QuorumCall<T, C> {
             deadline,
             accept,
             hints: None,
+            counted: None,
             state: Mutex::new(state),
             failure: Notify::new(),
         };

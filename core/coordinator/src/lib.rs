@@ -38,6 +38,8 @@ pub struct Coordinator {
     peers: Arc<Peers>,
     source: Arc<dyn TopologySource>,
     hints: Arc<Hints>,
+    /// Each write holds a reference until all owners have confirmed it, or have a hint.
+    writes: Arc<()>,
     lease: Arc<Lease>,
     in_flight: InFlightLimit,
     /// Writes that will share the next write to the log.
@@ -122,7 +124,26 @@ impl Coordinator {
             clock_skew_max_ms,
         } = parts;
         let queued = parking_lot::Mutex::default();
-        Self { env, replica, peers, source, hints, lease, in_flight, queued, peer_timeout, clock_skew_max_ms }
+        let writes = Arc::default();
+        Self {
+            env,
+            replica,
+            peers,
+            source,
+            hints,
+            writes,
+            lease,
+            in_flight,
+            queued,
+            peer_timeout,
+            clock_skew_max_ms,
+        }
+    }
+
+    /// The number of writes that are still on their way to an owner. Their callers may have an answer already.
+    #[must_use]
+    pub fn writes_in_flight(&self) -> usize {
+        Arc::strong_count(&self.writes) - 1
     }
 
     /// The role in which this node may coordinate a key: owner, or fallback for a sloppy request. `None` if

@@ -345,6 +345,7 @@ impl Coordinator {
         let (mut call, result) = QuorumCall::new(self, apply, deadline, tally, applied);
         // A fallback copy needs no hints, as its drain reaches every owner.
         call.hints = is_owner.then(|| (Arc::clone(&self.hints), replicas.owners.clone()));
+        call.counted = Some(Arc::clone(&self.writes));
         call.state.get_mut().permit = permit;
         let call = Arc::new(call);
         if self.counts_at_once() {

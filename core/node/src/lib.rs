@@ -125,6 +125,13 @@ impl Node {
         self.core.unsettled()
     }
 
+    /// The number of eventual writes that this node has sent, and that an owner has not answered yet.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn writes_in_flight(&self) -> usize {
+        self.core.serving().map_or(0, |serving| serving.coordinator.writes_in_flight())
+    }
+
     /// Compares this node's copies with those of all other owners now. Returns what was exchanged.
     ///
     /// # Errors

@@ -241,7 +241,7 @@ impl Cluster {
         self.board.heal();
     }
 
-    /// Waits until the running nodes have the same topology, and no repair, move or hint is left.
+    /// Waits until the running nodes have the same topology, and no write, repair, move or hint is left.
     ///
     /// # Errors
     /// `Timeout`, with the amount of work that is left.
@@ -250,12 +250,13 @@ impl Cluster {
         let deadline = env.deadline(timeout);
         loop {
             let nodes: Vec<Node> = self.nodes().into_iter().flatten().collect();
-            let left: usize = nodes.iter().map(Node::unsettled).sum();
+            // In this order, because a write that ends may leave a hint.
+            let left: usize = nodes.iter().map(|node| node.writes_in_flight() + node.unsettled()).sum();
             if left == 0 && same_epoch(&nodes) {
                 return Ok(());
             }
             if deadline.passed() {
-                let text = format!("{left} copies or debts are not settled yet");
+                let text = format!("{left} writes, hints or copies are not settled yet");
                 return Err(Error::new(ErrorKind::Timeout, text).during("settle"));
             }
             env.sleep(LOOK).await;
@@ -283,6 +284,8 @@ impl Cluster {
     }
 
     async fn open(&self, index: usize, slot: &Slot) -> Result<Node> {
+        // Before the engine creates a directory.
+        slot.settings.validate()?;
         let env = Env::system(self.handle.clone())?;
         let engine: Arc<dyn Engine> = match &slot.disk {
             Some(disk) => Arc::new(MemoryEngine::open(disk, slot.settings.durability)?),

@@ -94,6 +94,18 @@ async fn a_record_that_an_owner_refuses_does_not_hold_up_the_others_in_its_batch
     cluster.close().await.unwrap();
 }
 
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_settled_cluster_has_no_write_that_is_still_on_its_way() {
+    let (cluster, _) = three().await;
+    let [writer, reader] = [0, 2].map(|index| cluster.node(index).unwrap().default_bucket());
+    for key in (0..20).map(|number| format!("key:{number}")) {
+        writer.put(key.clone(), "value").w(1).await.unwrap();
+        cluster.settle(PATIENCE).await.unwrap();
+        assert!(reader.get(key).r(1).await.unwrap().is_some());
+    }
+    cluster.close().await.unwrap();
+}
+
 /// A peer that speaks the protocol to a node.
 struct Peer {
     env: Env,
