@@ -217,7 +217,8 @@ mod tests {
         record.map_or(0, |record| decode(&record).unwrap().values())
     }
 
-    #[tokio::test]
+    // The clock stands still, so that no scan exceeds `STORED_TIME_MAX` on a busy machine.
+    #[tokio::test(start_paused = true)]
     async fn new_keys_share_a_write_and_stored_keys_are_left_to_the_merge() {
         let disk = MemoryDisk::new();
         let replica = open(&disk);
