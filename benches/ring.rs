@@ -6,6 +6,7 @@
 //! - `ring [seconds] [threads] [stores] [rounds] [operations] [loads]`: throughput, latency and CPU time. The last
 //!   three are lists with commas, such as `64x1,64x16`; empty means all. `BENCH_BEFORE` names an earlier build of
 //!   this program, which then runs as the stores `before` and `before sync`.
+//! - `ring check [seconds] [rounds]`: fails if our client for Redis is much slower than redis-benchmark.
 //! - `ring storm`: latency while a member that was down catches up.
 //! - `ring join`: latency while a new member joins.
 //! - `ring overload`: goodput at ten times the load.
@@ -128,6 +129,10 @@ fn main() {
     match text(0).as_str() {
         "floor" => return floor::run(text(1).parse().unwrap()),
         "node" => return node::run(&text(1), text(2).parse().unwrap(), &text(3), (&text(4), &text(5))),
+        "check" => {
+            let seconds = Duration::from_secs_f64(text(1).parse().unwrap_or(2.0));
+            std::process::exit(i32::from(!redis::check_client(seconds, text(2).parse().unwrap_or(3))));
+        }
         "overload" => {
             return overload::run(text(1).parse().unwrap_or(3.0), text(2).parse().unwrap_or(1));
         }

@@ -58,7 +58,8 @@ def rocksdict(path: str) -> Opened:
 def lmdb(path: str) -> Opened:
     import lmdb as module
 
-    env = module.open(path, map_size=1 << 34)
+    # The same durability as `interval`: the operating system has a write at once, the disk later.
+    env = module.open(path, map_size=1 << 34, sync=False, metasync=False)
 
     def load(pairs: Pairs) -> None:
         with env.begin(write=True) as transaction, transaction.cursor() as cursor:
@@ -74,6 +75,9 @@ def lmdb(path: str) -> Opened:
 def sqlite(path: str) -> Opened:
     store = sqlite3.connect(Path(path) / "data", isolation_level=None)
     store.execute("PRAGMA journal_mode = WAL")
+    store.execute("PRAGMA synchronous = NORMAL")
+    # The default cache has 2 MB. Ringkeep needs more than this for a million keys.
+    store.execute("PRAGMA cache_size = -100000")
     store.execute("CREATE TABLE IF NOT EXISTS data (key BLOB PRIMARY KEY, value BLOB) WITHOUT ROWID")
 
     def load(pairs: Pairs) -> None:

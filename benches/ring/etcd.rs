@@ -42,6 +42,21 @@ struct RangeResponse {
     count: i64,
 }
 
+/// The fields of etcd's `StatusResponse` that are used here.
+#[derive(Clone, PartialEq, Message)]
+struct StatusResponse {
+    #[prost(message, optional, tag = "1")]
+    header: Option<ResponseHeader>,
+    #[prost(uint64, tag = "4")]
+    leader: u64,
+}
+
+#[derive(Clone, PartialEq, Message)]
+struct ResponseHeader {
+    #[prost(uint64, tag = "2")]
+    member_id: u64,
+}
+
 /// Starts three members with extra arguments, such as `--unsafe-no-fsync`. Returns `None` if
 /// `build/bench-venv` contains no etcd.
 pub(crate) fn start(
@@ -98,7 +113,21 @@ async fn elected(address: SocketAddr) {
     panic!("etcd elected no leader: {last}");
 }
 
-/// Runs the load. Connections are distributed over the members round-robin.
+/// Returns the address of the leader.
+async fn leader(servers: &[Server]) -> SocketAddr {
+    for server in servers {
+        let address = server.address.parse().unwrap();
+        let sender = dial(address).await.unwrap().ready().await.unwrap();
+        let answer = send(sender, "Maintenance/Status", &[]).await.unwrap();
+        let status = StatusResponse::decode(answer.get(5..).unwrap()).unwrap();
+        if status.header.is_some_and(|header| header.member_id == status.leader) {
+            return address;
+        }
+    }
+    panic!("etcd has no leader");
+}
+
+/// Runs the load. Like the requests to a strong bucket, all requests go to the leader.
 pub(crate) async fn run(
     servers: &[Server],
     operation: Operation,
@@ -106,9 +135,8 @@ pub(crate) async fn run(
     seconds: Duration,
     cpu_us: impl Fn() -> f64,
 ) -> LoadResult {
-    let mut lanes = Vec::new();
+    let (mut lanes, address) = (Vec::new(), leader(servers).await);
     for number in 0..shape.connections {
-        let address = servers.get(number % servers.len()).unwrap().address.parse().unwrap();
         let sender = dial(address).await.unwrap();
         let lane = Arc::new(Lane::default());
         lanes.push(Arc::clone(&lane));
@@ -147,15 +175,23 @@ async fn dial(address: SocketAddr) -> Result<SendRequest<Bytes>, String> {
     Ok(sender)
 }
 
+/// Runs one operation.
+async fn call(sender: SendRequest<Bytes>, operation: Operation, key: String) -> Result<(), String> {
+    if operation == Operation::Put {
+        let put = PutRequest { key: key.into(), value: Bytes::from_static(&VALUE) };
+        return send(sender, "KV/Put", &put.encode_to_vec()).await.map(drop);
+    }
+    let answer = send(sender, "KV/Range", &RangeRequest { key: key.into() }.encode_to_vec()).await?;
+    let message = answer.get(5..).ok_or("an answer without a message")?;
+    if RangeResponse::decode(message).map_err(text)?.count != 1 {
+        return Err("the key is missing".to_owned());
+    }
+    Ok(())
+}
+
 /// Sends one gRPC request and checks the status of the response. A frame has a five-byte header.
-async fn call(mut sender: SendRequest<Bytes>, operation: Operation, key: String) -> Result<(), String> {
-    let (method, message) = match operation {
-        Operation::Put => {
-            ("Put", PutRequest { key: key.into(), value: Bytes::from_static(&VALUE) }.encode_to_vec())
-        }
-        _ => ("Range", RangeRequest { key: key.into() }.encode_to_vec()),
-    };
-    let request = http::Request::post(format!("http://etcd/etcdserverpb.KV/{method}"))
+async fn send(mut sender: SendRequest<Bytes>, method: &str, message: &[u8]) -> Result<Vec<u8>, String> {
+    let request = http::Request::post(format!("http://etcd/etcdserverpb.{method}"))
         .header("content-type", "application/grpc")
         .header("te", "trailers")
         .body(())
@@ -163,17 +199,10 @@ async fn call(mut sender: SendRequest<Bytes>, operation: Operation, key: String)
     let mut framed = BytesMut::with_capacity(message.len() + 5);
     framed.put_u8(0);
     framed.put_u32(u32::try_from(message.len()).unwrap());
-    framed.put_slice(&message);
+    framed.put_slice(message);
     let (answer, mut body) = sender.send_request(request, false).map_err(text)?;
     body.send_data(framed.freeze(), true).map_err(text)?;
-    let answer = receive(answer).await?;
-    if method == "Range" {
-        let message = answer.get(5..).ok_or("an answer without a message")?;
-        if RangeResponse::decode(message).map_err(text)?.count != 1 {
-            return Err("the key is missing".to_owned());
-        }
-    }
-    Ok(())
+    receive(answer).await
 }
 
 async fn receive(answer: ResponseFuture) -> Result<Vec<u8>, String> {
