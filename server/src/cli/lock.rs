@@ -1,5 +1,6 @@
 //! `ringkeep lock`: runs a command while it holds a lock, like flock(1) for a whole cluster. The command gets
-//! the lock's fence in its environment. If the lock is lost, the command gets SIGTERM.
+//! the lock's fence in its environment. If the lock is lost or this program is killed, a watchdog ends the
+//! command.
 //!
 //! Like timeout(1), it runs the command in a process group of its own, so that signals also reach the child
 //! processes of the command. But only the foreground group of a terminal can read from it. So in the
@@ -23,6 +24,7 @@ use tokio::signal::unix::{self, SignalKind, signal};
 
 use super::arguments::ClientOptions;
 use super::outcome::{Failure, Outcome};
+use super::watchdog::Watchdog;
 use super::{connect, duration};
 
 /// Environment variable with the lock's fence.
@@ -33,6 +35,8 @@ const HELD: u8 = 4;
 /// Exit codes of shells for a command that cannot be executed or does not exist.
 const NOT_EXECUTABLE: u8 = 126;
 const NOT_FOUND: u8 = 127;
+/// The longest time between SIGTERM and SIGKILL.
+const GRACE_MAX: Duration = Duration::from_secs(10);
 
 #[derive(Args, Debug)]
 pub(super) struct Lock {
@@ -105,38 +109,43 @@ impl Lock {
         let mut command = process::Command::new(program);
         command.args(arguments).env(FENCE, lock.fence().to_string());
         let foreground = is_foreground();
-        if !foreground {
-            command.process_group(0);
-        }
         // Before the command starts, so that no signal ends this program alone.
         let (mut signals, mut child_ended) = (Signals::new(foreground)?, signal(SignalKind::child())?);
+        // `check` fails while a tenth of the ttl is left. The next check and SIGKILL both fit into this time.
+        let (interval, grace) = (self.ttl / 40, GRACE_MAX.min(self.ttl / 20));
+        let mut watchdog = Watchdog::start(grace, foreground)
+            .map_err(|error| Error::io("cannot start a watchdog with /bin/sh", error))?;
+        let group = watchdog.group();
+        if let Some(group) = group {
+            command.process_group(group.as_raw_nonzero().get());
+        }
         let mut child = command.spawn().map_err(|error| self.cannot_run(program, error))?;
         let pid = Pid::from_child(&child);
-        let send = |signal| {
-            // These fail only if the command runs as another user.
-            let _sent = if foreground {
-                kill_process(pid, signal)
-            } else {
-                // A stopped process handles the signal once it continues.
-                kill_process_group(pid, signal).and_then(|()| kill_process_group(pid, Signal::CONT))
-            };
-        };
+        if let Err(error) = watchdog.watch(child.id()) {
+            send(Signal::KILL, pid, group);
+            return Err(Error::io("the watchdog has ended", error).into());
+        }
         let mut lost = false;
         loop {
-            if let Some(status) = child.try_wait()? {
-                return Ok((!lost).then_some(status));
-            }
+            let ended = child.try_wait()?;
             if !lost && lock.check().is_err() {
                 lost = true;
+                watchdog.trigger();
                 self.tell_loss();
-                send(Signal::TERM);
+            }
+            match ended {
+                // Dropping the watchdog waits until the command's own children have ended, too.
+                Some(_) if lost => return Ok(None),
+                Some(status) => return Ok(watchdog.dismiss().map(|()| Some(status))?),
+                // Somebody may have killed the watchdog.
+                None if lost && watchdog.has_ended()? => send(Signal::KILL, pid, group),
+                None => {}
             }
             tokio::select! {
                 biased;
                 _ = child_ended.recv() => {}
-                signal = signals.next() => send(signal),
-                // `check` fails while a tenth of the ttl is left. Only then can others take the lock.
-                () = env.sleep(self.ttl / 20) => {}
+                signal = signals.next() => send(signal, pid, group),
+                () = env.sleep(interval) => {}
             }
         }
     }
@@ -164,6 +173,20 @@ impl Lock {
 
     fn tell(&self, text: String) {
         Failure::Store(Error::new(ErrorKind::ConditionFailed, text)).tell(self.client.json);
+    }
+}
+
+/// Sends a signal to a command, and to its process group if it has one. This fails only if they have ended, or
+/// run as another user.
+fn send(signal: Signal, pid: Pid, group: Option<Pid>) {
+    let Some(group) = group else {
+        let _sent = kill_process(pid, signal);
+        return;
+    };
+    // The command may have founded another group, as timeout(1) does.
+    for group in [group, pid] {
+        // A stopped process handles the signal once it continues.
+        let _sent = kill_process_group(group, signal).and_then(|()| kill_process_group(group, Signal::CONT));
     }
 }
 

@@ -25,6 +25,7 @@ mod settings;
 mod shell;
 mod terminal;
 mod top;
+mod watchdog;
 
 use std::ffi::OsString;
 

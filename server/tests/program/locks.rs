@@ -67,11 +67,13 @@ fn a_command_gets_the_signals_of_the_program_that_holds_its_lock() {
 #[test]
 fn signals_reach_the_child_processes_of_a_command() {
     let node = Serving::start(&["--create"]);
-    let holder = Holder::start(&node, &[], "echo begun; sleep 600; echo after");
-    signal(holder.child.id(), "-TERM");
-    // The output ends when the last process has closed it.
-    let ended = holder.end();
-    assert_eq!((ended.code, ended.out.as_str()), (128 + 15, ""));
+    for start in ["", "exec setsid"] {
+        let holder = Holder::start(&node, &[], &format!("{start} sh -c 'echo begun; sleep 600; echo after'"));
+        signal(holder.child.id(), "-TERM");
+        // The output ends when the last process has closed it.
+        let ended = holder.end();
+        assert_eq!((ended.code, ended.out.as_str()), (128 + 15, ""));
+    }
 }
 
 #[test]
@@ -113,4 +115,33 @@ fn a_cluster_that_cannot_be_reached_is_no_lock_that_is_held() {
     let refused = run(&[&["lock", "report"], &nowhere[..], &["--", "true"]].concat());
     assert_eq!(refused.code, 3, "{refused:?}");
     assert!(!refused.err.contains("another process"), "{refused:?}");
+}
+
+/// A command that outlives SIGTERM, with a child that does so in a process group of its own. The output ends only
+/// when all of them have ended.
+const STUBBORN: &str = "trap '' TERM; setsid sh -c 'echo begun; exec sleep 600' & wait; echo after";
+
+#[test]
+fn a_command_that_ignores_the_loss_of_its_lock_is_killed() {
+    let node = Serving::start(&["--create"]);
+    let holder = Holder::start(&node, &["--ttl", "3s"], STUBBORN);
+    node.run(&["delete", "report"]).ok();
+    assert_eq!(holder.end().code, 3);
+}
+
+#[test]
+fn a_command_ends_when_the_program_that_holds_its_lock_is_killed() {
+    let node = Serving::start(&["--create"]);
+    let polite = "sleep 600 & trap 'echo stopped; exit' TERM; echo begun; wait";
+    for (script, ttl, output) in [(polite, "200s", "stopped\n"), (STUBBORN, "10s", "")] {
+        let mut holder = Holder::start(&node, &["--ttl", ttl], script);
+        // Its whole group, as supervisors do.
+        let group = rustix::process::Pid::from_child(&holder.child);
+        rustix::process::kill_process_group(group, rustix::process::Signal::KILL).unwrap();
+        let mut rest = String::new();
+        holder.output.read_to_string(&mut rest).unwrap();
+        assert_eq!(rest, output);
+        holder.child.wait().unwrap();
+        node.run(&["delete", "report"]).ok();
+    }
 }
