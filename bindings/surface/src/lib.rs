@@ -38,6 +38,7 @@ pub use op::{Op, Started, Ticket};
 pub use options::{CallOptions, ConnectOptions};
 pub use queue::{Queue, Wake};
 pub use ringkeep_base::error::{Detail, Error, ErrorKind, Result};
+pub use ringkeep_base::secrets::redact;
 pub use ringkeep_base::settings::{Durability, Settings, TlsSettings};
 pub use ringkeep_ring::Consistency;
 pub use ringkeep_store::{

@@ -11,6 +11,7 @@ use std::thread::{Builder, JoinHandle};
 
 use parking_lot::{Condvar, Mutex};
 use ringkeep_base::error::{Error, Result};
+use ringkeep_base::secrets::redact;
 use tracing::field::{Field, Visit};
 use tracing::level_filters::LevelFilter;
 use tracing::span::{Attributes, Id};
@@ -293,7 +294,7 @@ impl<S: Subscriber + for<'a> LookupSpan<'a>> Layer<S> for Ear {
     fn on_event(&self, event: &Event<'_>, context: Context<'_, S>) {
         let mut text = Text::default();
         event.record(&mut text);
-        let mut message = text.message + &text.details;
+        let mut message = redact(&(text.message + &text.details)).into_owned();
         let trace = context.event_scope(event).into_iter().flatten().find_map(|span| {
             span.extensions().get::<Trace>().map(|trace| trace.0.clone()).filter(|trace| !trace.is_empty())
         });

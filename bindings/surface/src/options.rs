@@ -108,7 +108,7 @@ impl CallOptions<'_> {
 }
 
 /// Unchecked options of `connect`, besides the addresses. `None` means not given.
-#[derive(Clone, Debug, Default, Deserialize)]
+#[derive(Clone, Default, Deserialize)]
 #[serde(default, deny_unknown_fields)]
 pub struct ConnectOptions {
     /// Token that authenticates a client without a certificate.
@@ -125,6 +125,13 @@ pub struct ConnectOptions {
     pub sloppy: Option<bool>,
     /// Default time limit of calls in milliseconds.
     pub timeout_ms: Option<f64>,
+}
+
+/// Shows no option, because the token is secret.
+impl std::fmt::Debug for ConnectOptions {
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        f.debug_struct("ConnectOptions").finish_non_exhaustive()
+    }
 }
 
 /// Parses node settings from the C API's option string, with the path as a separate argument.

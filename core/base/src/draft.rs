@@ -4,6 +4,7 @@
 use serde_json::{Map, Value};
 
 use super::error::{Error, Result};
+use super::secrets::redact;
 use super::settings::{Settings, TlsSettings, coerce, unknown_name};
 
 /// Settings that are being collected.
@@ -137,7 +138,10 @@ impl Draft {
     pub fn checked(mut self) -> Result<Settings, Vec<String>> {
         let settings = serde_json::from_value::<Settings>(Value::Object(self.values)).unwrap_or_default();
         self.faults.extend(settings.faults());
-        if self.faults.is_empty() { Ok(settings) } else { Err(self.faults) }
+        if self.faults.is_empty() {
+            return Ok(settings);
+        }
+        Err(self.faults.iter().map(|fault| redact(fault).into_owned()).collect())
     }
 }
 

@@ -1,12 +1,15 @@
 //! The public error: a kind to act on, the operation, a message and the cause. Each kind tells the caller to
 //! retry, to fix the request or to call the operator. Names and codes are the same in all languages.
 
+use std::borrow::Cow;
 use std::collections::BTreeMap;
 use std::error::Error as StdError;
 use std::fmt;
 use std::sync::Arc;
 
 use bytes::Bytes;
+
+use crate::secrets::redact;
 
 /// The result of any operation that can fail.
 pub type Result<T, E = Error> = std::result::Result<T, E>;
@@ -192,13 +195,18 @@ struct Inner {
 }
 
 impl Error {
-    /// Creates an error. The message is lower case and names the value that was found.
+    /// Creates an error. The message is lower case and names the value that was found, unless this looks like
+    /// a secret.
     #[must_use]
     pub fn new(kind: ErrorKind, message: impl Into<String>) -> Self {
+        let mut message = message.into();
+        if let Cow::Owned(redacted) = redact(&message) {
+            message = redacted;
+        }
         Self(Box::new(Inner {
             kind,
             operation: "",
-            message: message.into(),
+            message,
             maybe_applied: false,
             request: None,
             detail: Detail::None,

@@ -14,6 +14,7 @@ pub mod pause_switch;
 pub mod planted;
 pub mod refusals;
 pub mod reread;
+pub mod secrets;
 pub mod settings;
 pub mod throttle;
 pub mod trusted;

@@ -10,9 +10,11 @@ use serde_json::Value;
 
 use super::draft::Draft;
 use super::error::{Error, Result};
+use super::secrets::check_public;
 use super::versions::VersionRange;
 pub use address::{check_bound, is_loopback, parse_address};
 pub use groups::{LimitSettings, RepairSettings, StorageSettings, TimeoutSettings};
+pub use path::check_path;
 use table::define_settings;
 pub use table::{Group, Setting};
 pub use tls::TlsSettings;
@@ -21,6 +23,7 @@ mod address;
 #[cfg(test)]
 mod fuzz;
 mod groups;
+mod path;
 mod table;
 mod tls;
 
@@ -220,6 +223,12 @@ impl Settings {
         let mut faults = Vec::new();
         self.check_ranges(&mut faults);
         self.check_network(&mut faults);
+        let texts = [
+            self.path.as_deref().map_or(Ok(()), |path| check_path("path", path)),
+            check_public("cluster_name", self.cluster_name.as_deref().unwrap_or_default()),
+            check_public("location", &self.location),
+        ];
+        faults.extend(texts.into_iter().filter_map(Result::err).map(|error| error.message().to_owned()));
         faults
     }
 

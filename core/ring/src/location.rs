@@ -3,6 +3,7 @@
 
 use std::fmt;
 
+use ringkeep_base::secrets::check_public;
 use ringkeep_base::{Error, Result};
 use serde::{Deserialize, Serialize};
 
@@ -38,6 +39,7 @@ impl Location {
         if path.chars().any(char::is_control) {
             return Err(Error::invalid("location has a control character"));
         }
+        check_public("location", path)?;
         Ok(Self(path.to_owned()))
     }
 

@@ -3,6 +3,7 @@
 //! partition moves in `moves`.
 
 use std::collections::{BTreeMap, BTreeSet};
+use std::fmt;
 
 use smallvec::SmallVec;
 
@@ -84,7 +85,7 @@ impl Member {
 }
 
 /// The cluster's configuration in one epoch.
-#[derive(Clone, PartialEq, Debug)]
+#[derive(Clone, PartialEq)]
 pub struct Topology {
     /// Id of the cluster.
     pub cluster: ClusterId,
@@ -129,6 +130,23 @@ pub struct Topology {
     pub moved: bool,
     /// The version in use, from 1. All members support it.
     pub version: u8,
+}
+
+/// Leaves out the key, which is secret.
+impl fmt::Debug for Topology {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.debug_struct("Topology")
+            .field("cluster", &self.cluster)
+            .field("epoch", &self.epoch)
+            .field("members", &self.members)
+            .field("placement", &self.placement)
+            .field("target", &self.target)
+            .field("moves", &self.moves)
+            .field("departing", &self.departing)
+            .field("buckets", &self.buckets)
+            .field("voters", &self.voters)
+            .finish_non_exhaustive()
+    }
 }
 
 impl Topology {

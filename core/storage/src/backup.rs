@@ -173,6 +173,7 @@ pub fn data_of(directory: &Path) -> PathBuf {
 /// # Errors
 /// `InvalidArgument` if the directory is not empty, `Io`.
 pub fn prepare(directory: &Path) -> Result<()> {
+    ringkeep_base::settings::check_path("the backup directory", directory)?;
     let fault = |error| Error::io(format_args!("backup directory {}", directory.display()), error);
     match fs::read_dir(directory) {
         Ok(mut entries) => match entries.next() {

@@ -3,12 +3,19 @@
 use std::path::PathBuf;
 use std::time::Duration;
 
+use clap::builder::{PathBufValueParser, TypedValueParser};
 use clap::{Args, Parser, Subcommand};
+use ringkeep_base::settings::check_path;
 
 use super::buckets::Buckets;
 use super::duration;
 use super::keys::{Append, Delete, Get, Incr, Level, Put, Scan};
 use super::lock::Lock;
+
+/// Parses a path, and refuses URLs.
+fn path() -> impl TypedValueParser<Value = PathBuf> {
+    PathBufValueParser::new().try_map(|path| check_path("it", &path).map(|()| path))
+}
 
 /// Replicated key-value store: runs a node, and sends commands to a cluster.
 #[derive(Debug, Parser)]
@@ -172,7 +179,7 @@ pub(super) struct ClientOptions {
 #[derive(Args, Debug)]
 pub(super) struct Serve {
     /// Settings file in TOML.
-    #[arg(long, env = "RINGKEEP_CONFIG", value_name = "FILE")]
+    #[arg(long, env = "RINGKEEP_CONFIG", value_name = "FILE", value_parser = path())]
     pub(super) config: Option<PathBuf>,
     /// Data directory. Without it, all data is kept in memory.
     #[arg(long, value_name = "DIR")]
@@ -295,6 +302,7 @@ pub(super) struct Remove {
 #[derive(Args, Debug)]
 pub(super) struct Export {
     /// Output file. Without it, standard output is used.
+    #[arg(value_parser = path())]
     pub(super) file: Option<PathBuf>,
     /// Bucket name.
     #[arg(short, long, default_value = "default")]
@@ -306,6 +314,7 @@ pub(super) struct Export {
 #[derive(Args, Debug)]
 pub(super) struct Import {
     /// Input file. Without it, standard input is used.
+    #[arg(value_parser = path())]
     pub(super) file: Option<PathBuf>,
     /// Bucket name.
     #[arg(short, long, default_value = "default")]
@@ -350,6 +359,7 @@ pub(super) struct Demo {
 #[derive(Args, Debug)]
 pub(super) struct Certs {
     /// Output directory.
+    #[arg(value_parser = path())]
     pub(super) directory: PathBuf,
     /// Create a certificate for this member only, with the existing authority.
     #[arg(long, value_name = "ID")]
@@ -390,7 +400,7 @@ pub(super) struct Token {
     /// Name of the token, for the token file and the audit log.
     pub(super) name: String,
     /// Token file of the nodes (setting tls.tokens).
-    #[arg(long, value_name = "FILE")]
+    #[arg(long, value_name = "FILE", value_parser = path())]
     pub(super) file: PathBuf,
     /// Role of the token.
     #[arg(long, value_parser = ["reader", "writer", "admin"])]
@@ -405,7 +415,7 @@ pub(super) struct Token {
 #[derive(Args, Debug)]
 pub(super) struct Local {
     /// Data directory of a node that runs on this machine.
-    #[arg(long, env = "RINGKEEP_PATH", value_name = "DIR")]
+    #[arg(long, env = "RINGKEEP_PATH", value_name = "DIR", value_parser = path())]
     pub(super) path: PathBuf,
     /// How long to wait without a sign of life from the node, such as 500ms, 2s or 1m.
     #[arg(long, value_parser = duration::parse, value_name = "TIME", default_value = "1m")]
@@ -418,6 +428,7 @@ pub(super) struct Local {
 #[derive(Args, Debug)]
 pub(super) struct Backup {
     /// New directory for the backup.
+    #[arg(value_parser = path())]
     pub(super) directory: PathBuf,
     #[command(flatten)]
     pub(super) local: Local,
@@ -426,7 +437,7 @@ pub(super) struct Backup {
 #[derive(Args, Debug)]
 pub(super) struct Restore {
     /// Backup directories, one per node.
-    #[arg(required = true)]
+    #[arg(required = true, value_parser = path())]
     pub(super) directories: Vec<PathBuf>,
     #[command(flatten)]
     pub(super) local: Local,

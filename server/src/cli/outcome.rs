@@ -3,6 +3,7 @@
 use std::io;
 
 use ringkeep::{Error, ErrorKind};
+use ringkeep_base::secrets::redact;
 use serde_json::json;
 
 use super::output::complain;
@@ -47,10 +48,11 @@ impl Failure {
 
     pub(super) fn tell(&self, as_json: bool) {
         match self {
-            Self::Line(error) if !as_json || !error.use_stderr() => {
+            Self::Line(error) if !error.use_stderr() => {
                 // Fails only if the output is closed.
                 let _told = error.print();
             }
+            Self::Line(error) if !as_json => complain(redact(&error.render().to_string()).trim_end()),
             _ => self.lines(as_json).iter().for_each(|line| complain(line)),
         }
     }
@@ -89,11 +91,11 @@ impl Failure {
                 vec![format!("{error}{maybe}{more}")]
             }
         };
-        let line = |fault: String| match as_json {
+        let line = |fault: &str| match as_json {
             true => json!({ "error": ErrorKind::InvalidArgument.code(), "message": fault }).to_string(),
             false => format!("ringkeep: {fault}"),
         };
-        faults.into_iter().map(line).collect()
+        faults.iter().map(|fault| line(&redact(fault))).collect()
     }
 }
 

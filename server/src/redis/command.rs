@@ -270,7 +270,8 @@ pub fn unknown(request: &Request) -> Reply {
         }
         quoted.push_str(&format!("'{}' ", clip(argument, QUOTED_MAX - quoted.len())));
     }
-    Reply::error(format!("unknown command '{name}', with args beginning with: {quoted}"))
+    let message = format!("unknown command '{name}', with args beginning with: {quoted}");
+    Reply::error(ringkeep_base::secrets::redact(&message))
 }
 
 #[cfg(test)]

@@ -15,6 +15,7 @@ mod demo;
 mod endings;
 mod full_disk;
 mod locks;
+mod misplaced;
 mod page;
 mod recovery;
 mod redis;

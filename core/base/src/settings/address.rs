@@ -17,8 +17,9 @@ pub fn parse_address(address: &str) -> Result<(String, u16)> {
         None if host.contains(':') => return Err(fault("needs brackets around IPv6")),
         None => host,
     };
-    if host.is_empty() || host.len() > 253 || host.chars().any(|c| c.is_whitespace() || c == '/' || c == '@')
-    {
+    // The limits of DNS. A token is longer than a label, so it is never sent to a name server.
+    let is_long = host.len() > 253 || host.split('.').any(|label| label.len() > 63);
+    if host.is_empty() || is_long || host.chars().any(|c| c.is_whitespace() || c == '/' || c == '@') {
         return Err(fault("has no valid host"));
     }
     Ok((host.to_owned(), port))

@@ -1,10 +1,13 @@
 //! The macro that defines settings. One list per group gives the type, the defaults, the accepted ranges, and
 //! the descriptions in `ringkeep settings` and docs/SETTINGS.md.
 
+use std::fmt;
 use std::ops::RangeInclusive;
 
 use serde::Serialize;
 use serde_json::Value;
+
+use crate::secrets::redact;
 
 /// Settings that belong together.
 #[derive(Clone, Debug)]
@@ -86,6 +89,19 @@ impl Setting {
     }
 }
 
+/// Formats a group of settings without the secrets that may be in it.
+pub(super) fn debug(
+    f: &mut fmt::Formatter<'_>,
+    group: &str,
+    fields: &[(&str, &dyn fmt::Debug)],
+) -> fmt::Result {
+    let mut shown = f.debug_struct(group);
+    for (name, value) in fields {
+        shown.field(name, &format_args!("{}", redact(&format!("{value:?}"))));
+    }
+    shown.finish()
+}
+
 /// Defines a group of settings. Each has a description and the form `name: type = default, range;`. Only
 /// whole numbers have a range.
 macro_rules! define_settings {
@@ -96,7 +112,7 @@ macro_rules! define_settings {
         }
     ) => {
         $(#[doc = $purpose])+
-        #[derive(Clone, PartialEq, Debug, serde::Serialize, serde::Deserialize)]
+        #[derive(Clone, PartialEq, serde::Serialize, serde::Deserialize)]
         #[serde(default, deny_unknown_fields)]
         pub struct $group {
             $($(#[doc = $about])+ pub $name: $type,)+
@@ -105,6 +121,13 @@ macro_rules! define_settings {
         impl Default for $group {
             fn default() -> Self {
                 Self { $($name: $default,)+ }
+            }
+        }
+
+        impl std::fmt::Debug for $group {
+            fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+                let fields: &[(&str, &dyn std::fmt::Debug)] = &[$((stringify!($name), &self.$name)),+];
+                $crate::settings::table::debug(f, stringify!($group), fields)
             }
         }
 

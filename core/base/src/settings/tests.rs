@@ -125,3 +125,17 @@ fn python_and_node_declare_every_setting() {
         assert_eq!(declared(NODE, &format!("interface {name} ")), names, "node/lib/settings.d.ts");
     }
 }
+
+#[test]
+fn no_setting_shows_a_secret_that_was_given_as_its_value() {
+    let token = "0123456789abcdef".repeat(4);
+    let key = "-----BEGIN KEY-----\nhidden0123456789abcdef\n-----END KEY-----\n";
+    for name in crate::Draft::default().names() {
+        for secret in [&token, key, "ringkeep://a:1?token=0123456789abcdef"] {
+            let mut draft = crate::Draft::default();
+            draft.set_text("", &name, secret);
+            let shown = format!("{:?} {:?}", draft.clone().checked(), draft.settings());
+            assert!(!shown.contains("0123456789abcdef"), "{shown}");
+        }
+    }
+}

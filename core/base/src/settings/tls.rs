@@ -2,6 +2,7 @@
 
 use std::path::PathBuf;
 
+use super::path::check_path;
 use super::table::define_settings;
 use crate::error::{Error, Result};
 
@@ -33,6 +34,7 @@ impl TlsSettings {
     /// # Errors
     /// `InvalidArgument` if a file is missing, or if a token would be sent unencrypted.
     pub fn check_client(&self, has_token: bool) -> Result<()> {
+        self.check_paths()?;
         match (has_token, self.is_set()) {
             (false, false) => Ok(()),
             (true, _) if self.ca.is_none() => {
@@ -48,8 +50,15 @@ impl TlsSettings {
     /// # Errors
     /// `InvalidArgument` if a file is missing.
     pub fn check(&self) -> Result<()> {
+        self.check_paths()?;
         let whole = [&self.cert, &self.key, &self.ca].into_iter().all(Option::is_some);
         if whole { Ok(()) } else { Err(Error::invalid(Self::INCOMPLETE)) }
+    }
+
+    fn check_paths(&self) -> Result<()> {
+        [("tls.cert", &self.cert), ("tls.key", &self.key), ("tls.ca", &self.ca), ("tls.tokens", &self.tokens)]
+            .into_iter()
+            .try_for_each(|(name, path)| path.as_deref().map_or(Ok(()), |path| check_path(name, path)))
     }
 
     /// Whether any file is set.

@@ -10,6 +10,7 @@ use super::jobs::{Body, Progress, body};
 use super::{Administration, restore};
 use crate::Node;
 use ringkeep_base::error::{Error, ErrorKind, Result};
+use ringkeep_base::settings::check_path;
 use ringkeep_client::{TopologySource, no_cluster};
 use ringkeep_storage::backup::{Manifest, Summing, check, check_tables, data_of, discard, list, prepare};
 use ringkeep_wire::control::encode_topology;
@@ -72,6 +73,7 @@ impl Node {
 /// # Errors
 /// `Corruption` with the file and the failed check; otherwise as for `Manifest::read`.
 pub async fn verify_backup(directory: &Path, on_progress: OnProgress<'_>) -> Result<Manifest> {
+    check_path("the backup directory", directory)?;
     let manifest = Manifest::read(directory)?;
     let (mut done, all) = (0, manifest.bytes());
     for file in &manifest.files {

@@ -81,8 +81,9 @@ impl Files {
         };
         let unfit = |error: rustls::Error| fault("cert", cert, &error);
         let chain = certificates(cert, "cert")?;
-        let secret =
-            PrivateKeyDer::from_pem_slice(&read(key, "key")?).map_err(|error| fault("key", key, &error))?;
+        // The parser's errors quote lines of the file.
+        let secret = PrivateKeyDer::from_pem_slice(&read(key, "key")?)
+            .map_err(|_| fault("key", key, &"it contains no private key in PEM format"))?;
         let verifier = WebPkiClientVerifier::builder_with_provider(roots, Arc::clone(&provider));
         let verifier = if self.tokens { verifier.allow_unauthenticated() } else { verifier };
         let verifier = verifier.build().map_err(|error| fault("ca", &self.ca, &error))?;
@@ -210,11 +211,9 @@ fn read(path: &Path, setting: &str) -> Result<Vec<u8>> {
 fn certificates(path: &Path, setting: &str) -> Result<Vec<CertificateDer<'static>>> {
     let text = read(path, setting)?;
     let found: Result<Vec<_>, _> = CertificateDer::pem_slice_iter(&text).collect();
-    let found = found.map_err(|error| fault(setting, path, &error))?;
-    if found.is_empty() {
-        return Err(fault(setting, path, &"it contains no certificate in PEM format"));
-    }
-    Ok(found)
+    // The parser's errors quote lines of the file, which may also contain a key.
+    let found = found.ok().filter(|found| !found.is_empty());
+    found.ok_or_else(|| fault(setting, path, &"it contains no certificate in PEM format"))
 }
 
 /// Returns the expiry time from the error for an expired certificate.

@@ -1,0 +1,48 @@
+//! Checks the paths in settings and arguments.
+
+use std::path::Path;
+
+use crate::error::{Error, Result};
+
+/// Refuses texts that the file system would accept as a relative path, although they mean something else.
+/// `s3://x/y` would create the directory `s3:`, for example.
+///
+/// # Errors
+/// `InvalidArgument` with the reason. The message does not quote the text, which may be a secret.
+pub fn check_path(name: &str, path: &Path) -> Result<()> {
+    let text = path.to_string_lossy();
+    // Python's `pathlib` turns `://` into `:/`. One letter is a drive.
+    let is_scheme = |scheme: &str| {
+        scheme.len() > 1
+            && scheme.starts_with(|letter: char| letter.is_ascii_alphabetic())
+            && scheme.bytes().all(|byte| byte.is_ascii_alphanumeric() || b"+.-".contains(&byte))
+    };
+    let fault = if text.contains('\n') || text.contains("-----BEGIN") {
+        "is the content of a file: give the path of the file"
+    } else if text.split_once(":/").is_some_and(|(scheme, _)| is_scheme(scheme)) {
+        "is a URL: give a path on this machine"
+    } else if path.starts_with("~") {
+        "begins with ~, which only a shell expands: give the whole path"
+    } else if text == ":memory:" {
+        "is :memory:, but a node keeps its data in memory if it has no path"
+    } else {
+        return Ok(());
+    };
+    Err(Error::invalid(format!("{name} {fault}")))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_text_that_is_not_meant_as_a_path_is_refused() {
+        for bad in ["s3://x/y", "s3:/x/y", "file:///data", "~/data", ":memory:", "a = 1\n", "-----BEGIN KEY"]
+        {
+            assert!(check_path("path", Path::new(bad)).is_err(), "{bad}");
+        }
+        for good in ["data", "./s3:/x", "/srv/12:30/a", "12:30/a", "~data", "a/~"] {
+            check_path("path", Path::new(good)).unwrap();
+        }
+    }
+}
