@@ -117,7 +117,11 @@ static void a_closed_store_ends_transactions_and_locks(void) {
   GIVES(RK_OK, rk_lock_check(l, &err));
   GIVES(RK_OK, rk_close(s, -1, &err));
   GIVES(RK_CLOSED, rk_transaction_get(t, key, &e, &err));
+  GIVES(RK_CLOSED, rk_transaction_put(t, key, key, NULL, &err));
+  GIVES(RK_CLOSED, rk_transaction_delete(t, key, &err));
   GIVES(RK_CLOSED, rk_transaction_commit(t, &err));
+  GIVES(RK_CLOSED, rk_get_many(b, &key, 1, NULL, &e, NULL, &err));
+  GIVES(RK_CLOSED, rk_incr_async(b, key, 1, NULL, NULL, count, NULL, NULL));
   GIVES(RK_CLOSED, rk_lock_check(l, &err));
   GIVES(RK_CLOSED, rk_lock_release(l, &err));
   GIVES(RK_CLOSED, rk_begin(b, NULL, &t2, &err));

@@ -10,31 +10,38 @@ use ringkeep_testing::{Cluster, ClusterOptions};
 
 use crate::op::{Kind, Op, leak_if_forked};
 use crate::scope::Scope;
-use crate::store::StoreHandle;
+use crate::store::{Opened, StoreHandle};
 
-/// A cluster of real nodes in this process. Cheap to clone; dropping the last clone stops the nodes.
+/// A cluster of real nodes in this process. Cheap to clone. It runs until it is closed, or until the
+/// last handle of it, of its nodes and of its clients is dropped.
 #[derive(Clone, Debug)]
 pub struct ClusterHandle(Arc<Inner>);
 
 #[derive(Debug)]
 struct Inner {
+    running: Arc<Running>,
+    nodes: Mutex<Vec<StoreHandle>>,
+}
+
+/// The nodes of a cluster. Dropping this stops them.
+#[derive(Debug)]
+pub(crate) struct Running {
     scope: Arc<Scope>,
     // Taken by `drop`, which leaks it in a forked child.
     cluster: Option<Cluster>,
-    nodes: Mutex<Vec<StoreHandle>>,
 }
 
 impl Inner {
     fn cluster(&self) -> Result<&Cluster> {
-        self.cluster.as_ref().ok_or_else(|| Error::new(ErrorKind::Internal, "the cluster is gone"))
+        self.running.cluster.as_ref().ok_or_else(|| Error::new(ErrorKind::Internal, "the cluster is gone"))
     }
 
     fn handle(&self, index: usize) -> Result<StoreHandle> {
-        Ok(StoreHandle::over_node(Scope::new(0)?, self.cluster()?.node(index)?))
+        StoreHandle::in_cluster(&self.running, Opened::Node(self.cluster()?.node(index)?, None))
     }
 }
 
-impl Drop for Inner {
+impl Drop for Running {
     fn drop(&mut self) {
         leak_if_forked(&self.scope, self.cluster.take());
     }
@@ -51,7 +58,7 @@ impl ClusterHandle {
         let own = Arc::clone(&scope);
         Op::new(&scope, Kind::Life, async move {
             let cluster = Some(Cluster::start(options).await?);
-            let inner = Inner { scope: own, cluster, nodes: Mutex::default() };
+            let inner = Inner { running: Arc::new(Running { scope: own, cluster }), nodes: Mutex::default() };
             let nodes = (0..size).map(|index| inner.handle(index)).collect::<Result<_>>()?;
             *inner.nodes.lock() = nodes;
             Ok(Self(Arc::new(inner)))
@@ -68,13 +75,18 @@ impl ClusterHandle {
     pub fn client(&self) -> Op<StoreHandle> {
         self.op(|inner| async move {
             let client = inner.cluster()?.client().await?;
-            Ok(StoreHandle::over_client(Scope::new(0)?, client))
+            StoreHandle::in_cluster(&inner.running, Opened::Client(client))
         })
     }
 
     /// Kills a node like `kill -9`: nothing is flushed.
     pub fn kill(&self, index: usize) -> Op<()> {
-        self.op(move |inner| async move { inner.cluster()?.kill(index).await })
+        self.op(move |inner| async move {
+            if let Some(node) = inner.nodes.lock().get(index) {
+                node.mark_closed();
+            }
+            inner.cluster()?.kill(index).await
+        })
     }
 
     /// Restarts a killed member. `nodes` then has a new handle at its index.
@@ -123,6 +135,6 @@ impl ClusterHandle {
         T: Send + 'static,
         F: Future<Output = Result<T>> + Send + 'static,
     {
-        Op::new(&self.0.scope, Kind::Life, work(Arc::clone(&self.0)))
+        Op::new(&self.0.running.scope, Kind::Life, work(Arc::clone(&self.0)))
     }
 }

@@ -16,6 +16,7 @@ use ringkeep_store::Store;
 
 use crate::admin;
 use crate::bucket::BucketHandle;
+use crate::cluster::Running;
 use crate::job::JobHandle;
 use crate::op::{Kind, Op, leak_if_forked};
 use crate::options::ConnectOptions;
@@ -32,10 +33,12 @@ pub(crate) struct Inner {
     // Taken by `drop`, which leaks it in a forked child.
     opened: Option<Opened>,
     queue: Mutex<Option<Arc<Queue>>>,
+    /// The test cluster of this node or client. It runs as long as any of their handles exists.
+    cluster: Option<Arc<Running>>,
 }
 
 #[derive(Debug)]
-enum Opened {
+pub(crate) enum Opened {
     /// A node, and its web page if the settings enable one.
     Node(Node, Option<Page>),
     /// This process is the node of a shared directory or a client of it, and the role can change. The page is
@@ -69,7 +72,8 @@ impl Drop for Inner {
             leak_if_forked(&self.scope, self.queue.get_mut().take());
             return;
         }
-        if self.scope.is_closed() {
+        // A test cluster stops its nodes itself.
+        if self.scope.is_closed() || self.cluster.is_some() && matches!(opened, Opened::Node(..)) {
             return;
         }
         // Close in the background, to release the directory and the port.
@@ -134,15 +138,18 @@ impl StoreHandle {
     }
 
     fn over(scope: Arc<Scope>, opened: Opened) -> Self {
-        Self(Arc::new(Inner { scope, opened: Some(opened), queue: Mutex::new(None) }))
+        Self(Arc::new(Inner { scope, opened: Some(opened), queue: Mutex::new(None), cluster: None }))
     }
 
-    pub(crate) fn over_node(scope: Arc<Scope>, node: Node) -> Self {
-        Self::over(scope, Opened::Node(node, None))
+    /// Creates the handle of a node or a client of a test cluster.
+    pub(crate) fn in_cluster(cluster: &Arc<Running>, opened: Opened) -> Result<Self> {
+        let (scope, cluster) = (Scope::new(0)?, Some(Arc::clone(cluster)));
+        Ok(Self(Arc::new(Inner { scope, opened: Some(opened), queue: Mutex::new(None), cluster })))
     }
 
-    pub(crate) fn over_client(scope: Arc<Scope>, client: Client) -> Self {
-        Self::over(scope, Opened::Client(client))
+    /// Refuses new operations of all handles, for a node that was killed.
+    pub(crate) fn mark_closed(&self) {
+        self.0.scope.begin_close();
     }
 
     /// The node's stable id; `None` for a client.

@@ -72,7 +72,7 @@ impl TransactionHandle {
     /// Writes a value when the transaction commits.
     ///
     /// # Errors
-    /// `InvalidArgument` if the transaction has ended.
+    /// `Closed`, `Forked`, and `InvalidArgument` if the transaction has ended.
     pub fn put(&self, key: Bytes, value: Bytes, ttl: Option<Ttl>) -> Result<()> {
         let transaction = self.open()?;
         match ttl {
@@ -92,6 +92,7 @@ impl TransactionHandle {
     }
 
     fn open(&self) -> Result<&Transaction> {
+        self.0.inner.scope.check()?;
         let transaction = self.0.object()?;
         transaction.check()?;
         Ok(transaction)
