@@ -101,7 +101,7 @@ export class Context {
   toJSON(): string
 }
 
-/** Result of a write. */
+/** Result of a write. `JSON.stringify` writes versions and fences as decimal strings. */
 export interface Receipt {
   readonly context: Context
   /** Number of owners that had stored the write when the call returned. */
@@ -342,7 +342,7 @@ export interface OpenOptions extends Abortable {
    * Further settings, with the names of the settings file: an object or the path of a TOML file. Other
    * options take precedence.
    */
-  config?: Settings | string | undefined
+  config?: Settings | string | URL | undefined
 }
 
 /** Options of a client. They can also be part of the URI, there with the name `cluster_name`. */
@@ -398,7 +398,7 @@ export function logTo(tell: ((record: LogRecord) => void) | null, o?: { level?: 
 export class TestCluster implements AsyncDisposable {
   private constructor(...internal: never)
   /** Starts a cluster, by default with three nodes and three replicas. */
-  static start(size?: number, o?: { n?: number | undefined; path?: string | undefined }): Promise<TestCluster>
+  static start(size?: number, o?: { n?: number | undefined; path?: string | URL | undefined }): Promise<TestCluster>
   /** Restarting a node replaces its object. */
   readonly nodes: Node[]
   client(): Promise<Client>

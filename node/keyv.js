@@ -41,8 +41,14 @@ class KeyvStore extends EventEmitter {
   async delete(key) {
     const { siblings, context, version } = await this.#bucket.read(key)
     if (siblings.length === 0) return false
-    // Only eventual buckets take a context.
-    await this.#bucket.delete(key, version === undefined ? { context } : {})
+    try {
+      // Only eventual buckets take a context, and only strong ones a condition.
+      await this.#bucket.delete(key, version === undefined ? { context } : { ifPresent: true })
+    } catch (error) {
+      // Another caller was faster.
+      if (error.code === 'RINGKEEP_CONDITION_FAILED') return false
+      throw error
+    }
     return true
   }
 

@@ -136,7 +136,7 @@ export interface ClusterAdmin {
    * back up a cluster, call this on every node. Clients cannot call it. After a cancelled job the directory
    * is no valid backup.
    */
-  backup(path: string, o?: Abortable): Promise<Job>
+  backup(path: string | URL, o?: Abortable): Promise<Job>
   /**
    * Changes the given bucket settings; `ttl: null` removes the TTL. All members apply them within a second. A
    * new `n` moves partitions in the background; see `status`.

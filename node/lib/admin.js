@@ -3,7 +3,7 @@
 // share.
 
 const { loop, run, now, signalOf } = require('./operations.js')
-const { bucketSettings, checkNames, checkObject } = require('./options.js')
+const { bucketSettings, checkNames, checkObject, pathText } = require('./options.js')
 const { typeName } = require('./codec.js')
 const { Events } = require('./inquiry.js')
 const { invalid } = require('./errors.js')
@@ -60,7 +60,7 @@ class ClusterAdmin {
   }
 
   async backup(path, o) {
-    return this.#start('backup', { path: checkText('the path', path) }, o)
+    return this.#start('backup', { path: pathText(path) }, o)
   }
 
   async alterBucket(name, o = {}) {

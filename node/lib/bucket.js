@@ -1,7 +1,9 @@
 'use strict'
-// A named keyspace of a store. Values are converted by a codec.
+// A named keyspace of a store. Values are converted by a codec. Every call has copied its arguments when it
+// returns, and each item of an iterator before it asks for the next one.
 
-const { checkBytes, json: jsonCodec, shown, typeName } = require('./codec.js')
+const { isMap, isSet } = require('node:util').types
+const { checkBytes, finished, json: jsonCodec, owned, shown, typeName } = require('./codec.js')
 const { Entry } = require('./entry.js')
 const { PartialFailureError, TimeoutError, invalid } = require('./errors.js')
 const { explanation } = require('./inquiry.js')
@@ -44,7 +46,7 @@ class Bucket {
 
   read(key, o) {
     return attempt(() => {
-      const [checked, json] = [checkKey(key), options.readOptions(o)]
+      const [checked, json] = [ownKey(key), options.readOptions(o)]
       const entry = (raw) => new Entry(raw, checked, this.#view)
       return run((id) => native.bucketRead(this.#native, id, checked, json), signalOf(o), undefined, entry)
     })
@@ -56,7 +58,7 @@ class Bucket {
 
   #put(key, encoded, o, context) {
     const json = options.writeOptions(o)
-    return run((id) => native.bucketPut(this.#native, id, key, encoded, json, context), signalOf(o))
+    return run((id) => native.bucketPut(this.#native, id, key, encoded, json, context), signalOf(o), this.#view.codec)
   }
 
   delete(key, o) {
@@ -65,18 +67,18 @@ class Bucket {
 
   #delete(key, o, context) {
     const json = options.writeOptions(o)
-    return run((id) => native.bucketDelete(this.#native, id, key, json, context), signalOf(o))
+    return run((id) => native.bucketDelete(this.#native, id, key, json, context), signalOf(o), this.#view.codec)
   }
 
   async merge(key, fn, o) {
     checkFunction('merge takes a function of the siblings', fn)
     if (o?.context !== undefined) throw invalid('merge takes no context: it uses the one of its own read')
-    const [checked, json, signal] = [checkKey(key), options.writeOptions(o), signalOf(o)]
+    const [checked, json, signal, copied] = [ownKey(key), options.writeOptions(o), signalOf(o), { ...o }]
     const entry = (raw) => new Entry(raw, checked, this.#view)
     const began = performance.now()
     const before = await run((id) => native.bucketReadForMerge(this.#native, id, checked, json), signal, undefined, entry)
-    const value = await fn(before.siblings)
-    const [context, rest] = [options.contextOf(before), timeLeft(o, began)]
+    const value = finished(await fn(before.siblings))
+    const [context, rest] = [options.contextOf(before), timeLeft(copied, began)]
     if (value === undefined) {
       await this.#delete(checked, rest, context)
       return undefined
@@ -99,7 +101,7 @@ class Bucket {
   append(key, value, o) {
     return attempt(() => {
       if (this.#view.codec === jsonCodec) throw invalid('cannot append to a JSON value; use update')
-      const [checked, added, json] = [checkKey(key), checkBytes('the value', value), options.atomicOptions(o)]
+      const [checked, added, json] = [checkKey(key), this.#view.codec.encode(value), options.atomicOptions(o)]
       return run((id) => native.bucketAppend(this.#native, id, checked, added, json), signalOf(o))
     })
   }
@@ -107,16 +109,17 @@ class Bucket {
   async update(key, fn, o = {}) {
     checkFunction('update takes a function of the value', fn)
     options.checkNames(o, ['ttl', 'timeout', 'retry', 'signal'])
+    const [checked, { ttl }] = [ownKey(key), o]
     const change = async (transaction) => {
-      const value = await fn(await transaction.get(key))
+      const value = finished(await fn(await transaction.get(checked)))
       if (value === undefined) {
-        transaction.delete(key)
+        transaction.delete(checked)
         return undefined
       }
-      transaction.put(key, value, { ttl: o.ttl })
+      transaction.put(checked, value, { ttl })
       return this.#view.codec.stored(value)
     }
-    return this.#transact(change, o, (transaction) => transaction.get(key))
+    return this.#transact(change, o, (transaction) => transaction.get(checked))
   }
 
   async transaction(fn, o = {}) {
@@ -143,62 +146,67 @@ class Bucket {
   }
 
   async getMany(keys, o) {
-    const given = [...iterable('getMany takes an iterable of keys', keys)]
-    const checked = given.map(checkKey)
-    const [json, signal] = [options.readOptions(o), signalOf(o)]
-    if (this.#view.resolve !== undefined) return this.#readMany(given, checked, json, signal)
-    const results = await run((id) => native.bucketGetMany(this.#native, id, checked, json), signal, this.#view.codec)
-    return together('getMany', given, results)
+    const items = Array.from(iterable('getMany takes an iterable of keys', keys), (given) => ({ given, key: ownKey(given) }))
+    const [checked, json, signal] = [items.map(({ key }) => key), options.readOptions(o), signalOf(o)]
+    const results =
+      this.#view.resolve === undefined
+        ? await run((id) => native.bucketGetMany(this.#native, id, checked, json), signal, this.#view.codec)
+        : await this.#readMany(checked, json, signal)
+    const [values, failed] = [results.map(({ value }) => value), failures(items, results)]
+    if (failed.length === 0) return values
+    throw partialFailure('getMany', failed, items.length, values)
   }
 
   /** A `resolve` function needs all siblings, which only a read returns. */
-  async #readMany(given, checked, json, signal) {
+  async #readMany(checked, json, signal) {
     const results = await run((id) => native.bucketReadMany(this.#native, id, checked, json), signal)
     const value = ({ value, error }, index) =>
       error === undefined ? { value: new Entry(value, checked[index], this.#view).value } : { error }
-    return together('getMany', given, results.map(value))
+    return results.map(value)
   }
 
   async putMany(items, o) {
     if (o?.context !== undefined) throw invalid('putMany takes no context: one belongs to one key')
-    const [signal, began, errors] = [signalOf(o), performance.now(), new Map()]
-    const json = options.writeOptions(o)
-    let [keys, values, bytes, count, failed] = [[], [], 0, 0, 0]
-    /** Adds an item. Returns whether the batch is full. */
+    const [json, signal, copied, began] = [options.writeOptions(o), signalOf(o), { ...o }, performance.now()]
+    let [batch, bytes, count, failed] = [[], 0, 0, []]
+    const encode = (item) => {
+      const [given, value] = checkItem(item)
+      return { given, key: ownKey(given), value: owned(this.#view.codec.encode(value)) }
+    }
+    /** Adds an encoded item. Returns whether the batch is full. */
     const add = (item) => {
-      const [key, value] = checkItem(item)
-      keys.push(checkKey(key))
-      values.push(this.#view.codec.encode(value))
-      bytes += key.length + values.at(-1).length
-      return keys.length >= BATCH_ITEMS || bytes >= BATCH_BYTES
+      bytes += item.key.length + item.value.length
+      return batch.push(item) >= BATCH_ITEMS || bytes >= BATCH_BYTES
     }
     const send = () => {
       // The timeout covers the whole call, also the time that a generator takes.
-      const timeout = o?.timeout === undefined ? undefined : rest(o, began)
+      const timeout = copied.timeout === undefined ? undefined : rest(copied, began)
       if (timeout <= 0) {
         const error = new TimeoutError('put: the deadline passed', { operation: 'put', retryable: true })
-        return keys.map(() => ({ error }))
+        return batch.map(() => ({ error }))
       }
-      const given = timeout === undefined ? json : options.writeOptions({ ...o, timeout })
-      return run((id) => native.bucketPutMany(this.#native, id, keys, values, given), signal)
+      const given = timeout === undefined ? json : options.writeOptions({ ...copied, timeout })
+      const [keys, values] = [batch.map(({ key }) => key), batch.map(({ value }) => value)]
+      return run((id) => native.bucketPutMany(this.#native, id, keys, values, given), signal, this.#view.codec)
     }
     /** Stores the batch. Returns whether to read more items. */
     const store = async () => {
-      failed += addErrors(errors, keys, await send())
-      count += keys.length
-      ;[keys, values, bytes] = [[], [], 0]
-      return failed < FAILURES_MAX
+      failed = failed.concat(failures(batch, await send()))
+      count += batch.length
+      ;[batch, bytes] = [[], 0]
+      return failed.length < FAILURES_MAX
     }
     iterable('putMany takes an iterable of [key, value]', items, Symbol.asyncIterator)
-    if (Symbol.iterator in items) {
-      // Copy a collection, because the caller may change it as soon as this call has returned its promise.
-      const isCollection = Array.isArray(items) || items instanceof Map || items instanceof Set
-      for (const item of isCollection ? [...items] : items) if (add(item) && !(await store())) break
+    if (Array.isArray(items) || isMap(items) || isSet(items)) {
+      // The caller may change a collection and its items as soon as this call has returned its promise.
+      for (const item of Array.from(items, encode)) if (add(item) && !(await store())) break
+    } else if (Symbol.iterator in items) {
+      for (const item of items) if (add(encode(item)) && !(await store())) break
     } else {
-      for await (const item of items) if (add(item) && !(await store())) break
+      for await (const item of items) if (add(encode(item)) && !(await store())) break
     }
-    if (keys.length > 0 || count === 0) await store()
-    if (failed > 0) throw partialFailure('putMany', errors, count, [])
+    if (batch.length > 0 || count === 0) await store()
+    if (failed.length > 0) throw partialFailure('putMany', failed, count, [])
   }
 
   scan(o) {
@@ -233,6 +241,11 @@ function checkKey(key) {
   return checkBytes('the key', key)
 }
 
+/** Checks and copies a key that a call uses after it has returned. */
+function ownKey(key) {
+  return owned(checkKey(key))
+}
+
 function checkFunction(message, fn) {
   if (typeof fn !== 'function') throw invalid(`${message}, not ${typeName(fn)}`)
 }
@@ -248,27 +261,15 @@ function iterable(message, value, other = Symbol.iterator) {
   throw invalid(`${message}, not ${typeName(value)}`)
 }
 
-/** Returns the values of a batch, or throws one error with the errors of all failed items. */
-function together(operation, keys, results) {
-  const errors = new Map()
-  addErrors(errors, keys, results)
-  const values = results.map(({ value }) => value)
-  if (errors.size === 0) return values
-  throw partialFailure(operation, errors, keys.length, values)
+/** Returns the keys of the items that have failed, with their errors. */
+function failures(items, results) {
+  return results.flatMap(({ error }, index) => (error === undefined ? [] : [{ ...items[index], value: undefined, error }]))
 }
 
-/** Adds the errors of failed items to a map by key, and returns the number of these items. */
-function addErrors(errors, keys, results) {
-  let failed = 0
-  results.forEach(({ error }, index) => {
-    if (error === undefined) return
-    errors.set(keys[index], error)
-    failed++
-  })
-  return failed
-}
-
-function partialFailure(operation, errors, count, values) {
+function partialFailure(operation, failed, count, values) {
+  // A map finds a Buffer by its identity. So it has the caller's own key, unless the caller has changed that.
+  const named = ({ given, key }) => (given === key || key.equals(given) ? given : key)
+  const errors = new Map(failed.map((item) => [named(item), item.error]))
   const all = [...errors.values()]
   const [first] = all
   const message = `${operation}: ${all.length} of ${count} items failed, the first with: ${first.message}`
@@ -284,7 +285,7 @@ function partialFailure(operation, errors, count, values) {
 
 /** Returns the options for the write of a merge. Its timeout also covers the read and the function. */
 function timeLeft(o, began) {
-  if (o?.timeout === undefined) return o
+  if (o.timeout === undefined) return o
   const timeout = rest(o, began)
   if (timeout > 0) return { ...o, timeout }
   throw new TimeoutError('merge: the deadline passed', { operation: 'merge', retryable: true })

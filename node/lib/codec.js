@@ -3,6 +3,7 @@
 // `decode` reads a value from a reply, and `stored` returns what `get` would return for a value that was put.
 
 const { isUtf8 } = require('node:buffer')
+const { isGeneratorObject, isUint8Array } = require('node:util').types
 const { copy } = require('./memory.js')
 const { invalid } = require('./errors.js')
 
@@ -26,8 +27,26 @@ function shown(value) {
 /** Checks that a key or plain value is a string or bytes. */
 function checkBytes(what, value) {
   if (typeof value === 'string') return checkText(what, value)
-  if (value instanceof Uint8Array) return value
+  // Not `instanceof`, which fails for arrays of another realm, as in Jest.
+  if (isUint8Array(value)) return value
   throw invalid(`${what} must be a string or a Uint8Array, not ${typeName(value)}`)
+}
+
+/** Copies a string or bytes that a call uses after it has returned. The caller may then reuse its buffer. */
+function owned(value) {
+  return typeof value === 'string' ? value : Buffer.from(value)
+}
+
+/** Whether a value only stands for work that has not ended: a promise or a generator. */
+function isUnfinished(value) {
+  return typeof value === 'object' && value !== null && (typeof value.then === 'function' || isGeneratorObject(value))
+}
+
+/** Returns the result of a function of the application, unless its work has not ended. */
+function finished(result) {
+  if (!isUnfinished(result)) return result
+  if (isGeneratorObject(result)) throw invalid('the function returned a generator, whose steps would never run')
+  throw invalid('the function returned a promise, but must not be async here')
 }
 
 function checkText(what, value) {
@@ -61,6 +80,8 @@ const utf8 = {
 
 const json = {
   encode(value) {
+    // JSON would store it as `{}`.
+    if (isUnfinished(value)) throw invalid('a json bucket cannot take a promise or a generator: await its value')
     let encoded
     try {
       encoded = JSON.stringify(value)
@@ -89,4 +110,13 @@ function codecNamed(name = 'bytes') {
   throw invalid('codec must be bytes, utf8 or json')
 }
 
-module.exports = { codecNamed, bytes, json, checkBytes, shown, typeName }
+/** Decodes a value for an error. A value that does not fit the codec stays a Buffer, and does not hide the error. */
+function decodedForError(codec, value) {
+  try {
+    return codec.decode(value, 0, value.length)
+  } catch {
+    return value
+  }
+}
+
+module.exports = { codecNamed, bytes, json, checkBytes, decodedForError, finished, owned, shown, typeName }

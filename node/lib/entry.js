@@ -2,6 +2,7 @@
 // Result of a read: all live siblings and their context.
 
 const { inspect } = require('node:util')
+const { decodedForError, finished } = require('./codec.js')
 const { ConflictError } = require('./errors.js')
 const { CONFLICTED } = require('./reply.js')
 
@@ -42,14 +43,20 @@ class Entry {
   /** The value selected by the bucket's resolver or by the `resolve` function. */
   get value() {
     const { shown, siblings, context } = this.#raw
-    if (this.conflicted && this.#view.resolve !== undefined) return this.#view.resolve(this.siblings)
+    if (this.conflicted && this.#view.resolve !== undefined) return finished(this.#view.resolve(this.siblings))
     if (shown === CONFLICTED) {
       const count = siblings.length
       const message = `the key has ${count} live siblings: read, merge and put with the context`
       const key = Buffer.from(this.#key)
-      throw new ConflictError(message, { operation: 'read', key, siblings, context })
+      const decoded = siblings.map((each) => decodedForError(this.#view.codec, each))
+      throw new ConflictError(message, { operation: 'read', key, siblings: decoded, context })
     }
     return shown < 0 ? undefined : this.siblings[shown]
+  }
+
+  toJSON() {
+    const { siblings, context, version, conflicted, expires } = this
+    return { siblings, context, version: version?.toString(), conflicted, expires }
   }
 
   [inspect.custom](_depth, o) {

@@ -31,17 +31,18 @@ export class QuorumUnavailableError extends RingkeepError {
 }
 export class InvalidArgumentError extends RingkeepError {}
 export class NoSuchBucketError extends InvalidArgumentError {}
-export class ConflictError extends RingkeepError {
+export class ConflictError<V = unknown> extends RingkeepError {
   readonly key: Buffer
-  readonly siblings: Buffer[]
+  /** The live values, decoded like the value of a ConditionFailedError. */
+  readonly siblings: V[]
   readonly context: Context
 }
 /** The key did not have the state that the write asked for, or a lock is lost. Nothing was written. */
-export class ConditionFailedError extends RingkeepError {
+export class ConditionFailedError<V = unknown> extends RingkeepError {
   /** Empty if a lock is lost. */
   readonly key: Buffer
-  /** The present value. Undefined if the key has none. */
-  readonly value: Buffer | undefined
+  /** The present value, decoded by the bucket's codec. A Buffer if it does not fit. Undefined if the key has none. */
+  readonly value: V | undefined
   /** The version of the present value. */
   readonly version: bigint | undefined
 }

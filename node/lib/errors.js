@@ -63,6 +63,11 @@ class ConditionFailedError extends RingkeepError {
     this.value = fields.value
     this.version = fields.version
   }
+
+  /** JSON has no BigInt. */
+  toJSON() {
+    return { ...this, version: this.version?.toString() }
+  }
 }
 
 class LockedError extends RingkeepError {

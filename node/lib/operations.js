@@ -180,7 +180,8 @@ function ours(error) {
 function signalOf(options) {
   const signal = options?.signal
   if (signal === undefined) return undefined
-  if (signal instanceof AbortSignal) return signal
+  // Not `instanceof`, which fails for signals of another realm, as in jsdom.
+  if (typeof signal?.aborted === 'boolean' && typeof signal.addEventListener === 'function') return signal
   throw invalid(`signal must be an AbortSignal, not ${typeName(signal)}`)
 }
 

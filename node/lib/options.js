@@ -2,6 +2,7 @@
 // Converts options to JSON for the native addon, which validates them. This file handles only what JSON
 // cannot represent (signals, contexts and bytes) and mistakes that only JavaScript allows.
 
+const { fileURLToPath } = require('node:url')
 const { Context } = require('./context.js')
 const { checkBytes, shown, typeName } = require('./codec.js')
 const { invalid } = require('./errors.js')
@@ -38,7 +39,7 @@ const CONNECT = {
   location: ['location', 'a string', text],
   clusterName: ['cluster_name', 'a string', text],
   token: ['token', 'a string', any],
-  tls: ['tls', 'an object', any]
+  tls: ['tls', 'an object', any, tlsFiles]
 }
 const BUCKET = {
   ...SLOPPY,
@@ -49,6 +50,36 @@ const BUCKET = {
   r: ['r', 'a number or the name of a level', level],
   w: ['w', 'a number or the name of a level', level],
   resolver: ['resolver', 'a string', text]
+}
+
+/** Whether a value is a URL object, also of another realm. */
+function isUrl(value) {
+  return typeof value?.href === 'string' && typeof value.protocol === 'string'
+}
+
+/** Converts a file URL, as an object or a string, to a path. The native addon refuses other URLs. */
+function withoutUrl(path) {
+  const url = isUrl(path) ? path.href : path
+  if (typeof url !== 'string' || !url.startsWith('file://')) return url
+  try {
+    return fileURLToPath(url)
+  } catch (cause) {
+    throw invalid(`the file URL is not a path: ${cause.message}`)
+  }
+}
+
+/** Checks a path, which may be a file URL. */
+function pathText(path, advice = '') {
+  const checked = withoutUrl(path)
+  if (checked === '') throw invalid('the path is empty')
+  if (typeof checked === 'string' && !checked.includes('\0')) return checked
+  throw invalid(`the path must be a string or a file URL, not ${typeName(path)}${advice}`)
+}
+
+/** Copies the option `tls`, with paths instead of file URLs. */
+function tlsFiles(tls) {
+  if (typeof tls !== 'object' || tls === null) return tls
+  return Object.fromEntries(Object.entries(tls).map(([name, file]) => [name, withoutUrl(file)]))
 }
 
 /** Throws unless the options are an object. */
@@ -140,5 +171,8 @@ module.exports = {
   scanOptions,
   contextOf,
   retryOf,
-  milliseconds
+  milliseconds,
+  isUrl,
+  pathText,
+  tlsFiles
 }

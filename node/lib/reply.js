@@ -2,12 +2,28 @@
 // Decodes the binary replies of the native addon (little-endian; see `bindings/node/src/reply.rs`). The
 // results keep no reference to the shared buffer.
 
+const { decodedForError } = require('./codec.js')
 const { failure } = require('./errors.js')
 const { Context } = require('./context.js')
 const { copy } = require('./memory.js')
 
 const Tag = { FAILURE: 0, ABSENT: 1, VALUE: 2, RECEIPT: 3, ENTRY: 4, NOTHING: 5, NUMBER: 6, TEXT: 7, LIST: 8, ITEMS: 9 }
 const CONFLICTED = -2
+
+/** Result of a write. */
+class Receipt {
+  constructor(buffer, start, end) {
+    this.owners = buffer.readUInt32LE(start + 1)
+    this.fallbacks = buffer.readUInt32LE(start + 5)
+    this.version = versionAt(buffer, start + 9)
+    this.context = new Context(copy(buffer, start + 17, end))
+  }
+
+  /** JSON has no BigInt. */
+  toJSON() {
+    return { ...this, version: this.version?.toString() }
+  }
+}
 
 /** Reads the parts of a reply in order. */
 class Reader {
@@ -65,18 +81,18 @@ function versionAt(buffer, at) {
   return version === 0n ? undefined : version
 }
 
-function readFailure(buffer, start) {
+function readFailure(buffer, start, codec) {
   const reader = new Reader(buffer, start + 1)
   const fields = JSON.parse(reader.text())
   if (fields.code === 'CONFLICT') {
     fields.key = reader.bytes()
     const { siblings, context } = reader.entry()
-    Object.assign(fields, { siblings, context })
+    Object.assign(fields, { siblings: siblings.map((each) => decodedForError(codec, each)), context })
   }
   if (fields.code === 'CONDITION_FAILED') {
     fields.key = reader.bytes()
     fields.version = reader.version()
-    if (fields.version !== undefined) fields.value = reader.bytes()
+    if (fields.version !== undefined) fields.value = decodedForError(codec, reader.bytes())
   }
   return failure(fields)
 }
@@ -90,14 +106,9 @@ function decode(buffer, start, end, codec) {
     case Tag.NOTHING:
       return undefined
     case Tag.RECEIPT:
-      return {
-        owners: buffer.readUInt32LE(start + 1),
-        fallbacks: buffer.readUInt32LE(start + 5),
-        version: versionAt(buffer, start + 9),
-        context: new Context(copy(buffer, start + 17, end))
-      }
+      return new Receipt(buffer, start, end)
     case Tag.FAILURE:
-      throw readFailure(buffer, start)
+      throw readFailure(buffer, start, codec)
     default:
       return decodeRare(buffer, start, end, codec)
   }

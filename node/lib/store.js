@@ -3,13 +3,12 @@
 // the same operations.
 
 const fs = require('node:fs/promises')
-const { fileURLToPath } = require('node:url')
 const { ClusterAdmin, metrics } = require('./admin.js')
 const { Bucket, INTERNAL } = require('./bucket.js')
 const { bytes, codecNamed, typeName } = require('./codec.js')
 const { IoError, invalid } = require('./errors.js')
-const { hold, loop, now, release, run, signalOf } = require('./operations.js')
-const { checkNames, checkObject, connectOptions, milliseconds } = require('./options.js')
+const { hold, loop, native: addon, now, release, run, signalOf } = require('./operations.js')
+const { checkNames, checkObject, connectOptions, isUrl, milliseconds, pathText, tlsFiles } = require('./options.js')
 
 const DEFAULT_BUCKET = 'default'
 const asyncDispose = Symbol.asyncDispose ?? Symbol.for('Symbol.asyncDispose')
@@ -108,11 +107,12 @@ async function open(path, o = {}) {
   checkNames(o, OPEN)
   const { config, signal: _, clusterName, ...rest } = o
   const settings = { cluster_name: clusterName, ...rest }
-  const directory = path === undefined ? undefined : pathText(path)
-  const toml = typeof config === 'string' ? await read(config) : undefined
-  const base = toml === undefined && config !== undefined ? checkObject(config) : {}
-  const json = JSON.stringify({ ...base, ...given(settings) })
-  return run((id) => loop.open(id, directory, json, toml), signalOf(o), undefined, node)
+  const directory = path === undefined ? undefined : pathText(path, '; options are the second argument')
+  const isFile = typeof config === 'string' || isUrl(config)
+  const all = { ...(isFile || config === undefined ? {} : checkObject(config)), ...given(settings) }
+  const [json, signal] = [JSON.stringify({ ...all, tls: tlsFiles(all.tls) }), signalOf(o)]
+  const toml = isFile ? await read(pathText(config)) : undefined
+  return run((id) => loop.open(id, directory, json, toml), signal, undefined, node)
 }
 
 /** Removes undefined fields, which would otherwise override those of the configuration. */
@@ -120,17 +120,13 @@ function given(fields) {
   return Object.fromEntries(Object.entries(fields).filter(([, value]) => value !== undefined))
 }
 
-function pathText(path) {
-  if (path instanceof URL) return fileURLToPath(path)
-  if (typeof path === 'string' && path !== '' && !path.includes('\0')) return path
-  throw invalid(`the path must be a string or a file URL, not ${typeName(path)}; options are the second argument`)
-}
-
 async function read(file) {
   try {
     return await fs.readFile(file, 'utf8')
   } catch (cause) {
-    throw new IoError(`config: ${cause.message}`, { operation: 'open', cause })
+    // The cause quotes the path, even if that is a secret.
+    const message = addon.redact(cause.message)
+    throw new IoError(`config: ${message}`, { operation: 'open', cause: message === cause.message ? cause : undefined })
   }
 }
 

@@ -1,7 +1,7 @@
 'use strict'
 // Transactions and locks of strong buckets.
 
-const { checkBytes } = require('./codec.js')
+const { checkBytes, finished } = require('./codec.js')
 const { invalid } = require('./errors.js')
 const { now, run } = require('./operations.js')
 const { checkNames, milliseconds } = require('./options.js')
@@ -31,7 +31,7 @@ class Transaction {
       const transaction = new Transaction(native, codec, signal)
       let result
       try {
-        result = await fn(transaction)
+        result = finished(await fn(transaction))
       } finally {
         transaction.#ended = true
       }
@@ -79,13 +79,18 @@ class Lock {
   release() {
     return run((id) => this.#native.release(id))
   }
+
+  /** JSON has no BigInt. */
+  toJSON() {
+    return { fence: this.fence.toString() }
+  }
 }
 
 /** Runs `fn` with a lock, then releases the lock. */
 async function releaseAfter(lock, fn) {
   let result
   try {
-    result = await fn(lock)
+    result = finished(await fn(lock))
   } catch (error) {
     // The error of `fn` says more than one of the release.
     await lock.release().catch(() => {})

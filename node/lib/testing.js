@@ -6,7 +6,7 @@ const { INTERNAL } = require('./bucket.js')
 const { shown, typeName } = require('./codec.js')
 const { invalid } = require('./errors.js')
 const { loop, run } = require('./operations.js')
-const { checkNames, milliseconds } = require('./options.js')
+const { checkNames, milliseconds, pathText } = require('./options.js')
 const { Node, asyncDispose, client } = require('./store.js')
 
 class TestCluster {
@@ -24,8 +24,8 @@ class TestCluster {
     const n = o.n ?? 3
     if (!Number.isInteger(size) || size < 1) throw invalid(`size must be a whole number, at least 1, not ${shown(size)}`)
     if (!Number.isInteger(n) || n < 1) throw invalid(`n must be a whole number, at least 1, not ${shown(n)}`)
-    if (o.path !== undefined && typeof o.path !== 'string') throw invalid(`path must be a string, not ${typeName(o.path)}`)
-    const start = (id) => loop.startCluster(id, size, n, o.path)
+    const path = o.path === undefined ? undefined : pathText(o.path)
+    const start = (id) => loop.startCluster(id, size, n, path)
     const take = (_, id) => new TestCluster(INTERNAL, loop.takeCluster(id))
     const cluster = await run(start, undefined, undefined, take)
     for (let i = 0; i < size; i++) cluster.#took(i)

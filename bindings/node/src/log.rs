@@ -45,3 +45,9 @@ pub(crate) fn log_to(
 pub(crate) fn log_end() {
     end_telling();
 }
+
+/// Hides the secrets in a message.
+#[napi]
+pub(crate) fn redact(message: String) -> String {
+    ringkeep_surface::redact(&message).into_owned()
+}
