@@ -35,6 +35,13 @@ class RingkeepCache(BaseCache):
             return False
         return True
 
+    def inc(self, key, delta=1):
+        # The ttl applies only if this creates the key.
+        return self._bucket.incr(key, delta, ttl=self._normalize_timeout(None))
+
+    def dec(self, key, delta=1):
+        return self.inc(key, -delta)
+
     def has(self, key):
         return key in self._bucket
 

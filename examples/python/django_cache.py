@@ -6,13 +6,14 @@ It uses the bucket `cache`, or the one in `"OPTIONS": {"BUCKET": "name"}`, and c
 `clear` deletes everything in this bucket.
 
 Values are pickled, as in Django's own backends: anyone who can write to the cluster can run code in its
-readers. The bucket is strong, so `add` is atomic: of several callers, only one stores its value.
+readers. The bucket is strong, so `add`, `incr` and `touch` are atomic.
 """
 
 import functools
 import os
 import pickle
 
+from asgiref.sync import sync_to_async
 from django.core.cache.backends.base import DEFAULT_TIMEOUT, BaseCache
 
 import ringkeep
@@ -61,11 +62,24 @@ class RingkeepCache(BaseCache):
             self._bucket.put(name, pickle.dumps(value), ttl=seconds or 0, **condition)
 
     def touch(self, key, timeout=DEFAULT_TIMEOUT, version=None):
-        value = self.get(key, self._missing_key, version)
-        found = value is not self._missing_key
-        if found:
-            self.set(key, value, timeout, version)
-        return found
+        seconds = self.default_timeout if timeout is DEFAULT_TIMEOUT else timeout
+        if seconds is not None and seconds <= 0:
+            return self.delete(key, version)
+        name = self.make_and_validate_key(key, version)
+        return self._bucket.update(name, lambda value: value, ttl=seconds or 0) is not None
+
+    def incr(self, key, delta=1, version=None):
+        def add(value):
+            if value is None:
+                raise ValueError(f"Key '{key}' not found")
+            return pickle.dumps(pickle.loads(value) + delta)
+
+        # Unlike the bucket's own `incr`, `update` can refuse a missing key. Both keep the expiry.
+        return pickle.loads(self._bucket.update(self.make_and_validate_key(key, version), add))
+
+    async def aincr(self, key, delta=1, version=None):
+        # Django's own version reads and then writes.
+        return await sync_to_async(self.incr)(key, delta, version)
 
     def delete(self, key, version=None):
         try:

@@ -3,10 +3,12 @@
 from __future__ import annotations
 
 import atexit
+import functools
 import logging
+import sys
 import threading
 
-from . import _ringkeep
+from . import _gevent, _ringkeep
 from ._types import LogLevel
 
 _LEVELS = {"error": logging.ERROR, "warn": logging.WARNING, "info": logging.INFO, "debug": logging.DEBUG}
@@ -42,7 +44,10 @@ def log_to(logger: logging.Logger | None, level: LogLevel = "info") -> None:
 
 
 def _tell(listener: _ringkeep.LogListener, logger: logging.Logger) -> None:
-    while (record := listener.take()) is not None:
+    # If gevent has patched `threading`, this is a greenlet. It must not block the others.
+    hub = _gevent.hub() if "gevent" in sys.modules else None
+    take = listener.take if hub is None else functools.partial(hub.threadpool.apply, listener.take)
+    while (record := take()) is not None:
         level, target, message = record
         part = target.replace("::", ".").removeprefix("ringkeep").lstrip(".")
         (logger.getChild(part) if part else logger).log(_LEVELS[level], "%s", message)

@@ -3,19 +3,22 @@
 from __future__ import annotations
 
 from collections.abc import ItemsView, Iterable, Iterator, MutableMapping, ValuesView
+from contextlib import suppress
 from typing import Any, TypeVar
 
 from ._ringkeep import Bucket
+from .errors import ConditionFailed, InvalidArgument
 
 _T = TypeVar("_T")
+_ABSENT: Any = object()
 
 
 class BucketMapping(MutableMapping[str, _T]):
     """A bucket as a `MutableMapping` with `str` keys, for code that expects a dict.
 
     It always shows the current data. `len` reads every key. `update` takes a dict, like `dict.update`.
-    Methods such as `setdefault` and `pop` are not atomic: they read and then write, and another writer may come
-    in between. Where that matters, use `Bucket.update` of a strong bucket.
+    In a strong bucket, `setdefault`, `pop`, `popitem` and `del` are atomic. In an eventual one they read and then
+    write, and another writer may come in between.
     """
 
     def __init__(self, bucket: Bucket[_T]) -> None:
@@ -29,10 +32,44 @@ class BucketMapping(MutableMapping[str, _T]):
         self._bucket[key] = value
 
     def __delitem__(self, key: str) -> None:
-        # A delete does not report whether the key existed.
-        if key not in self._bucket:
+        try:
+            self._bucket.delete(key, if_present=True)
+        except ConditionFailed:
+            raise KeyError(key) from None
+        except InvalidArgument:
+            # An eventual bucket has no conditions.
+            if key not in self._bucket:
+                raise KeyError(key) from None
+            del self._bucket[key]
+
+    def setdefault(self, key: str, default: Any = None, /) -> Any:
+        """Returns the value of a key. If it has none, stores the default and returns that."""
+        while (value := self._bucket.get(key, _ABSENT)) is _ABSENT:
+            try:
+                self._bucket.put(key, default, if_absent=True)
+            except ConditionFailed:
+                continue
+            except InvalidArgument:
+                # An eventual bucket has no conditions.
+                self._bucket.put(key, default)
+            return default
+        return value
+
+    def pop(self, key: str, default: Any = _ABSENT, /) -> Any:
+        """Removes a key and returns its value. Of several callers, only one gets it."""
+        while (entry := self._bucket.read(key)).siblings:
+            value = entry.value
+            try:
+                if entry.version is None:
+                    self._bucket.delete(key, context=entry.context)
+                else:
+                    self._bucket.delete(key, if_match=entry.version)
+            except ConditionFailed:
+                continue
+            return value
+        if default is _ABSENT:
             raise KeyError(key)
-        del self._bucket[key]
+        return default
 
     def __contains__(self, key: object) -> bool:
         return isinstance(key, str) and key in self._bucket
@@ -56,7 +93,11 @@ class BucketMapping(MutableMapping[str, _T]):
 
     def update(self, other: Any = (), /, **more: _T) -> None:
         """Stores several values."""
-        self._bucket.put_many(dict(other, **more))
+        if isinstance(other, Iterator):
+            # One by one, because the iterator may reuse its buffer for the next value.
+            super().update(other, **more)
+        else:
+            self._bucket.put_many(dict(other, **more))
 
     def popitem(self) -> tuple[str, _T]:
         """Removes a key and returns it with its value.
@@ -64,10 +105,11 @@ class BucketMapping(MutableMapping[str, _T]):
         Continues after the last removed key, to skip tombstones.
         """
         for start in (self._popped, ""):
-            for key, value in self._bucket.scan(start=start, limit=1):
-                self._popped = key.decode()
-                del self._bucket[key]
-                return self._popped, value
+            while found := list(self._bucket.scan(start=start, limit=1)):
+                key = self._popped = found[0][0].decode()
+                # Another caller may be faster.
+                with suppress(KeyError):
+                    return key, self.pop(key)
         raise KeyError("the bucket is empty")
 
     def copy(self) -> dict[str, _T]:

@@ -8,8 +8,8 @@ from collections.abc import Mapping, Sequence
 from datetime import timedelta
 from typing import Any
 
+from ._ringkeep import redact
 from .errors import InvalidArgument, IoError
-
 
 
 def node_settings(arguments: dict[str, Any], defaults: Mapping[str, Any] | None) -> tuple[str | None, str]:
@@ -75,9 +75,10 @@ def _from_config(config: Mapping[str, Any] | str | os.PathLike[str] | None) -> d
         with open(config, "rb") as file:
             return tomllib.load(file)
     except OSError as error:
-        raise IoError(f"config {os.fspath(config)}: {error.strerror}") from error
+        # Without the cause, which quotes the path even if that is a secret.
+        raise IoError(redact(f"config {os.fsdecode(config)}: {error.strerror}")) from None
     except ValueError as error:
-        raise InvalidArgument(f"config {os.fspath(config)}: {error}") from error
+        raise InvalidArgument(redact(f"config {os.fsdecode(config)}: {error}")) from None
     except TypeError as error:
         raise InvalidArgument(f"config is {type(config).__name__}, not a mapping or a path") from error
 

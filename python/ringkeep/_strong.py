@@ -7,6 +7,7 @@ from types import TracebackType
 from typing import Generic, Self, TypeVar
 
 from . import _ringkeep
+from ._callbacks import finished
 from ._pending import end
 from ._ringkeep import Pending
 from ._types import Key, Seconds
@@ -53,7 +54,7 @@ class Transaction(Generic[T]):
     async def _run(self, fn: Callable[[Self], Awaitable[R]], /) -> R:
         """Calls `fn` with this object, which accepts no more steps afterwards."""
         try:
-            return await fn(self)
+            return finished(await fn(self))
         finally:
             self._ended = True
 

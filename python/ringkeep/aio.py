@@ -3,6 +3,8 @@
 An operation that needs neither the network nor the disk completes in its first step, without a thread or a
 turn of the event loop. After 1 ms of such operations, the next one waits for a turn, so that timers and other
 tasks can run. Cancelling a task cancels the operation that it awaits.
+
+A coroutine copies its arguments in its first step. Do not change a `bytearray` before it has started.
 """
 
 from __future__ import annotations
@@ -15,8 +17,9 @@ from typing import Any, Generic, Literal, Self, TypeVar, Unpack, cast, overload
 from . import _ringkeep
 from ._admin import AioClusterAdmin as ClusterAdmin
 from ._admin import Explanation
+from ._callbacks import finished
 from ._pending import Opening, end
-from ._ringkeep import Context, Entry, Pending, Receipt
+from ._ringkeep import Context, Entry, Pending, Receipt, frozen_key
 from ._settings import client_options, node_settings, uris
 from ._strong import Lock, Transaction, commit, is_left
 from ._types import (
@@ -100,12 +103,13 @@ class Bucket(Generic[T]):
         `fn` may be async. If it returns None, the key is deleted. If it raises, nothing changes. For eventual
         buckets; strong ones have `update`.
         """
+        key = frozen_key(key)
         read = self._native.read_to_merge(key, **options)
         entry = await end(read) if isinstance(read, Pending) else read
         value = fn(entry.siblings)
         if isawaitable(value):
             value = await value
-        write = self._native.write_merged(key, entry, value, **options)
+        write = self._native.write_merged(key, entry, finished(value), **options)
         return await end(write) if isinstance(write, Pending) else write
 
     async def incr(
@@ -153,6 +157,7 @@ class Bucket(Generic[T]):
 
         `retry` repeats a failed call. If that has taken effect after all, this returns the present value.
         """
+        key = frozen_key(key)
 
         async def steps(transaction: Transaction[T]) -> T | None:
             value = fn(await transaction.get(key))
@@ -161,7 +166,7 @@ class Bucket(Generic[T]):
             if value is None:
                 transaction.delete(key)
             else:
-                transaction.put(key, value, ttl=ttl)
+                transaction.put(key, finished(value), ttl=ttl)
             # A transaction reads its own writes.
             return await transaction.get(key)
 
@@ -367,18 +372,18 @@ class Store(Bucket[bytes]):
     ) -> Bucket[bytes]: ...
     @overload
     def bucket(
-        self, name: str, *, codec: Literal["utf8"], resolve: Callable[[Sequence[bytes]], bytes] | None = None
+        self, name: str, *, codec: Literal["utf8"], resolve: Callable[[Sequence[str]], str] | None = None
     ) -> Bucket[str]: ...
     @overload
     def bucket(
-        self, name: str, *, codec: Literal["json"], resolve: Callable[[Sequence[bytes]], bytes] | None = None
+        self, name: str, *, codec: Literal["json"], resolve: Callable[[Sequence[Any]], Any] | None = None
     ) -> Bucket[Any]: ...
     def bucket(
         self,
         name: str,
         *,
         codec: Literal["bytes", "utf8", "json"] = "bytes",
-        resolve: Callable[[Sequence[bytes]], bytes] | None = None,
+        resolve: Callable[[Sequence[Any]], Any] | None = None,
     ) -> Bucket[Any]:
         """Returns a bucket by name. Operations fail if it does not exist.
 

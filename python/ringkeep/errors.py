@@ -94,13 +94,13 @@ class Conflict(Error):
     """The key has several live values (siblings). Use `merge`, or read, merge and put with the context.
 
     - `key`: the key.
-    - `siblings`: the live values.
+    - `siblings`: the live values, decoded as for `ConditionFailed.value`.
     - `context`: the context for the put of the merged value.
     """
 
     code = "CONFLICT"
     key: bytes
-    siblings: Sequence[bytes]
+    siblings: Sequence[Any]
     context: Context
 
 
@@ -110,13 +110,14 @@ class ConditionFailed(Error):
     Locks raise this if another process holds the lock, or if this process has lost it.
 
     - `key`: the key, or empty if a lock was lost.
-    - `value`: the present value, or None if there is none.
+    - `value`: the present value, or None if there is none. The codec of the bucket decodes it; a value that does
+      not fit the codec stays `bytes`.
     - `version`: the version of the present value.
     """
 
     code = "CONDITION_FAILED"
     key: bytes = b""
-    value: bytes | None = None
+    value: Any = None
     version: int | None = None
 
 

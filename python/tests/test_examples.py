@@ -2,9 +2,11 @@
 
 from __future__ import annotations
 
+import asyncio
 import sys
 import threading
 from collections.abc import Iterator
+from concurrent.futures import ThreadPoolExecutor
 from pathlib import Path
 from typing import Any
 
@@ -69,6 +71,35 @@ def test_threads_of_django_share_a_client(cache: Any) -> None:
     for thread in threads:
         thread.join()
     assert seen == ["v"] * 4 and sys.modules["django_cache"].client.cache_info().misses == 1
+
+
+def test_django_counts_every_increment_and_keeps_the_expiry(cache: Any, address: str) -> None:
+    class Racing(int):
+        """Lets another caller increment between the first read and its write."""
+
+        def __radd__(self, value: int) -> int:
+            if value == 0:
+                cache.incr("hits", 10)
+            return value + 1
+
+    for incr in [cache.incr, lambda *arguments: asyncio.run(cache.aincr(*arguments))]:
+        cache.set("hits", 0, 600)
+        with ringkeep.connect(address) as db:
+            before = db.bucket("cache").read(cache.make_key("hits")).expires
+            assert incr("hits", Racing()) == 11
+            assert db.bucket("cache").read(cache.make_key("hits")).expires == before
+    with pytest.raises(ValueError, match="not found"):
+        cache.incr("absent")
+
+
+def test_cachelib_counts_every_increment_and_keeps_the_expiry(db: ringkeep.Node) -> None:
+    from cachelib_cache import RingkeepCache  # type: ignore[import-not-found]
+
+    cache = RingkeepCache(db.bucket("default", codec="json"))
+    cache.set("hits", 0, timeout=0)
+    with ThreadPoolExecutor(8) as pool:
+        assert sorted(pool.map(cache.inc, ["hits"] * 200)) == list(range(1, 201))
+    assert cache.dec("hits") == 199 and db.read("hits").expires == (None,)
 
 
 def test_cachelib_keeps_its_cache_in_a_ring(db: ringkeep.Node) -> None:

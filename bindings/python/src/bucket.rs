@@ -5,6 +5,7 @@ use pyo3::prelude::*;
 use pyo3::types::{PyBool, PyDict};
 use pyo3::{PyTraverseError, PyVisit};
 
+use crate::buffers::frozen_key;
 use crate::call;
 use crate::keyspace::{Keyspace, item};
 use crate::many;
@@ -88,10 +89,10 @@ impl Bucket {
     /// `update`.
     #[pyo3(signature = (key, r#fn, /, **options))]
     fn merge(&self, key: &Object<'_>, r#fn: &Object<'_>, options: Option<&Named<'_>>) -> PyResult<Py<PyAny>> {
-        let py = key.py();
+        let (py, key) = (key.py(), &frozen_key(key)?);
         let entry = self.0.read_to_merge(key, options)?.now(py)?;
         let entry = entry.bind(py).cast()?;
-        let value = r#fn.call1((entry.as_any().getattr("siblings")?,))?;
+        let value = call::callback(r#fn, entry.as_any().getattr("siblings")?)?;
         self.0.write_merged(key, entry, &value, options)?.now(py)
     }
 
@@ -140,7 +141,7 @@ impl Bucket {
         timeout: Option<&Object<'_>>,
         retry: Option<&Object<'_>>,
     ) -> PyResult<Py<PyAny>> {
-        let py = key.py();
+        let (py, key) = (key.py(), &frozen_key(key)?);
         let steps = self.0.begin(py, timeout)?;
         if let Some(request) = retry
             && !call::wait(py, steps.retry(request)?)?
@@ -149,7 +150,7 @@ impl Bucket {
         }
         loop {
             let before = steps.get(key, None)?.now(py)?;
-            let value = r#fn.call1((before,))?;
+            let value = call::callback(r#fn, before)?;
             if value.is_none() {
                 steps.delete(key)?;
             } else {

@@ -30,6 +30,13 @@ pub(crate) fn bytes_of(object: &Bound<'_, PyAny>, what: &str) -> PyResult<Bytes>
     Ok(Bytes::copy_from_slice(bytes.cast::<PyBytes>()?.as_bytes()))
 }
 
+/// Copies a key that a call uses several times. The caller may change a `bytearray` in between.
+#[pyfunction]
+#[pyo3(signature = (key, /))]
+pub(crate) fn frozen_key<'py>(key: &Bound<'py, PyAny>) -> PyResult<Bound<'py, PyAny>> {
+    Ok(PyBytes::new(key.py(), &bytes_of(key, "key")?).into_any())
+}
+
 /// The value type of a bucket handle.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub(crate) enum Codec {

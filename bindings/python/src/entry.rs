@@ -5,7 +5,7 @@ use std::hash::{DefaultHasher, Hash, Hasher};
 use bytes::Bytes;
 use pyo3::prelude::*;
 use pyo3::sync::PyOnceLock;
-use pyo3::types::{PyBytes, PyDateTime, PyList, PyTuple, PyType, PyTzInfo};
+use pyo3::types::{PyBytes, PyDateTime, PyTuple, PyType, PyTzInfo};
 use pyo3::{PyTraverseError, PyVisit};
 use ringkeep_surface::{TimeLimit, Version};
 
@@ -107,10 +107,7 @@ impl Entry {
     /// The live values, oldest first. Empty if the key is absent.
     #[getter]
     fn siblings<'py>(&self, py: Python<'py>) -> PyResult<Bound<'py, PyTuple>> {
-        let codec = self.keyspace.codec;
-        let values: PyResult<Vec<_>> =
-            self.entry.siblings().iter().map(|value| codec.decode(py, &value.bytes)).collect();
-        PyTuple::new(py, values?)
+        PyTuple::new(py, self.keyspace.siblings(py, &self.entry)?)
     }
 
     /// Pass it to `put` or `delete` to replace all siblings of this entry.
@@ -153,14 +150,6 @@ impl Entry {
     fn __traverse__(&self, visit: PyVisit<'_>) -> Result<(), PyTraverseError> {
         visit.call(&self.keyspace.resolve)
     }
-}
-
-/// The raw values of an entry as a list, the argument of a `resolve` function.
-pub(crate) fn raw_siblings<'py>(
-    py: Python<'py>,
-    entry: &ringkeep_surface::Entry,
-) -> PyResult<Bound<'py, PyList>> {
-    PyList::new(py, entry.siblings().iter().map(|value| PyBytes::new(py, &value.bytes)))
 }
 
 /// Converts Unix milliseconds to a UTC datetime, limited to the last one that Python supports.

@@ -3,16 +3,29 @@
 
 use pyo3::prelude::*;
 use pyo3::sync::PyOnceLock;
-use pyo3::types::{PyBytes, PyDict, PyList};
+use pyo3::types::{PyBytes, PyDict, PyList, PyString};
 use ringkeep_surface::{Detail, Error};
 
+use crate::buffers::Codec;
 use crate::entry::Context;
 
 static MAKE: PyOnceLock<Py<PyAny>> = PyOnceLock::new();
 
 /// Converts an error to an exception.
 pub(crate) fn raise(py: Python<'_>, error: &Error) -> PyErr {
-    instance(py, error).map_or_else(|failed| failed, PyErr::from_value)
+    raise_decoded(py, error, Codec::Bytes)
+}
+
+/// Like `raise`, for an error that may contain values of a bucket with a codec.
+pub(crate) fn raise_decoded(py: Python<'_>, error: &Error, codec: Codec) -> PyErr {
+    instance(py, error, codec).map_or_else(|failed| failed, PyErr::from_value)
+}
+
+/// Hides the secrets in a message.
+#[pyfunction]
+#[pyo3(signature = (message, /))]
+pub(crate) fn redact(message: &Bound<'_, PyString>) -> String {
+    ringkeep_surface::redact(&message.to_string_lossy()).into_owned()
 }
 
 /// Creates the exception for an invalid argument.
@@ -28,7 +41,9 @@ pub(crate) fn invalid_from(py: Python<'_>, message: impl Into<String>, cause: Py
 }
 
 /// Creates the exception object without raising it.
-pub(crate) fn instance<'py>(py: Python<'py>, error: &Error) -> PyResult<Bound<'py, PyAny>> {
+pub(crate) fn instance<'py>(py: Python<'py>, error: &Error, codec: Codec) -> PyResult<Bound<'py, PyAny>> {
+    // A value that does not fit the codec must not hide the error.
+    let decode = |value: &[u8]| codec.decode(py, value).or_else(|_| Codec::Bytes.decode(py, value));
     let fields = PyDict::new(py);
     if error.maybe_applied() {
         fields.set_item("maybe_applied", true)?;
@@ -46,20 +61,21 @@ pub(crate) fn instance<'py>(py: Python<'py>, error: &Error) -> PyResult<Bound<'p
         Detail::TooManySiblings { limit } => fields.set_item("limit", limit)?,
         Detail::Conflict { key, siblings, context } => {
             fields.set_item("key", PyBytes::new(py, key))?;
-            fields.set_item("siblings", PyList::new(py, siblings.iter().map(|s| PyBytes::new(py, s)))?)?;
+            let siblings = siblings.iter().map(|value| decode(value)).collect::<PyResult<Vec<_>>>()?;
+            fields.set_item("siblings", PyList::new(py, siblings)?)?;
             fields.set_item("context", Context::from_token(context.clone()))?;
         }
         Detail::ConditionFailed { key, found } => {
             fields.set_item("key", PyBytes::new(py, key))?;
             if let Some((value, version)) = found {
-                fields.set_item("value", PyBytes::new(py, value))?;
+                fields.set_item("value", decode(value)?)?;
                 fields.set_item("version", version)?;
             }
         }
         Detail::Partial { errors } => {
             let by_key = PyDict::new(py);
             for (key, error) in errors {
-                by_key.set_item(PyBytes::new(py, key), instance(py, error)?)?;
+                by_key.set_item(PyBytes::new(py, key), instance(py, error, codec)?)?;
             }
             fields.set_item("errors", by_key)?;
         }

@@ -5,13 +5,13 @@ use bytes::Bytes;
 use pyo3::exceptions::PyKeyError;
 use pyo3::prelude::*;
 use pyo3::sync::PyOnceLock;
-use pyo3::types::{PyBytes, PyDict, PyString, PyTuple};
+use pyo3::types::{PyBytes, PyDict, PyList, PyString, PyTuple};
 use ringkeep_surface::{BucketHandle, LockHandle, Op, Result, ScanHandle, TimeLimit};
 
 use crate::buffers::{Codec, bytes_of};
-use crate::call::Call;
-use crate::entry::{Entry, Receipt, raw_siblings};
-use crate::errors::{invalid, raise};
+use crate::call::{Call, callback};
+use crate::entry::{Entry, Receipt};
+use crate::errors::{invalid, raise, raise_decoded};
 use crate::many::{self, Puts};
 use crate::options::{lock_options, read_options, scan_options, step_options, timeout, whole, write_options};
 use crate::strong::Steps;
@@ -55,15 +55,20 @@ impl Keyspace {
         if let Some(resolve) = &self.resolve
             && entry.conflicted()
         {
-            return self.resolved(py, resolve, raw_siblings(py, entry)?.into_any()).map(Some);
+            let value = callback(resolve.bind(py), PyList::new(py, self.siblings(py, entry)?)?)?;
+            return Ok(Some(self.codec.stored(&value, &self.codec.encode(&value)?)));
         }
-        let value = entry.value().map_err(|error| raise(py, &error))?;
+        let value = entry.value().map_err(|error| raise_decoded(py, &error, self.codec))?;
         value.map(|value| self.codec.decode(py, &value.bytes)).transpose()
     }
 
-    fn resolved(&self, py: Python<'_>, resolve: &Py<PyAny>, siblings: Object<'_>) -> PyResult<Py<PyAny>> {
-        let value = resolve.call1(py, (siblings,))?;
-        self.codec.decode(py, &bytes_of(value.bind(py), "resolved value")?)
+    /// Decodes all live values of a key.
+    pub(crate) fn siblings(
+        &self,
+        py: Python<'_>,
+        entry: &ringkeep_surface::Entry,
+    ) -> PyResult<Vec<Py<PyAny>>> {
+        entry.siblings().iter().map(|value| self.codec.decode(py, &value.bytes)).collect()
     }
 
     pub(crate) fn get(
@@ -73,7 +78,7 @@ impl Keyspace {
         options: Options<'_, '_>,
     ) -> PyResult<Call<Found, impl Finish<Found> + use<>>> {
         let op = self.handle.get(bytes_of(key, "key")?, read_options(options)?);
-        Ok(Call::new(op, to_value(self.codec, default)))
+        Ok(Call::new(op, to_value(self.codec, default)).with_codec(self.codec))
     }
 
     /// `get` for handles with a `resolve` function, which needs all siblings.
@@ -118,7 +123,8 @@ impl Keyspace {
         options: Options<'_, '_>,
     ) -> PyResult<Call<ringkeep_surface::Receipt, impl Finish<ringkeep_surface::Receipt> + use<>>> {
         let (key, value) = (bytes_of(key, "key")?, self.codec.encode(value)?);
-        Ok(Call::new(self.handle.put(key, value, write_options(options, context)?), to_receipt))
+        let op = self.handle.put(key, value, write_options(options, context)?);
+        Ok(Call::new(op, to_receipt).with_codec(self.codec))
     }
 
     pub(crate) fn delete(
@@ -128,7 +134,7 @@ impl Keyspace {
         options: Options<'_, '_>,
     ) -> PyResult<Call<ringkeep_surface::Receipt, impl Finish<ringkeep_surface::Receipt> + use<>>> {
         let op = self.handle.delete(bytes_of(key, "key")?, write_options(options, context)?);
-        Ok(Call::new(op, to_receipt))
+        Ok(Call::new(op, to_receipt).with_codec(self.codec))
     }
 
     /// First half of `merge`: reads all siblings with the options of the write.
@@ -219,7 +225,9 @@ impl Keyspace {
         let op = self.handle.get_many(keys.bytes().collect(), read_options(options)?);
         let codec = self.codec;
         Ok(Call::new(op, move |py, found| {
-            keys.dict(py, found, |value: Found| value.map(|value| codec.decode(py, &value)).transpose())
+            keys.dict(py, found, codec, |value: Found| {
+                value.map(|value| codec.decode(py, &value)).transpose()
+            })
         }))
     }
 
@@ -233,7 +241,9 @@ impl Keyspace {
         let keyspace = self.share(keys.py());
         let keys = many::keys(keys)?;
         let op = self.handle.read_many(keys.bytes().collect(), read_options(options)?);
-        Ok(Call::new(op, move |py, found| keys.dict(py, found, |entry| keyspace.shown(py, &entry))))
+        Ok(Call::new(op, move |py, found| {
+            keys.dict(py, found, keyspace.codec, |entry| keyspace.shown(py, &entry))
+        }))
     }
 
     /// Begins to store any number of values.

@@ -1,8 +1,8 @@
 //! The native module of the Python package. It only converts between Python objects and `ringkeep-surface`.
 //!
 //! The first poll of an operation never blocks and runs with the GIL held. If the operation is still pending,
-//! the sync API releases the GIL and waits; the asyncio API creates a future. No thread of Ringkeep ever
-//! acquires the GIL.
+//! the sync API releases the GIL and waits, or yields to gevent; the asyncio API creates a future. No thread
+//! of Ringkeep ever acquires the GIL.
 //!
 //! Python without a GIL needs a build of its own. There, "holding the GIL" means that the thread is attached to
 //! the interpreter. A fork waits until no thread runs attached, so the same rules apply.
@@ -17,6 +17,7 @@ mod entry;
 mod errors;
 mod exit;
 mod fork;
+mod gevent;
 mod job;
 mod keyspace;
 mod log;
@@ -40,7 +41,13 @@ mod _ringkeep {
     #[pymodule_export]
     use crate::bucket::Bucket;
     #[pymodule_export]
+    use crate::buffers::frozen_key;
+    #[pymodule_export]
     use crate::entry::{Context, Entry, Receipt};
+    #[pymodule_export]
+    use crate::errors::redact;
+    #[pymodule_export]
+    use crate::gevent::Completions;
     #[pymodule_export]
     use crate::job::{AsyncJob, Job};
     #[pymodule_export]

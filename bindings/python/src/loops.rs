@@ -201,16 +201,14 @@ impl Pending {
 pub(crate) fn begin<T, F>(py: Python<'_>, loops: &Loops, op: Op<T>, finish: F) -> PyResult<Py<PyAny>>
 where
     T: Send + 'static,
-    F: FnOnce(Python<'_>, T) -> PyResult<Py<PyAny>> + Send + 'static,
+    F: FnOnce(Python<'_>, Result<T>) -> PyResult<Py<PyAny>> + Send + 'static,
 {
     let event_loop = running_loop(py)?;
     let queue = loops.queue(&event_loop)?;
     let future = event_loop.call_method0(intern!(py, "create_future"))?.unbind();
     let waiter = future.clone_ref(py);
     let done = move |result: Result<T>| {
-        Python::attach(|py| {
-            settle(py, &waiter, || finish(py, result.map_err(|error| raise(py, &error))?));
-        });
+        Python::attach(|py| settle(py, &waiter, || finish(py, result)));
     };
     let ticket = op.start_queued_elsewhere(&queue, done);
     Ok(Py::new(py, Pending { future, ticket })?.into_any())

@@ -97,7 +97,7 @@ impl Puts {
         &mut self,
         last: bool,
     ) -> Call<Vec<Result<Receipt>>, impl Finish<Vec<Result<Receipt>>> + use<>> {
-        let (batch, ended) = (take(&mut self.batch), Arc::clone(&self.ended));
+        let (batch, ended, codec) = (take(&mut self.batch), Arc::clone(&self.ended), self.codec);
         self.bytes = 0;
         let keys: Vec<Bytes> = batch.iter().map(|(key, _)| key.clone()).collect();
         let op = match self.limit.left() {
@@ -113,7 +113,7 @@ impl Puts {
                 return Ok(py.None());
             }
             let applied = ended.stored || ended.failed.iter().any(|(_, error)| error.maybe_applied());
-            Err(partial(py, &ended.failed, applied, None)?)
+            Err(partial(py, &ended.failed, codec, applied, None)?)
         })
     }
 }
@@ -128,6 +128,7 @@ impl Keys {
         self,
         py: Python<'_>,
         found: Vec<Result<T>>,
+        codec: Codec,
         decode: impl Fn(T) -> PyResult<Option<Py<PyAny>>>,
     ) -> PyResult<Py<PyAny>> {
         let values = PyDict::new(py);
@@ -144,7 +145,7 @@ impl Keys {
         }
         match failed.first() {
             None => Ok(values.into_any().unbind()),
-            Some(_) => Err(partial(py, &failed, false, Some(&values))?),
+            Some(_) => Err(partial(py, &failed, codec, false, Some(&values))?),
         }
     }
 }
@@ -152,12 +153,13 @@ impl Keys {
 fn partial(
     py: Python<'_>,
     failed: &[(Bytes, Error)],
+    codec: Codec,
     maybe_applied: bool,
     values: Option<&Bound<'_, PyDict>>,
 ) -> PyResult<PyErr> {
     let errors = PyDict::new(py);
     for (key, error) in failed {
-        errors.set_item(PyBytes::new(py, key), instance(py, error)?)?;
+        errors.set_item(PyBytes::new(py, key), instance(py, error, codec)?)?;
     }
     let fields = PyDict::new(py);
     fields.set_item("errors", errors)?;

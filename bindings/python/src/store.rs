@@ -72,7 +72,8 @@ impl Store {
     /// Returns a bucket by name. Operations fail if it does not exist.
     ///
     /// `codec` converts values: `json` to and from JSON, `utf8` to and from `str`. All operations use it, also
-    /// `update`, `transaction` and `incr`. Keys are not converted, so scans return them as `bytes`.
+    /// `update`, `transaction`, `resolve` and the values in errors. Keys are not converted, so scans return them
+    /// as `bytes`.
     ///
     /// `resolve` selects a value from several live siblings, so they also fail if the bucket is strong.
     #[pyo3(

@@ -9,7 +9,7 @@ use pyo3::prelude::*;
 use ringkeep_surface::{LockHandle, Op, TransactionHandle};
 
 use crate::buffers::{Codec, bytes_of};
-use crate::call::{Call, to_none, wait};
+use crate::call::{Call, callback, to_none, wait};
 use crate::errors::{invalid, raise};
 use crate::keyspace::{Finish, item, to_value};
 use crate::loops::Loops;
@@ -63,7 +63,7 @@ impl Transaction {
     pub(crate) fn run<'py>(steps: &Steps, function: &Object<'py>) -> PyResult<Object<'py>> {
         let run = Self { steps: steps.clone(), ended: AtomicBool::new(false) };
         let run = Py::new(function.py(), run)?;
-        let result = function.call1((&run,));
+        let result = callback(function, &run);
         run.get().ended.store(true, Ordering::Relaxed);
         result
     }
