@@ -16,7 +16,7 @@ def finished(result: T, /) -> T:
         # Otherwise Python also warns that it was never awaited.
         result.close()
     if isinstance(result, Awaitable):
-        remedy = "which nobody awaits here: use a plain function, or await it in ringkeep.aio"
+        remedy = "but nobody awaits it here: use a plain function, or await it in ringkeep.aio"
     else:
-        remedy = "whose steps would never run: use a plain function"
+        remedy = "but its steps would never run: use a plain function"
     raise TypeError(f"the function returned an object of type {type(result).__name__}, {remedy}")
