@@ -126,7 +126,8 @@ fn a_command_that_ignores_the_loss_of_its_lock_is_killed() {
     let node = Serving::start(&["--create"]);
     let holder = Holder::start(&node, &["--ttl", "3s"], STUBBORN);
     node.run(&["delete", "report"]).ok();
-    assert_eq!(holder.end().code, 3);
+    let ended = holder.end();
+    assert_eq!((ended.code, ended.out.as_str()), (3, ""));
 }
 
 #[test]
