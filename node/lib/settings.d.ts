@@ -30,7 +30,8 @@ export interface LimitSettings {
   clock_skew_ms?: number | undefined
   record_age_ms?: number | undefined
   client_requests?: number | undefined
-  client_request_bytes?: number | undefined
+  reader_bytes?: number | undefined
+  writer_bytes?: number | undefined
   requests_in_flight?: number | undefined
   peer_bytes_in_flight?: number | undefined
   frame_bytes?: number | undefined

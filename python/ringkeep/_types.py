@@ -118,7 +118,8 @@ class LimitSettings(TypedDict, total=False):
     clock_skew_ms: int
     record_age_ms: int
     client_requests: int
-    client_request_bytes: int
+    reader_bytes: int
+    writer_bytes: int
     requests_in_flight: int
     peer_bytes_in_flight: int
     frame_bytes: int

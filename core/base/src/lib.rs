@@ -1,6 +1,7 @@
 //! Foundation of all other crates: errors, settings, ids, the hybrid logical clock, and the environment that
 //! provides time, randomness and tasks. Nothing here depends on the ring or on replicas.
 
+pub mod account;
 pub mod draft;
 pub mod env;
 pub mod error;

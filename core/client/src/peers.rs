@@ -12,6 +12,7 @@ use tokio::sync::oneshot;
 
 use super::circuit::{Circuit, USUAL};
 use super::pool::{NoMember, Pool, closed};
+use ringkeep_base::account::Scope;
 use ringkeep_base::env::{Deadline, Env};
 use ringkeep_base::error::{Error, ErrorKind, Result};
 use ringkeep_base::ids::{Epoch, NodeNumber};
@@ -251,9 +252,11 @@ impl Peers {
         };
         let done = self.watched(node, circuit, &request, done);
         let meant = if self.relay.is_some() { None } else { Some(node) };
+        // A new connection calls back on another task.
+        let scope = Scope::current();
         self.pool.connect(&address, deadline, move |connected| {
             match connected.and_then(|connection| checked(connection, meant)) {
-                Ok(connection) => connection.submit(&request, deadline, done),
+                Ok(connection) => Scope::enter(scope, || connection.submit(&request, deadline, done)),
                 Err(error) => done(Err(error)),
             }
         });

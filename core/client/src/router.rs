@@ -9,6 +9,7 @@ use super::peers::Peers;
 use super::request::{KeyRequest, KeyTarget};
 use super::source::{TopologySource, current};
 use super::transactions::{Session, goes_elsewhere};
+use ringkeep_base::account;
 use ringkeep_base::env::Deadline;
 use ringkeep_base::error::{Error, ErrorKind, Result};
 use ringkeep_base::ids::{BucketId, Epoch, NodeNumber};
@@ -158,6 +159,8 @@ impl Router {
         match (failures.newer.take(), std::mem::take(&mut failures.refusals)) {
             (Some(epoch), _) => self.source.refresh(epoch, deadline).await?,
             (None, 1..) => {
+                // If the account of a client lacks room, the operation waits in its queue instead.
+                account::check_room()?;
                 // An overload applies nothing and passes. Retry until the deadline; this uses up no round.
                 self.env.sleep(self.jittered(backoff.pause).min(deadline.remaining())).await;
                 backoff.pause = (backoff.pause * 2).min(OVERLOAD_PAUSE_MAX);

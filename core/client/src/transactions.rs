@@ -12,6 +12,7 @@ use super::request::Caller;
 use super::retry;
 use super::router::{REFUSALS_MAX, Router, behind, gone, timeout_ms, unexpected, unreachable_member};
 use super::source::current;
+use ringkeep_base::account;
 use ringkeep_base::env::{BoxFuture, Deadline};
 use ringkeep_base::error::{Error, ErrorKind, Result};
 use ringkeep_base::ids::{Actor, BucketId, Dot, Epoch, NodeNumber, PartitionId, Time, TraceId};
@@ -357,6 +358,8 @@ impl Router {
         pause: &mut Duration,
         rounds: &mut u32,
     ) -> Result<()> {
+        // If the account of a client lacks room, the operation waits in its queue instead.
+        account::check_room()?;
         let newer = failures.newer.take().filter(|newer| *newer > known);
         // An overload applies nothing and passes, so it uses up no round.
         let overloaded = std::mem::take(&mut failures.refusals) > 0 && newer.is_none();

@@ -11,6 +11,7 @@ use super::quorum::Requirement;
 use super::read_repair::Merged;
 use super::tally::{Count, Progress, Tally};
 use super::{Coordinator, KeyReplicas, refusal, reported_epoch};
+use ringkeep_base::account;
 use ringkeep_base::env::Deadline;
 use ringkeep_base::error::{Error, ErrorKind, Result};
 use ringkeep_base::ids::{Epoch, NodeNumber, Time};
@@ -156,6 +157,7 @@ impl Coordinator {
                 self.replica.read(replicas.copy, request.bucket, &request.key)?
             }
         };
+        account::hold(found.as_ref().map_or(0, Bytes::len))?;
         if let Some(lsn) = self.replica.unsynced(request.bucket, &request.key) {
             Box::pin(self.until_synced(lsn, self.is_alone(replicas), request.deadline)).await?;
         }

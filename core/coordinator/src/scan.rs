@@ -13,6 +13,7 @@ use super::get::is_disk_failure;
 use super::quorum::Requirement;
 use super::tally::{Count, Coverage};
 use super::{Coordinator, KeyReplicas, no_such_bucket};
+use ringkeep_base::account;
 use ringkeep_base::error::{Error, ErrorKind, Result};
 use ringkeep_base::ids::{BucketId, Epoch, NodeNumber};
 use ringkeep_base::planted::{self, Bug};
@@ -83,7 +84,7 @@ impl Coordinator {
         let mut lists = Lists::new();
         if !self.may_lack_writes(request.bucket) {
             let alone = topology.members.len() == 1;
-            match self.list_here(listing, alone).await {
+            match self.list_here(listing, topology).await {
                 Ok(list) => {
                     lists.insert(self.me(), list);
                     coverage.answered(self.me());
@@ -149,11 +150,11 @@ impl Coordinator {
         Ok(())
     }
 
-    async fn list_here(&self, request: &ScanRequest, alone: bool) -> Result<Listed> {
-        let query = query(request);
+    async fn list_here(&self, request: &ScanRequest, topology: &Topology) -> Result<Listed> {
+        let query = query(request, list_bytes(topology));
         let page = self.replica.page_in_pieces(&query).await?;
         if let Some(lsn) = self.replica.all_unsynced() {
-            self.until_synced(lsn, alone, request.deadline).await?;
+            self.until_synced(lsn, topology.members.len() == 1, request.deadline).await?;
         }
         let items = page.items.into_iter().map(|item| (item.key, item.record)).collect();
         Ok(Listed { items, more: page.more })
@@ -203,7 +204,7 @@ impl Coordinator {
             end: request.end.clone(),
             prefix: request.prefix.clone(),
             items_max: request.items_max,
-            bytes_max: PAGE_BYTES_MAX,
+            bytes_max: list_bytes(topology),
             records: true,
             sloppy: request.sloppy,
             counts: false,
@@ -228,8 +229,13 @@ fn changing() -> Error {
     Error::new(ErrorKind::Timeout, "the deadline passed while the owners were changing")
 }
 
+/// Most bytes of one member's list.
+fn list_bytes(topology: &Topology) -> u32 {
+    account::page_bytes(PAGE_BYTES_MAX, topology.members.len())
+}
+
 /// The range to list in this node's copies.
-fn query(request: &ScanRequest) -> PageQuery {
+fn query(request: &ScanRequest, bytes_max: u32) -> PageQuery {
     PageQuery {
         copies: if request.sloppy { CopySet::All } else { CopySet::Owned },
         bucket: Some(request.bucket),
@@ -238,7 +244,7 @@ fn query(request: &ScanRequest) -> PageQuery {
         prefix: request.prefix.clone(),
         end: request.end.clone(),
         items_max: request.items_max as usize,
-        bytes_max: PAGE_BYTES_MAX as usize,
+        bytes_max: bytes_max as usize,
     }
 }
 

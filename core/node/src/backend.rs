@@ -8,11 +8,13 @@ use bytes::Bytes;
 use super::NodeCore;
 use super::administration::THIS_PROCESS;
 use super::health::Operation;
+use ringkeep_base::account::{self, ITEM_BYTES, Scope};
 use ringkeep_base::env::{BoxFuture, Deadline, Env};
 use ringkeep_base::error::{Error, ErrorKind, Result};
 use ringkeep_base::ids::{Epoch, Time};
 use ringkeep_base::planted::{self, Bug};
 use ringkeep_base::settings::Settings;
+use ringkeep_causality::{Payload, Record};
 use ringkeep_client::{
     AdminOperation, EventsPage, EventsRequest, ExplainRequest, Explanation, JobId, JobWatch, ReadRequest,
     ScanRequest, ScannedPage, TopologySource, TransactRequest, Transacted, WriteRequest, Written, cancel_job,
@@ -20,6 +22,7 @@ use ringkeep_client::{
 };
 use ringkeep_ring::Topology;
 use ringkeep_store::{Backend, Status};
+use ringkeep_wire::strong::Outcome;
 
 /// Polling interval of `ready`.
 const READY_INTERVAL: Duration = Duration::from_millis(20);
@@ -70,8 +73,9 @@ impl Backend for NodeCore {
     fn read(self: Arc<Self>, request: ReadRequest) -> BoxFuture<'static, Result<(Option<Bytes>, Time)>> {
         Box::pin(async move {
             let _guard = self.gate.enter()?;
-            let read = self.read_anywhere(&request, false).await;
-            let (record, now) = self.latencies.record(Operation::Read, request.deadline, read)?;
+            let read = account::attempt(request.deadline, || self.read_anywhere(&request, false)).await;
+            let (mut record, now) = self.latencies.record(Operation::Read, request.deadline, read)?;
+            record.iter_mut().for_each(|record| account::keep(record.len(), record));
             Ok((record, self.clock.trusted(now)))
         })
     }
@@ -79,7 +83,8 @@ impl Backend for NodeCore {
     fn write(self: Arc<Self>, request: WriteRequest) -> BoxFuture<'static, Result<Written>> {
         Box::pin(async move {
             let _guard = self.gate.enter()?;
-            let refusal = match self.write_anywhere(&request, false).await {
+            let write = || self.write_anywhere(&request, false);
+            let refusal = match account::attempt(request.deadline, write).await {
                 Err(error) if is_own_disk(&error) && !planted::is(Bug::FullDiskRefuses) => error,
                 ended => return self.latencies.record(Operation::of(&request), request.deadline, ended),
             };
@@ -91,7 +96,8 @@ impl Backend for NodeCore {
     fn transact(self: Arc<Self>, request: TransactRequest) -> BoxFuture<'static, Result<Transacted>> {
         Box::pin(async move {
             let _guard = self.gate.enter()?;
-            let ended = self.transact_anywhere(&request).await;
+            let mut ended = account::attempt(request.deadline, || self.transact_anywhere(&request)).await;
+            ended.iter_mut().for_each(|done| keep_outcome(&mut done.outcome));
             if request.steps.is_empty() {
                 // An empty transaction only finds the leader, so it is not measured.
                 return ended;
@@ -103,11 +109,11 @@ impl Backend for NodeCore {
     fn scan(self: Arc<Self>, request: ScanRequest) -> BoxFuture<'static, Result<ScannedPage>> {
         Box::pin(async move {
             let _guard = self.gate.enter()?;
-            let scanned = match self.topology.is_strong(request.bucket) {
-                _ if self.topology.is_outdated() => self.router.scan(&request).await,
-                true => self.scan_strong(&request).await,
-                false => self.serving()?.coordinator.scan(&request).await,
+            let mut scanned = match self.topology.is_outdated() {
+                true => account::attempt(request.deadline, || self.router.scan(&request)).await,
+                false => account::attempt(request.deadline, || self.scan_here(&request)).await,
             };
+            scanned.iter_mut().for_each(keep_page);
             self.latencies.record(Operation::Scan, request.deadline, scanned)
         })
     }
@@ -161,7 +167,7 @@ impl Backend for NodeCore {
     fn explain(self: Arc<Self>, request: ExplainRequest) -> BoxFuture<'static, Result<Explanation>> {
         Box::pin(async move {
             let _guard = self.gate.enter()?;
-            self.explain_now(&request).await
+            account::attempt(request.deadline, || self.explain_now(&request)).await
         })
     }
 
@@ -184,6 +190,36 @@ impl Backend for NodeCore {
     fn abandon(&self) {
         self.gate.close();
         self.env.stop();
+    }
+}
+
+/// Charges the values of an outcome for as long as they exist, if the caller serves a client.
+fn keep_outcome(outcome: &mut Outcome) {
+    let results = match outcome {
+        Outcome::Done { results, .. } => results.as_mut_slice(),
+        Outcome::Refused { found, .. } => std::slice::from_mut(found),
+        Outcome::Forgotten { .. } | Outcome::Unknown => &mut [],
+    };
+    results.iter_mut().flatten().for_each(|found| account::keep(found.value.len(), &mut found.value));
+}
+
+/// Charges a page until its last key is dropped, if the caller serves a client.
+fn keep_page(page: &mut ScannedPage) {
+    if Scope::current().is_none() {
+        return;
+    }
+    let size = |(key, record): &(Bytes, Record)| {
+        let values = record.siblings.iter().map(|sibling| match &sibling.payload {
+            Payload::Value(value) => ITEM_BYTES + value.len(),
+            Payload::Tombstone => ITEM_BYTES,
+        });
+        ITEM_BYTES + key.len() + values.sum::<usize>()
+    };
+    let bytes = page.items.iter().map(size).sum();
+    // The position outlives the page, and would keep a part of it in memory.
+    page.last = Bytes::copy_from_slice(&page.last);
+    if let Some((key, _)) = page.items.last_mut() {
+        account::keep(bytes, key);
     }
 }
 

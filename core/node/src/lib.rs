@@ -28,7 +28,8 @@ use parking_lot::Mutex;
 use administration::{Administration, AuditLog};
 use health::{Latencies, NodeClock, ProblemMonitor, Rejections};
 use lifecycle::{Identity, Serving, ShutdownGate};
-use requests::{Admission, ReplicaService, RequestChecks, Service};
+use requests::{ReplicaService, RequestChecks, Service};
+use ringkeep_base::account::Accounts;
 use ringkeep_base::env::{BoxFuture, Env};
 use ringkeep_base::error::Result;
 use ringkeep_base::events::Events;
@@ -110,11 +111,18 @@ impl Node {
         &self.store
     }
 
+    /// The accounts of this node's clients, which all of its ports share.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn accounts(&self) -> &Arc<Accounts> {
+        &self.core.accounts
+    }
+
     /// Serves other processes on this machine through a socket that only its owner can open.
     pub(crate) async fn serve_at_socket(&self, path: &str) -> Result<()> {
         let limits = Limits::of(&self.core.settings);
         let listener = LocalTransport::new(&self.core.env, limits).listen(path).await?;
-        let service = Arc::new(Service { core: Arc::downgrade(&self.core) });
+        let service = Service::of(&self.core);
         self.core.listeners.lock().push(serve(&self.core.env, listener, service, limits));
         Ok(())
     }
@@ -219,7 +227,7 @@ pub(crate) struct NodeCore {
 
     // Requests.
     checks: Arc<RequestChecks>,
-    admission: Arc<Admission>,
+    accounts: Arc<Accounts>,
     replicas: ReplicaService,
     tokens: Option<Arc<Tokens>>,
 

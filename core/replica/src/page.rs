@@ -8,6 +8,7 @@ use bytes::Bytes;
 use super::copies::{CopyId, CopyRole, CopyState};
 use super::merkle::Region;
 use super::store::Replica;
+use ringkeep_base::account::{self, ITEM_BYTES};
 use ringkeep_base::error::{Error, ErrorKind, Result};
 use ringkeep_base::ids::{BucketId, CopyNumber, PartitionId};
 use ringkeep_causality::{RecordHash, encoding};
@@ -149,6 +150,7 @@ impl Replica {
                 return listing.finish(self);
             }
             tokio::task::yield_now().await;
+            account::turn().await;
         }
     }
 }
@@ -199,7 +201,7 @@ impl PageListing {
     fn read(&mut self, replica: &Replica, keys_max: usize) -> Result<bool> {
         let mut keys = 0;
         while let Some(source) = self.sources.get_mut(self.opened) {
-            if keys >= keys_max {
+            if keys >= keys_max || keys > 0 && keys_max == PIECE_ITEMS && account::is_turn_over() {
                 return Ok(false);
             }
             if let Some(key) = source.next_key(replica)? {
@@ -229,7 +231,11 @@ impl PageListing {
             };
             let DataKey { partition, generation, bucket, .. } = parts;
             let record = match record {
-                None => replica.engine.get(&data_key(partition, generation, bucket, &key))?,
+                None => {
+                    let large = replica.engine.get(&data_key(partition, generation, bucket, &key))?;
+                    account::hold(large.as_ref().map_or(0, Bytes::len))?;
+                    large
+                }
                 record => record,
             };
             // `None` if the record was deleted meanwhile.
@@ -238,6 +244,9 @@ impl PageListing {
                 self.page.items.push(ReplicaItem { partition, bucket, key, record });
             }
             keys += 1;
+            if keys_max == PIECE_ITEMS && account::is_turn_over() {
+                return Ok(false);
+            }
         }
         Ok(true)
     }
@@ -344,6 +353,7 @@ impl Source {
             }
             self.exhausted = !page.more || page.items.is_empty();
             for (key, record) in page.without_values_above(bytes_max) {
+                account::hold(ITEM_BYTES + key.len() + record.as_ref().map_or(0, Bytes::len))?;
                 self.items.push_back((split_data_key(&key)?, record));
             }
         }

@@ -6,6 +6,7 @@ use bytes::Bytes;
 
 use super::copies::CopyId;
 use super::store::Replica;
+use ringkeep_base::account::Scope;
 use ringkeep_base::error::{Error, ErrorKind, Result};
 use ringkeep_base::ids::BucketId;
 
@@ -33,8 +34,8 @@ impl Replica {
         if !self.engine.is_slow() {
             return read(self);
         }
-        let replica = Arc::clone(self);
+        let (replica, scope) = (Arc::clone(self), Scope::current());
         let ended = || Err(Error::new(ErrorKind::Closed, "the runtime has ended"));
-        Box::pin(self.env.aside(move || read(&replica))).await.unwrap_or_else(ended)
+        Box::pin(self.env.aside(move || Scope::enter(scope, || read(&replica)))).await.unwrap_or_else(ended)
     }
 }

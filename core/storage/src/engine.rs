@@ -189,6 +189,12 @@ pub struct ScanPage {
 }
 
 impl ScanPage {
+    /// Size of all keys and values in bytes.
+    #[must_use]
+    pub fn byte_len(&self) -> usize {
+        self.items.iter().map(|(key, value)| key.len() + value.len()).sum()
+    }
+
     /// Returns the items, but only the keys of values above a size. For callers that hold pages of many
     /// ranges and may need few of their items.
     #[must_use]

@@ -13,6 +13,7 @@ use parking_lot::{Mutex, MutexGuard};
 use super::engine::{Batch, Cached, Engine, EngineStats, Lsn, Opening, Operation, ScanPage, dropped};
 use super::key::Bounds;
 use super::tree_key::TreeKey;
+use ringkeep_base::account;
 use ringkeep_base::env::BoxFuture;
 use ringkeep_base::error::{Detail, Error, ErrorKind, Result};
 use ringkeep_base::settings::Durability;
@@ -345,7 +346,9 @@ impl Engine for MemoryEngine {
     fn get(&self, key: &[u8]) -> Result<Option<Bytes>> {
         let mut state = self.state()?;
         let value = state.current.get(&TreeKey::new(key)).cloned();
-        state.bytes_read += value.as_ref().map_or(0, Bytes::len) as u64;
+        let bytes = value.as_ref().map_or(0, Bytes::len);
+        state.bytes_read += bytes as u64;
+        account::work(bytes);
         Ok(value)
     }
 

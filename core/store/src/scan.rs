@@ -14,11 +14,13 @@ use super::entry::Entry;
 use super::options::{ScanOptions, TimeLimit};
 use super::slow::timed;
 use super::strong;
+use ringkeep_base::account::Scope;
 use ringkeep_base::env::Deadline;
 use ringkeep_base::error::{Error, ErrorKind, Result};
 use ringkeep_causality::Record;
 use ringkeep_client::{Caller, ScanRequest, ScannedPage};
 use ringkeep_ring::Kind;
+use ringkeep_wire::KEY_BYTES_MAX;
 
 /// Items of the first page. Later pages grow up to `PAGE_ITEMS_MAX`, so that short scans stay cheap.
 const PAGE_ITEMS_FIRST: u32 = 64;
@@ -73,14 +75,17 @@ pub struct Scan {
 
 impl Scan {
     pub(super) fn new(bucket: Bucket, options: ScanOptions) -> Self {
-        let after = options.start.clone().max(options.prefix.clone());
+        let mut after = options.start.clone().max(options.prefix.clone());
+        // No key is this long, and no message could carry it. The same keys follow its beginning.
+        let inclusive = after.len() <= KEY_BYTES_MAX;
+        after.truncate(KEY_BYTES_MAX);
         Self {
             bucket,
             options,
             page: None,
             ahead: None,
             after,
-            inclusive: true,
+            inclusive,
             page_items: PAGE_ITEMS_FIRST,
             given: 0,
             done: false,
@@ -132,6 +137,12 @@ impl Scan {
 
     async fn fetch(&mut self, deadline: Deadline) -> Result<()> {
         Bucket::check_read(&self.options.read)?;
+        let bytes = self.options.prefix.len().max(self.options.end.len());
+        if bytes > KEY_BYTES_MAX {
+            return Err(Error::invalid(format!(
+                "prefix or end has {bytes} bytes, more than {KEY_BYTES_MAX}"
+            )));
+        }
         if deadline.passed() {
             return Err(Error::new(ErrorKind::Timeout, "the deadline passed"));
         }
@@ -219,8 +230,8 @@ impl Scan {
         }
         self.page = Some(page);
         self.page_items = (self.page_items * 4).min(PAGE_ITEMS_MAX);
-        // Many scans end within the first pages.
-        if !self.done && self.page_items >= AHEAD_ITEMS && self.left() > 0 {
+        // Many scans end within the first pages. For a client of this node, a task would be outside its account.
+        if !self.done && self.page_items >= AHEAD_ITEMS && self.left() > 0 && Scope::current().is_none() {
             // If this fails, so does the next fetch, which returns the error.
             let _failed = self.fetch_ahead();
         }

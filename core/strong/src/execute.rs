@@ -4,9 +4,14 @@
 use bytes::Bytes;
 
 use super::record::{Expiry, ExpiryPolicy, Record};
+use ringkeep_base::account;
 use ringkeep_base::error::{Error, Result};
 use ringkeep_base::ids::Time;
 use ringkeep_wire::strong::{Expected, FoundValue, Step};
+
+/// Most bytes of stored values that one transaction may read or copy. It cannot yield, because it holds the lock
+/// of its shard. Enough to check and replace two values of the largest size.
+const WORK_BYTES_MAX: usize = 33 << 20;
 
 /// Limits and defaults of the bucket.
 #[derive(Clone, Copy, Debug)]
@@ -89,6 +94,8 @@ struct Run<'a> {
     /// Keys whose value has expired. The transaction deletes them explicitly, so that a later
     /// leader with another clock does not see them again.
     expired: Vec<Bytes>,
+    /// Bytes of stored values that were read or copied.
+    worked: usize,
 }
 
 /// Executes the steps. `read` returns the stored record of a key.
@@ -102,15 +109,17 @@ pub(crate) fn execute(
     rules: Rules,
     read: &mut dyn FnMut(&[u8]) -> Result<Option<Record>>,
 ) -> Result<Effect> {
-    let mut run = Run { expiry_policy, rules, read, changes: Changes::default(), expired: Vec::new() };
+    let mut run =
+        Run { expiry_policy, rules, read, changes: Changes::default(), expired: Vec::new(), worked: 0 };
     let (mut results, mut room) = (Vec::with_capacity(steps.len()), rules.results_bytes_max);
     for (step, number) in steps.iter().zip(0..) {
         match run.step(step)? {
             Ok(result) => {
-                reserve(&mut room, result.as_ref())?;
+                reserve(&mut room, result.as_ref(), steps)?;
                 results.push(result);
             }
             Err(found) => {
+                reserve(&mut room, found.as_ref(), &[])?;
                 let changes = Changes::default().with_deletions(run.expired);
                 return Ok(Effect::Refused { step: number, found, changes });
             }
@@ -119,21 +128,39 @@ pub(crate) fn execute(
     Ok(Effect::Done { results, changes: run.changes.with_deletions(run.expired) })
 }
 
-/// Takes the size of a step's result from the room that is left in the answer. Many steps may return the same
-/// large value.
+/// Takes the size of a step's result from the room that is left in the answer, and charges it to the client.
+/// Many steps may return the same large value.
 ///
 /// # Errors
-/// `InvalidArgument` if the room does not suffice.
-pub(crate) fn reserve(room: &mut usize, result: Option<&FoundValue>) -> Result<()> {
+/// `InvalidArgument` if the room does not suffice, `Overloaded` if the client's account does not.
+pub(crate) fn reserve(room: &mut usize, result: Option<&FoundValue>, steps: &[Step]) -> Result<()> {
     let bytes = result.map_or(0, |found| found.value.len());
     let left = room.checked_sub(bytes);
     *room = left.ok_or_else(|| {
         Error::invalid("the results of the transaction exceed limits.frame_bytes: read fewer keys at once")
     })?;
-    Ok(())
+    // Several results are copied into one message.
+    account::hold(if steps.len() > 1 { 2 * bytes } else { bytes })
 }
 
 impl Run<'_> {
+    /// Counts bytes of stored values towards `WORK_BYTES_MAX`.
+    fn work(&mut self, bytes: usize) -> Result<()> {
+        self.worked += bytes;
+        if self.worked > WORK_BYTES_MAX {
+            return Err(Error::invalid(format!(
+                "the steps of the transaction use more than {WORK_BYTES_MAX} bytes of stored values: split it"
+            )));
+        }
+        Ok(())
+    }
+
+    fn stored(&mut self, key: &Bytes) -> Result<Option<Record>> {
+        let record = (self.read)(key)?;
+        self.work(record.as_ref().map_or(0, |record| record.value.len()))?;
+        Ok(record)
+    }
+
     /// Executes one step. The inner error is the current value of the key whose check failed.
     fn step(&mut self, step: &Step) -> Result<Result<Option<FoundValue>, Option<FoundValue>>> {
         Ok(Ok(match step {
@@ -193,6 +220,8 @@ impl Run<'_> {
             Step::Append { key, expires, value } => {
                 let before = self.present(key)?;
                 let (expiry, before) = before.unwrap_or_else(|| (self.expiry(*expires), Bytes::new()));
+                self.work(before.len())?;
+                account::work(before.len());
                 let found = self.put(key, expiry, [before, value.clone()].concat().into())?;
                 Some(FoundValue { value: found.value.len().to_string().into(), ..found })
             }
@@ -206,7 +235,7 @@ impl Run<'_> {
         if let Some(change) = self.changes.get(key) {
             return Ok(change.as_ref().map(|draft| found(draft.expiry, &draft.value)));
         }
-        match (self.read)(key)? {
+        match self.stored(key)? {
             Some(record) if self.expiry_policy.has_expired(&record) => {
                 if !self.expired.contains(key) {
                     self.expired.push(key.clone());
@@ -222,7 +251,7 @@ impl Run<'_> {
         if let Some(change) = self.changes.get(key) {
             return Ok(change.as_ref().map(|draft| (draft.expiry, draft.value.clone())));
         }
-        let record = (self.read)(key)?.filter(|record| !self.expiry_policy.has_expired(record));
+        let record = self.stored(key)?.filter(|record| !self.expiry_policy.has_expired(record));
         Ok(record.map(|record| {
             // The step rewrites the value under this leader, but the expiry still comes from an
             // earlier leader's clock.
@@ -382,6 +411,22 @@ mod tests {
         let expire = |expires| Step::Expire { key: key("b"), expires };
         assert_eq!(expiry(&[put(Never), expire(AfterMs(7))]), seven);
         assert_eq!(expiry(&[put(AfterMs(7)), expire(Never)]), None);
+    }
+
+    #[test]
+    fn steps_on_large_values_are_refused_after_a_bounded_number_of_bytes() {
+        let large = Record { version: Time(5), expiry: None, value: vec![0; 4 << 20].into() };
+        let rules = Rules { value_bytes_max: 8 << 20, ..RULES };
+        let check = Step::Check { key: key("a"), expected: Expected::Present };
+        for step in [check, Step::Append { key: key("a"), expires: Never, value: key("x") }] {
+            let mut reads = 0;
+            let mut read = |_: &[u8]| {
+                reads += 1;
+                Ok(Some(large.clone()))
+            };
+            let error = execute(&vec![step; 1_024], POLICY, rules, &mut read).map(drop).unwrap_err();
+            assert!(error.message().contains("split it") && reads < 10, "{reads} reads: {error}");
+        }
     }
 
     #[test]

@@ -265,7 +265,7 @@ impl Strong {
                 return Err(Error::invalid("only reads can be answered by any replica"));
             };
             let found = state.read(id, key, self.engine())?.map(|record| record.found());
-            reserve(&mut room, found.as_ref())?;
+            reserve(&mut room, found.as_ref(), steps)?;
             results.push(found.filter(|found| found.expires.is_none_or(|at_ms| at_ms > expired_ms)));
         }
         let knows = state.notes.replica_state != ReplicaState::Incomplete

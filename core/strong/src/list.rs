@@ -12,6 +12,7 @@ use super::keys;
 use super::record::{ExpiryPolicy, Record};
 use super::shard::Shard;
 use super::transact::Transaction;
+use ringkeep_base::account::{self, ITEM_BYTES};
 use ringkeep_base::env::Deadline;
 use ringkeep_base::error::{Error, ErrorKind, Result};
 use ringkeep_base::ids::Time;
@@ -74,6 +75,7 @@ impl Strong {
             let items = |taken| refill(taken, merged, left).max(skipped).min(PIECE_ITEMS);
             let following = self.next_key(cursor, items, chunk_bytes)?;
             let Some(key) = keys.replace_first(following) else { continue };
+            let is_large = record.is_none();
             let record = match record {
                 None => cursor.shard.state.lock().read(cursor.shard.id, &key, self.engine())?,
                 record => record,
@@ -91,6 +93,7 @@ impl Strong {
                     }
                 }
                 Some(record) => {
+                    account::hold(if is_large { record.value.len() } else { 0 })?;
                     bytes += key.len() + record.value.len();
                     page.items.push((key, record.found()));
                 }
@@ -152,6 +155,7 @@ impl Strong {
             cursor.taken += page.items.len();
             cursor.ready.reserve(page.items.len());
             for (key, bytes) in page.without_values_above(bytes_max).into_iter().rev() {
+                account::hold(ITEM_BYTES + key.len() + bytes.as_ref().map_or(0, Bytes::len))?;
                 cursor.ready.push((keys::user_key(key), bytes.as_ref().map(Record::decode).transpose()?));
             }
         }
@@ -179,7 +183,17 @@ impl Strong {
             // Reading an expired value deletes it.
             let steps: Vec<Step> = keys.iter().map(|key| Step::Get { key: key.clone() }).collect();
             let (id, seen) = (RequestId::default(), Time(0));
-            self.transact(&Transaction { shard, id, again: false, seen, steps: &steps, deadline }).await?;
+            let all = Transaction { shard, id, again: false, seen, steps: &steps, deadline };
+            match self.transact(&all).await {
+                // The values are too large for one transaction.
+                Err(error) if error.kind() == ErrorKind::InvalidArgument => {
+                    for steps in steps.chunks(1) {
+                        self.transact(&Transaction { steps, ..all }).await?;
+                        tokio::task::yield_now().await;
+                    }
+                }
+                ended => drop(ended?),
+            }
         }
         Ok(())
     }
@@ -206,13 +220,14 @@ impl Strong {
     }
 }
 
-/// Lets other tasks run after every `PIECE_ITEMS` keys.
+/// Lets other tasks run after every `PIECE_ITEMS` keys, and when the client's turn is over.
 async fn pause(read: &mut usize, keys: usize) {
     *read += keys;
     if *read >= PIECE_ITEMS {
         *read = 0;
         tokio::task::yield_now().await;
     }
+    account::turn().await;
 }
 
 fn deposed() -> Error {

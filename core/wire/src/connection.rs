@@ -13,7 +13,7 @@ use futures_util::StreamExt;
 use parking_lot::Mutex;
 use tokio::sync::{Notify, oneshot};
 
-use super::frame::{Frame, Kind, Outgoing};
+use super::frame::{Frame, HEADER_BYTES, Kind, Outgoing};
 use super::grant::Grant;
 use super::greeting::introduce;
 use super::handler::Handler;
@@ -21,6 +21,7 @@ use super::hello::{Hello, Role};
 use super::lateness::{self, Arrivals};
 use super::limits::Limits;
 use super::message::EMPTY;
+use super::origin;
 pub use super::pending::Done;
 use super::pending::{Inserted, Pending};
 use super::request::Request;
@@ -29,12 +30,15 @@ use super::rights::Rights;
 use super::scratch::with_scratch;
 use super::transport::{Duplex, FrameReceiver, FrameSender, Transport};
 use answering::Answers;
+use charging::{Admitted, NoRoom, REFUSAL, charging};
 use ending::EndOnDrop;
+use ringkeep_base::account::{Account, Scope};
 use ringkeep_base::env::{Deadline, Env};
 use ringkeep_base::error::{Error, ErrorKind, Result};
 use ringkeep_base::latch::Latch;
 
 mod answering;
+mod charging;
 mod ending;
 
 /// Minimum time between two checks for expired deadlines, so that one check handles many of them.
@@ -55,7 +59,10 @@ pub struct Connection {
     began: tokio::time::Instant,
     version: u8,
     theirs: Hello,
+    /// The rights at the handshake. Those of a token may have changed since.
     grant: Option<Grant>,
+    /// The account of the peer, if it has opened the connection.
+    account: Option<Arc<Account>>,
     sender: Arc<dyn FrameSender>,
     handler: Option<Arc<dyn Handler>>,
     pending: Mutex<Pending>,
@@ -71,9 +78,10 @@ pub struct Connection {
 }
 
 /// The result of reading one frame.
+#[expect(clippy::large_enum_variant, reason = "it is never stored, and a box would cost an allocation")]
 enum Taken {
-    /// A request that the handler has to answer, with its id.
-    Request(u64, Request),
+    /// A request that the handler has to answer, with its id and its charge.
+    Request(u64, Request, Option<Admitted>),
     /// A request that was refused because of overload.
     Refused,
     /// Nothing is left to do.
@@ -114,7 +122,7 @@ impl Connection {
             Ok(dialed) => dialed?,
             Err(_) => return Err(Error::new(ErrorKind::Timeout, format!("dialing {address} took too long"))),
         };
-        Ok(Self::start(env, duplex, theirs, version, handler, limits))
+        Ok(Self::start(env, duplex, theirs, version, handler, None, limits))
     }
 
     /// Starts the tasks of a connection after the handshake.
@@ -124,6 +132,7 @@ impl Connection {
         theirs: Hello,
         version: u8,
         handler: Option<Arc<dyn Handler>>,
+        account: Option<Arc<Account>>,
         limits: Limits,
     ) -> Arc<Self> {
         let connection = Arc::new(Self {
@@ -134,6 +143,7 @@ impl Connection {
             version,
             theirs,
             grant: duplex.grant,
+            account,
             sender: duplex.sender,
             handler,
             pending: Mutex::default(),
@@ -149,7 +159,9 @@ impl Connection {
             let mut answers = Answers::new();
             end.0.read(duplex.receiver, &mut answers).await;
             drop(end);
-            // Complete the requests that have begun, although their responses are lost.
+            // Complete the writes that have begun, although their responses are lost.
+            let mut answers: Answers =
+                answers.into_iter().filter(|answer| !answer.ends_with_client).collect();
             while answers.next().await.is_some() {}
         });
         let end = EndOnDrop(Arc::clone(&connection));
@@ -167,14 +179,26 @@ impl Connection {
         }
     }
 
-    /// Whether the peer's token is limited to some buckets.
+    /// Whether the peer's token is now limited to some buckets, or revoked.
     #[must_use]
     pub fn sees_some_buckets(&self) -> bool {
-        self.grant.as_ref().is_some_and(|grant| grant.buckets.is_some())
+        match (&self.grant, &self.theirs.token, &self.handler) {
+            (Some(Grant { token: Some(_), .. }), Some(token), Some(handler)) => {
+                !handler.grant(token).is_ok_and(|grant| grant.buckets.is_none())
+            }
+            _ => false,
+        }
     }
 
     /// Sends a request, from any thread. `done` runs once: with the response, at the deadline, or at the end.
-    pub fn submit(&self, request: &Request, deadline: Deadline, done: Done) {
+    pub fn submit(&self, request: &Request, deadline: Deadline, mut done: Done) {
+        let mut principal = None;
+        if origin::is_charged(request)
+            && let Some(scope) = Scope::current()
+        {
+            principal = Some(scope.account().principal());
+            done = charging(scope, request, done);
+        }
         let requests_max = self.limits.requests_in_flight_max;
         let stamp = lateness::stamp(self.age());
         let inserted = self.pending.lock().insert(stamp, deadline, done, requests_max);
@@ -195,8 +219,11 @@ impl Connection {
             self.sender.cork();
         }
         let sent = with_scratch(|head| {
+            if let Some(principal) = principal {
+                origin::put(head, principal, request.kind());
+            }
             let tail = request.encode(self.version, head);
-            self.send(request.kind(), id, head, tail)
+            self.send(if principal.is_some() { Kind::Forwarded } else { request.kind() }, id, head, tail)
         });
         if is_batch {
             self.sender.uncork();
@@ -301,9 +328,9 @@ impl Connection {
                 }
                 match self.take_frame(frame, &mut arrivals, &mut rights) {
                     Ok(Taken::Done) => taken += 1,
-                    Ok(Taken::Request(id, request)) => {
+                    Ok(Taken::Request(id, request, admitted)) => {
                         taken += 1;
-                        self.answer(id, request, answers).await;
+                        self.answer(id, request, admitted, answers).await;
                     }
                     // Refusals are cheap. Without a yield between them, they are sent in one write.
                     Ok(Taken::Refused) => refused = true,
@@ -317,6 +344,7 @@ impl Connection {
                 }
             }
             self.sender.uncork();
+            frames.shrink_to(TURN);
             match received {
                 // Pause only clients. Members also send responses and writes that others have accepted.
                 Ok(true) if refused && self.theirs.role == Role::Client => {
@@ -342,21 +370,7 @@ impl Connection {
             return Err(Error::corrupt(format!("frame of version {found} where {agreed} was agreed")));
         }
         if !frame.kind.is_response() {
-            if let Some(refusal) = self.handler.as_ref().and_then(|handler| handler.overloaded(frame.kind)) {
-                // An error here closes the connection: the client does not even read refusals.
-                return self.send(refusal.kind, frame.id, &refusal.body, &EMPTY).map(|()| Taken::Refused);
-            }
-            let mut request = Request::decode(frame.version, frame.kind, frame.body)?;
-            let late = arrivals.late(frame.id, self.age());
-            let spent = lateness::spend(&mut request, late, self.limits.control_late_max);
-            let checked = spent.and_then(|()| self.check(&request, rights).map_err(Response::Failed));
-            let Err(refusal) = checked else { return Ok(Taken::Request(frame.id, request)) };
-            self.reply(frame.id, &refusal);
-            if rights.gone {
-                // The token was revoked. Close once the refusal is sent and earlier requests are answered.
-                self.retire();
-            }
-            return Ok(Taken::Done);
+            return self.take_request(frame, arrivals, rights);
         }
         // The request may have expired. Nobody waits for the response then.
         let done = self.pending.lock().take(frame.id);
@@ -379,15 +393,58 @@ impl Connection {
         }
     }
 
-    /// Checks whether the peer may make this request, and reports a refusal to the handler.
-    fn check(&self, request: &Request, rights: &mut Rights) -> Result<()> {
-        let checked = rights.check(request, self.handler.as_deref());
-        if let (Err(error), Some(handler)) = (&checked, &self.handler)
-            && error.kind() == ErrorKind::Unauthorized
-        {
+    /// Charges, decodes and checks a request.
+    fn take_request(
+        self: &Arc<Self>,
+        frame: Frame,
+        arrivals: &mut Arrivals,
+        rights: &mut Rights,
+    ) -> Result<Taken> {
+        let (id, handler) = (frame.id, self.handler.as_deref());
+        if let Err(error) = rights.check_kind(frame.kind, handler) {
+            self.refuse(id, error);
+            if rights.gone {
+                // The token was revoked. Close once the refusal is sent and earlier requests are answered.
+                self.retire();
+            }
+            return Ok(Taken::Done);
+        }
+        let (bytes, most) = (HEADER_BYTES + frame.body.len(), self.limits.frame_bytes_max);
+        if bytes > most as usize {
+            self.refuse(
+                id,
+                Error::invalid(format!("the request has {bytes} bytes; limits.frame_bytes is {most}")),
+            );
+            return Ok(Taken::Done);
+        }
+        let (origin, frame) = origin::unwrap(frame)?;
+        let mut admitted = match self.admit(&frame, origin) {
+            Ok(admitted) => admitted,
+            // An error here closes the connection: the client does not even read refusals.
+            Err(NoRoom) => return self.send(Kind::Failed, id, &REFUSAL, &EMPTY).map(|()| Taken::Refused),
+        };
+        let mut request = Request::decode(frame.version, frame.kind, frame.body)?;
+        let late = arrivals.late(id, self.age());
+        if let Err(refusal) = lateness::spend(&mut request, late, self.limits.control_late_max) {
+            self.reply(id, &refusal, None);
+            return Ok(Taken::Done);
+        }
+        if let Err(error) = rights.check(&request, handler) {
+            self.refuse(id, error);
+            return Ok(Taken::Done);
+        }
+        if let Some(admitted) = &mut admitted {
+            admitted.add_steps(&request);
+        }
+        Ok(Taken::Request(id, request, admitted))
+    }
+
+    /// Answers a request that the peer may not make, and reports it to the handler.
+    fn refuse(&self, id: u64, error: Error) {
+        if let (ErrorKind::Unauthorized, Some(handler)) = (error.kind(), &self.handler) {
             handler.refused("unauthorized", &format!("{}: {}", self.who(), error.message()));
         }
-        checked
+        self.reply(id, &Response::Failed(error), None);
     }
 
     async fn sweep_deadlines(&self) {

@@ -76,6 +76,8 @@ kinds! {
     Ingest = 0x1c,
     /// Tombstone garbage collection: asks whether keys can be collected, or orders it.
     Collect = 0x1d,
+    /// Wraps a request that a member sends for a client, and names this client.
+    Forwarded = 0x1e,
     /// A control request, encoded as protobuf.
     ControlRequest = 0x1f,
     /// A client's transaction on keys of one shard.
@@ -137,6 +139,12 @@ impl Kind {
     #[must_use]
     pub fn is_response(self) -> bool {
         self.code() & 0x80 != 0
+    }
+
+    /// Whether a node coordinates this kind of request for an application.
+    #[must_use]
+    pub fn is_coordinated(self) -> bool {
+        matches!(self, Self::Write | Self::Read | Self::Scan | Self::Transact)
     }
 }
 
@@ -266,7 +274,7 @@ impl FrameDecoder {
         self.frame_bytes_max = frame_bytes_max;
     }
 
-    /// Removes the next complete frame from the buffer. For a partial frame, reserves space for the rest.
+    /// Removes the next complete frame from the buffer. Allocates nothing.
     ///
     /// # Errors
     /// `Corruption` if the frame is too long, has an unknown kind or fails its checksum.
@@ -281,7 +289,6 @@ impl FrameDecoder {
         let total = HEADER_BYTES + length;
         let Some(frame) = buffer.get(..total) else {
             self.missing = total - buffer.len();
-            buffer.reserve(self.missing);
             return Ok(None);
         };
         let found = crc32fast::hash(frame.get(CRC_BYTES..).unwrap_or_default());

@@ -8,9 +8,12 @@ use std::sync::Arc;
 use super::access_level::AccessLevel;
 use super::admin::AdminOperation;
 use super::control::{self, Kind};
+use super::frame;
 use super::hello::{Hello, Role};
+use super::origin::principal_id;
 use super::request::Request;
 use super::strong::Step;
+use ringkeep_base::account::Principal;
 use ringkeep_base::error::{Error, ErrorKind, Result};
 use ringkeep_base::ids::BucketId;
 
@@ -51,6 +54,8 @@ impl fmt::Debug for Token {
 /// The access rights of a peer.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct Grant {
+    /// Identifies the token or the certificate.
+    pub id: u64,
     /// The name of the peer's token. `None` if it has a certificate or did not authenticate.
     pub token: Option<Arc<str>>,
     /// The access level.
@@ -75,7 +80,25 @@ impl Grant {
     /// Creates the rights that a certificate with this access level gives.
     #[must_use]
     pub fn of(level: AccessLevel) -> Self {
-        Self { token: None, level, buckets: None, node: None }
+        let id = principal_id("level", level.name().as_bytes());
+        Self { id, token: None, level, buckets: None, node: None }
+    }
+
+    /// The holder of the account that requests with these rights are charged to.
+    #[must_use]
+    pub fn principal(&self) -> Principal {
+        Principal { id: self.id, writes: self.level >= AccessLevel::Writer }
+    }
+
+    /// Checks whether the peer may send frames of this kind. Those of members can be costly to decode.
+    ///
+    /// # Errors
+    /// `Unauthorized` with the missing right.
+    pub(super) fn check_kind(&self, kind: frame::Kind) -> Result<()> {
+        if kind.is_coordinated() || kind == frame::Kind::ControlRequest {
+            return Ok(());
+        }
+        self.check(AccessLevel::Member, "send messages between members")
     }
 
     /// Checks that a member uses the id of its certificate.

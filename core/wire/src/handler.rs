@@ -3,11 +3,11 @@
 use std::sync::Arc;
 
 use super::connection::Connection;
-use super::frame::Kind;
 use super::grant::{Grant, Token};
 use super::hello::Hello;
 use super::request::Request;
 use super::response::Response;
+use ringkeep_base::account::Accounts;
 use ringkeep_base::env::BoxFuture;
 use ringkeep_base::error::{Error, ErrorKind, Result};
 use ringkeep_base::ids::BucketId;
@@ -17,8 +17,8 @@ pub trait Handler: Send + Sync + 'static {
     /// Answers one request. The future must not block for long, because it may run on the connection's task.
     fn handle(&self, peer: &Arc<Connection>, request: Request) -> BoxFuture<'static, Response>;
 
-    /// Returns the refusal to send if the node is overloaded. The request is not even decoded then.
-    fn overloaded(&self, _kind: Kind) -> Option<Arc<Prepared>> {
+    /// The accounts to which connections and requests are charged. `None` sets no limits.
+    fn accounts(&self) -> Option<&Arc<Accounts>> {
         None
     }
 
@@ -48,23 +48,5 @@ pub trait Handler: Send + Sync + 'static {
     /// Returns a bucket's name, to check tokens that are limited to some buckets.
     fn bucket_name(&self, _bucket: BucketId) -> Option<String> {
         None
-    }
-}
-
-/// A response that is encoded once and sent many times.
-#[derive(Debug)]
-pub struct Prepared {
-    pub(super) kind: Kind,
-    pub(super) body: Vec<u8>,
-}
-
-impl Prepared {
-    /// Encodes a response.
-    #[must_use]
-    pub fn new(response: &Response) -> Self {
-        let mut body = Vec::new();
-        let tail = response.encode(&mut body);
-        body.extend_from_slice(tail);
-        Self { kind: response.kind(), body }
     }
 }

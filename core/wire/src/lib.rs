@@ -4,7 +4,6 @@
 
 mod access_level;
 mod admin;
-mod budget;
 mod codec;
 mod connection;
 mod connection_limit;
@@ -22,6 +21,7 @@ pub mod listing;
 mod memory;
 pub mod merkle;
 mod message;
+mod origin;
 mod pending;
 mod request;
 mod response;
@@ -37,12 +37,11 @@ mod transport;
 
 pub use access_level::{AccessLevel, NODE_SUFFIX};
 pub use admin::AdminOperation;
-pub use budget::Budget;
 pub use connection::{Connection, Done};
 pub use connection_limit::{ConnectionLimit, ConnectionPermit};
 pub use frame::{Frame, FrameDecoder, HEADER_BYTES, Kind, Outgoing};
 pub use grant::{Grant, Token};
-pub use handler::{Handler, Prepared};
+pub use handler::Handler;
 pub use hello::{FIRST_BYTES_MAX, Hello, Role};
 pub use ingest::Ingest;
 pub use lateness::WRITE_LATE_MAX;
@@ -52,6 +51,7 @@ pub use message::{
     Change, Confirmation, Expiry, KEY_BYTES_MAX, PageItem, RequestedLevel, Route, SETTLED_ITEMS_MAX,
     SettledItem, VALUE_BYTES_MAX, position,
 };
+pub use origin::principal_at;
 pub use request::Request;
 pub use response::Response;
 pub use server::{Serving, serve};

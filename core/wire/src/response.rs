@@ -8,7 +8,8 @@ use super::frame::Kind;
 use super::listing::Listed;
 use super::merkle::MerkleResponse;
 use super::message::{Confirmation, EMPTY, KEY_BYTES_MAX, PageItem};
-use super::strong::{Outcome, Updated, Vote, put_updated, read_updated};
+use super::strong::{FoundValue, Outcome, Updated, Vote, put_updated, read_updated};
+use ringkeep_base::account::ITEM_BYTES;
 use ringkeep_base::error::{Error, Result};
 use ringkeep_base::ids::{Dot, Epoch, NodeNumber, Time};
 
@@ -154,6 +155,39 @@ impl Response {
             Self::Vote(_) => Kind::Vote,
             Self::Listed(_) => Kind::Listed,
         }
+    }
+
+    /// An upper bound for the encoded keys and values of this response, in bytes.
+    pub(super) fn content_bytes(&self) -> usize {
+        let value = |found: &Option<FoundValue>| found.as_ref().map_or(0, |found| found.value.len());
+        match self {
+            Self::Record { record, .. } => record.as_ref().map_or(0, Bytes::len),
+            Self::Page { items, .. } => {
+                items.iter().map(|item| ITEM_BYTES + item.key.len() + item.content.len()).sum()
+            }
+            Self::Listed(Listed { items, .. }) => {
+                items.iter().map(|(key, found)| ITEM_BYTES + key.len() + found.value.len()).sum()
+            }
+            Self::Transacted { outcome: Outcome::Done { results, .. }, .. } => {
+                results.iter().map(|found| ITEM_BYTES + value(found)).sum()
+            }
+            Self::Transacted { outcome: Outcome::Refused { found, .. }, .. } => value(found),
+            _ => 0,
+        }
+    }
+
+    /// Whether `encode` copies the values, because there are several.
+    pub(super) fn is_copied(&self) -> bool {
+        match self {
+            Self::Transacted { outcome: Outcome::Done { results, .. }, .. } => results.len() > 1,
+            other => matches!(other, Self::Page { .. } | Self::Listed(_)),
+        }
+    }
+
+    /// The memory that a node needs to pass this response on. Of several pages, it passes on only a part.
+    pub(super) fn held_bytes(&self) -> usize {
+        let copied = self.is_copied() && self.kind() == Kind::Transacted;
+        self.content_bytes() * if copied { 2 } else { 1 }
     }
 
     /// Converts `Failed` into an error. Returns every other response unchanged.

@@ -1,6 +1,7 @@
 //! Checks each request against the peer's access rights. Rights from a certificate last as long as the
 //! connection. Tokens are looked up again whenever they change, because they can be revoked.
 
+use super::frame::Kind;
 use super::grant::{Grant, Token};
 use super::handler::Handler;
 use super::request::Request;
@@ -26,18 +27,29 @@ impl Rights {
         Self { grant, token: token.filter(|_| by_token), edition: None, gone: false }
     }
 
+    /// Looks the token up again if the tokens have changed, and checks whether the peer may send frames of this
+    /// kind.
+    ///
+    /// # Errors
+    /// `Unauthorized` with the missing right.
+    pub(super) fn check_kind(&mut self, kind: Kind, handler: Option<&dyn Handler>) -> Result<()> {
+        if let (Some(token), Some(handler)) = (&self.token, handler) {
+            let edition = Some(handler.tokens_edition());
+            if self.edition != edition {
+                let grant = handler.grant(token).inspect_err(|_| self.gone = true)?;
+                // The size of the account follows the role.
+                let _account = handler.accounts().map(|accounts| accounts.of(grant.principal()));
+                (self.grant, self.edition) = (Some(grant), edition);
+            }
+        }
+        self.grant.as_ref().map_or(Ok(()), |grant| grant.check_kind(kind))
+    }
+
     /// Checks whether the peer may make this request.
     ///
     /// # Errors
     /// `Unauthorized` with the missing right, `InvalidArgument` for an invalid control message.
-    pub(super) fn check(&mut self, request: &Request, handler: Option<&dyn Handler>) -> Result<()> {
-        if let (Some(token), Some(handler)) = (&self.token, handler) {
-            let edition = Some(handler.tokens_edition());
-            if self.edition != edition {
-                self.grant = Some(handler.grant(token).inspect_err(|_| self.gone = true)?);
-                self.edition = edition;
-            }
-        }
+    pub(super) fn check(&self, request: &Request, handler: Option<&dyn Handler>) -> Result<()> {
         let Some(grant) = &self.grant else { return Ok(()) };
         grant.check_request(request, &|bucket| handler?.bucket_name(bucket))
     }

@@ -1,5 +1,6 @@
 //! Accepts connections up to a limit, performs the handshake within a deadline, and starts each connection.
 
+use std::net::IpAddr;
 use std::sync::Arc;
 use std::task::{Context, Poll, Waker};
 use std::time::Duration;
@@ -7,7 +8,6 @@ use std::time::Duration;
 use tokio_util::sync::CancellationToken;
 
 use super::access_level::AccessLevel;
-use super::budget::Budget;
 use super::connection::Connection;
 use super::connection_limit::ConnectionLimit;
 use super::frame::{Kind, Outgoing};
@@ -15,15 +15,15 @@ use super::greeting::send_hello;
 use super::handler::Handler;
 use super::hello::{Hello, Role, VERSION_NONE};
 use super::limits::Limits;
+use super::origin::{principal_at, principal_id};
 use super::response::Response;
 use super::transport::{Arriving, Duplex, FrameSender, Listener};
+use ringkeep_base::account::{CONNECTION_BYTES, Charge, Principal};
 use ringkeep_base::env::{BoxFuture, Env};
 use ringkeep_base::error::{Error, ErrorKind, Result};
 
 /// Pause after a failed accept. The usual cause is a temporary lack of file descriptors.
 const ACCEPT_PAUSE: Duration = Duration::from_millis(50);
-/// Maximum frame size for clients that cannot write. Their requests contain only keys and queries.
-const READER_FRAME_BYTES_MAX: usize = 64 << 10;
 /// How often `closed` checks whether all connections have ended.
 const LOOK: Duration = Duration::from_millis(1);
 
@@ -60,9 +60,6 @@ pub fn serve(
     let (serving, connections, closing) =
         (env.clone(), ConnectionLimit::new(limits), CancellationToken::new());
     let served = Serving { env: env.clone(), connections: connections.clone(), closing: closing.clone() };
-    // The budgets allow at least one frame of the maximum size.
-    let budget = Budget::for_peers(limits.peer_bytes_in_flight_max.max(limits.frame_bytes_max.into()));
-    let arriving = Budget::for_peers(limits.peer_bytes_in_flight_max.max(limits.frame_bytes_max.into()));
     env.spawn(async move {
         while let Some(accepted) = closing.run_until_cancelled(listener.accept()).await {
             let Ok(Arriving { address, mut proving }) = accepted else {
@@ -83,29 +80,20 @@ pub fn serve(
                 }
             };
             let (env, handler, closing) = (serving.clone(), Arc::clone(&handler), closing.clone());
-            let (budget, arriving) = (Arc::clone(&budget), Arc::clone(&arriving));
             serving.spawn(async move {
-                let greeted = env.deadline(limits.handshake).limit(greet(proving, &*handler));
+                let greeted = env.deadline(limits.handshake).limit(greet(proving, address, &*handler));
                 // Disconnect silently if the handshake takes too long or the connection is evicted.
                 let greeted = tokio::select! {
                     biased;
                     () = permit.evicted() => return,
                     greeted = greeted => greeted,
                 };
-                if let Ok(Ok((mut duplex, theirs, version))) = greeted
+                if let Ok(Ok(Greeted { duplex, theirs, version, charge })) = greeted
                     && permit.known()
                 {
-                    if theirs.role != Role::Member {
-                        // Without certificates, anybody can claim to be a node that wants to join.
-                        duplex.receiver.share(&arriving);
-                    }
-                    if theirs.role == Role::Client {
-                        duplex.sender.share(&budget);
-                        if duplex.grant.as_ref().is_some_and(|grant| grant.level <= AccessLevel::Reader) {
-                            duplex.receiver.limit(READER_FRAME_BYTES_MAX);
-                        }
-                    }
-                    let connection = Connection::start(&env, duplex, theirs, version, Some(handler), limits);
+                    let account = charge.as_ref().map(|charge| Arc::clone(charge.account()));
+                    let connection =
+                        Connection::start(&env, duplex, theirs, version, Some(handler), account, limits);
                     if closing.run_until_cancelled(connection.closed()).await.is_none() {
                         connection.finish().await;
                     }
@@ -117,11 +105,21 @@ pub fn serve(
     served
 }
 
+/// A connection after its handshake.
+struct Greeted {
+    duplex: Duplex,
+    theirs: Hello,
+    version: u8,
+    /// The connection's share of the peer's account.
+    charge: Option<Charge>,
+}
+
 /// The accepting side of the handshake: reads the peer's hello, lets the handler check it, and sends ours.
 async fn greet(
     proving: BoxFuture<'static, Result<Duplex>>,
+    address: Option<IpAddr>,
     handler: &dyn Handler,
-) -> Result<(Duplex, Hello, u8)> {
+) -> Result<Greeted> {
     let mut duplex = proving.await?;
     let frame = duplex.receiver.receive_hello().await?;
     let Some(frame) = frame.filter(|frame| frame.kind == Kind::Hello) else {
@@ -130,11 +128,12 @@ async fn greet(
     let theirs = Hello::decode(frame.body)?;
     let greeted = admit(&mut duplex, &theirs, handler)
         .and_then(|()| handler.greet(&theirs))
-        .and_then(|ours| Ok((ours.versions.agree(theirs.versions)?, ours)));
+        .and_then(|ours| Ok((ours.versions.agree(theirs.versions)?, ours)))
+        .and_then(|agreed| Ok((agreed, charge(&mut duplex, &theirs, address, handler)?)));
     match greeted {
-        Ok((version, ours)) => {
+        Ok(((version, ours), charge)) => {
             send_hello(&*duplex.sender, &ours)?;
-            Ok((duplex, theirs, version))
+            Ok(Greeted { duplex, theirs, version, charge })
         }
         Err(error) => {
             if error.kind() == ErrorKind::Unauthorized {
@@ -154,6 +153,32 @@ fn admit(duplex: &mut Duplex, theirs: &Hello, handler: &dyn Handler) -> Result<(
     }
     grant.check_role(theirs.role)?;
     grant.check_id(theirs)
+}
+
+/// Finds the peer's account, and charges the connection to it. A member's account is for the requests of its
+/// application.
+fn charge(
+    duplex: &mut Duplex,
+    theirs: &Hello,
+    address: Option<IpAddr>,
+    handler: &dyn Handler,
+) -> Result<Option<Charge>> {
+    let Some(accounts) = handler.accounts() else { return Ok(None) };
+    let account = accounts.of(match (theirs.role, &duplex.grant) {
+        (Role::Client, Some(grant)) => grant.principal(),
+        (Role::Client, None) => principal_at(address),
+        _ => Principal { id: principal_id("member", theirs.id.as_bytes()), writes: true },
+    });
+    let mut charge = account.input();
+    if theirs.role == Role::Client {
+        charge.set(CONNECTION_BYTES)?;
+        duplex.sender.charge_to(&account);
+    }
+    if theirs.role != Role::Member {
+        // Without certificates, anybody can claim to be a node that wants to join.
+        duplex.receiver.charge_to(&account);
+    }
+    Ok(Some(charge))
 }
 
 /// Sends the reason and closes the connection.

@@ -14,6 +14,7 @@ use serde::Deserialize;
 
 use super::access_level::AccessLevel;
 use super::grant::{Grant, Token};
+use super::origin::principal_id;
 use ringkeep_base::env::Env;
 use ringkeep_base::error::{Error, ErrorKind, Result};
 use ringkeep_base::reread::Reread;
@@ -117,8 +118,8 @@ fn read(path: &Path) -> Result<Grants> {
                 "sha256 of {name:?} is not a hash of 64 lower-case hexadecimal digits"
             )));
         }
-        let grant =
-            Grant { token: Some(name.as_str().into()), buckets: buckets.map(Arc::new), ..Grant::of(role) };
+        let (id, token) = (principal_id("token", name.as_bytes()), Some(name.as_str().into()));
+        let grant = Grant { id, token, buckets: buckets.map(Arc::new), ..Grant::of(role) };
         if grants.insert(sha256, grant).is_some() {
             return Err(fault(&format!("{name:?} is the same token as another")));
         }

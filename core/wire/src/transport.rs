@@ -5,9 +5,9 @@ use std::fmt;
 use std::net::IpAddr;
 use std::sync::Arc;
 
-use super::budget::Budget;
 use super::frame::{Frame, Outgoing};
 use super::grant::Grant;
+use ringkeep_base::account::Account;
 use ringkeep_base::env::BoxFuture;
 use ringkeep_base::error::Result;
 
@@ -75,8 +75,8 @@ pub trait FrameSender: Send + Sync + fmt::Debug {
     /// Sends the collected frames in one write.
     fn uncork(&self) {}
 
-    /// Counts later frames against a shared budget. `send` fails with `Overloaded` once it is exhausted.
-    fn share(&self, _budget: &Arc<Budget>) {}
+    /// Charges the queue to a client's account from now on, and sets a time limit for reading it.
+    fn charge_to(&self, _account: &Arc<Account>) {}
 
     /// Whether no frame is queued or being written.
     fn is_idle(&self) -> bool;
@@ -87,11 +87,8 @@ pub trait FrameSender: Send + Sync + fmt::Debug {
 
 /// The receiving direction.
 pub trait FrameReceiver: Send + fmt::Debug {
-    /// Counts unfinished frames against a shared budget from now on, and sets a time limit for each frame.
-    fn share(&mut self, _budget: &Arc<Budget>) {}
-
-    /// Changes the maximum frame size for the following frames.
-    fn limit(&mut self, _frame_bytes_max: usize) {}
+    /// Charges unfinished frames to a client's account from now on, and sets a time limit for each frame.
+    fn charge_to(&mut self, _account: &Arc<Account>) {}
 
     /// Waits for the first frame, at most `FIRST_BYTES_MAX` long. `None` if the peer closed the connection.
     ///

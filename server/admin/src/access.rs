@@ -3,11 +3,10 @@
 //! and cross-site request forgery.
 
 use std::net::IpAddr;
-use std::sync::Arc;
 
 use hyper::header::{AUTHORIZATION, CONTENT_TYPE, HOST, HeaderMap, ORIGIN};
 use hyper::{StatusCode, Version};
-use ringkeep_wire::{AccessLevel, Token, Tokens};
+use ringkeep_wire::{AccessLevel, Grant, Token, Tokens};
 
 use super::answer::Refused;
 
@@ -42,7 +41,7 @@ impl Access {
         Self { names: names.into_iter().map(|name| name.to_ascii_lowercase()).collect(), tokens, guarded }
     }
 
-    /// Authorizes a request. Returns the name of its token, if tokens are configured.
+    /// Authorizes a request. Returns the rights of its token, if tokens are configured.
     ///
     /// # Errors
     /// The response that says what is missing.
@@ -51,7 +50,7 @@ impl Access {
         right: Right,
         version: Version,
         headers: &HeaderMap,
-    ) -> Result<Option<Arc<str>>, Refused> {
+    ) -> Result<Option<Grant>, Refused> {
         if right == Right::Probe {
             return Ok(None);
         }
@@ -87,7 +86,7 @@ impl Access {
 
 /// Denies requests without a token of sufficient role. A token that is limited to some buckets cannot access
 /// the cluster.
-fn check_token(tokens: &Tokens, right: Right, headers: &HeaderMap) -> Result<Option<Arc<str>>, Refused> {
+fn check_token(tokens: &Tokens, right: Right, headers: &HeaderMap) -> Result<Option<Grant>, Refused> {
     let needed = if right == Right::Administer { AccessLevel::Admin } else { AccessLevel::Reader };
     let shown = text(headers, &AUTHORIZATION).strip_prefix("Bearer ").unwrap_or_default();
     let grant = Token::new(shown).and_then(|token| tokens.grant(&token));
@@ -98,7 +97,7 @@ fn check_token(tokens: &Tokens, right: Right, headers: &HeaderMap) -> Result<Opt
         let text = format!("token {name:?} does not allow this: it needs the role {needed} for all buckets");
         return Err(Refused::insufficient(name, text));
     }
-    Ok(grant.token)
+    Ok(Some(grant))
 }
 
 /// Denies requests that other web pages can send. Such requests have a foreign `Origin`, or a form content

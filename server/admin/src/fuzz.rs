@@ -13,7 +13,7 @@ use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use super::access::Access;
 use super::document::Document;
 use super::history::History;
-use super::{Shared, converse};
+use super::{Peer, Shared, converse};
 
 /// One request of each kind: for a file, with headers, with a query, HTTP/1.0, with a body, with a chunked
 /// body.
@@ -30,7 +30,9 @@ const REQUESTS: &[&str] = &[
 
 /// Sends a request and returns everything that the server sends until it closes the connection.
 async fn heard(shared: &Shared, request: &[u8]) -> String {
-    let permit = ConnectionLimit::new(Limits::default()).take(Some(IpAddr::from([127, 0, 0, 1]))).unwrap();
+    let address = IpAddr::from([127, 0, 0, 1]);
+    let permit = ConnectionLimit::new(Limits::default()).take(Some(address)).unwrap();
+    let peer = Peer { permit, address, charge: Default::default() };
     let (mut client, server) = tokio::io::duplex(64 << 10);
     client.write_all(request).await.unwrap();
     // Hyper does not answer the last request of a client that has closed its side, so send another one.
@@ -38,7 +40,7 @@ async fn heard(shared: &Shared, request: &[u8]) -> String {
     client.write_all(b"GET /health HTTP/1.1\r\n\r\n").await.unwrap();
     client.shutdown().await.unwrap();
     let mut heard = Vec::new();
-    let (_ended, read) = tokio::join!(converse(shared, &permit, server), client.read_to_end(&mut heard));
+    let (_ended, read) = tokio::join!(converse(shared, &peer, server), client.read_to_end(&mut heard));
     read.unwrap();
     String::from_utf8_lossy(&heard).into_owned()
 }

@@ -15,7 +15,8 @@ mod routes;
 mod views;
 
 use std::convert::Infallible;
-use std::sync::Arc;
+use std::net::IpAddr;
+use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
 use hyper::server::conn::http1;
@@ -23,6 +24,7 @@ use hyper::service::service_fn;
 use hyper_util::rt::{TokioIo, TokioTimer};
 use ringkeep::{Env, Error, Node, Result, Settings};
 use ringkeep_base::Refusals;
+use ringkeep_base::account::Charge;
 use ringkeep_base::settings::{is_loopback, parse_address};
 use ringkeep_wire::{
     ConnectionLimit, ConnectionPermit, Limits, Tokens, close_in_children, leaves_descriptors,
@@ -53,6 +55,15 @@ struct Shared {
     document: Document,
     refusals: Refusals,
     history: History,
+}
+
+/// The other end of a connection.
+#[derive(Debug)]
+struct Peer {
+    permit: ConnectionPermit,
+    address: IpAddr,
+    /// The connection's share of the account for which it made its first request.
+    charge: OnceLock<Charge>,
 }
 
 /// A running web server. It stops when it is dropped or when its node closes.
@@ -158,16 +169,18 @@ async fn accept(shared: &Arc<Shared>, listener: &TcpListener, open: &Cancellatio
             }
         };
         // Over the limit: dropping the stream closes the connection.
-        let Ok(permit) = connections.take(Some(peer.ip().to_canonical())) else { continue };
+        let address = peer.ip().to_canonical();
+        let Ok(permit) = connections.take(Some(address)) else { continue };
+        let peer = Peer { permit, address, charge: OnceLock::new() };
         close_in_children(&stream);
         let (shared, open) = (Arc::clone(shared), open.clone());
         env.spawn(async move {
             tokio::select! {
                 biased;
                 () = open.cancelled() => {}
-                () = permit.evicted() => {}
+                () = peer.permit.evicted() => {}
                 // Connection errors are the client's problem.
-                _ended = converse(&shared, &permit, stream) => {}
+                _ended = converse(&shared, &peer, stream) => {}
             }
         });
     }
@@ -175,10 +188,10 @@ async fn accept(shared: &Arc<Shared>, listener: &TcpListener, open: &Cancellatio
 
 async fn converse(
     shared: &Shared,
-    permit: &ConnectionPermit,
+    peer: &Peer,
     stream: impl AsyncRead + AsyncWrite + Unpin,
 ) -> hyper::Result<()> {
-    let answer = |request| async move { Ok::<_, Infallible>(routes::answer(shared, permit, request).await) };
+    let answer = |request| async move { Ok::<_, Infallible>(routes::answer(shared, peer, request).await) };
     let service = service_fn(answer);
     // Without vectored writes: they would raise SIGPIPE in a host process that does not ignore it.
     http1::Builder::new()

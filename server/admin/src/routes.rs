@@ -8,21 +8,25 @@ use hyper::body::Incoming;
 use hyper::header::{ALLOW, AUTHORIZATION, HeaderValue};
 use hyper::{Method, Request, StatusCode};
 use ringkeep::{AdminOperation, Error, Node, Result};
+use ringkeep_base::account::{self, Scope};
 use ringkeep_base::hex;
 use ringkeep_base::settings::parse_pairs;
 use ringkeep_ring::bucket::BUCKET_DEFAULT;
 use ringkeep_store::EventsRequest;
-use ringkeep_wire::ConnectionPermit;
+use ringkeep_wire::{Grant, principal_at};
 use serde::Deserialize;
 use serde::de::DeserializeOwned;
 use serde_json::json;
 
 use super::access::Right;
 use super::answer::{self, Answer, Refused};
-use super::{Shared, metrics, views};
+use super::{Peer, Shared, metrics, views};
 
 /// Maximum size of a request body. Bodies contain only the name of a bucket or member.
 const BODY_BYTES_MAX: usize = 4 << 10;
+/// The charge for a connection: its buffers and one response, which is sent before the next request is read. It
+/// also keeps a reader from taking all connections of this port.
+const CONNECTION_BYTES: usize = 256 << 10;
 /// Time limit for receiving a body.
 const PATIENCE: Duration = Duration::from_secs(5);
 /// Number of events in one response.
@@ -139,18 +143,14 @@ struct OfMember {
 }
 
 /// Answers any request; errors become responses too.
-pub(super) async fn answer(shared: &Shared, permit: &ConnectionPermit, request: Request<Incoming>) -> Answer {
-    match carry_out(shared, permit, request).await {
+pub(super) async fn answer(shared: &Shared, peer: &Peer, request: Request<Incoming>) -> Answer {
+    match carry_out(shared, peer, request).await {
         Ok(answer) => answer,
         Err(refused) => refused.into(),
     }
 }
 
-async fn carry_out(
-    shared: &Shared,
-    permit: &ConnectionPermit,
-    request: Request<Incoming>,
-) -> Result<Answer, Refused> {
+async fn carry_out(shared: &Shared, peer: &Peer, request: Request<Incoming>) -> Result<Answer, Refused> {
     let (head, body) = request.into_parts();
     let path = head.uri.path();
     let here: Vec<&Route> = ROUTES.iter().filter(|route| route.path == path).collect();
@@ -165,15 +165,28 @@ async fn carry_out(
         return Ok(answer);
     };
     let checked = shared.access.check(route.right, head.version, &head.headers);
-    let token = checked.inspect_err(|refused| {
+    let grant = checked.inspect_err(|refused| {
         // A browser that opens the dashboard has no token yet, so this is not an attack.
         let opens = refused.status == StatusCode::UNAUTHORIZED && !head.headers.contains_key(AUTHORIZATION);
         if !opens || route.right == Right::Administer {
             note(shared, route, refused);
         }
     })?;
+    let query = || Query::parse(head.uri.query().unwrap_or_default());
+    if route.right == Right::Probe {
+        // Probes have no token, and must not fail because of other clients at their address.
+        return show(shared, route.endpoint, &query()?).await;
+    }
+    let principal = grant.as_ref().map_or_else(|| principal_at(Some(peer.address)), Grant::principal);
+    let account = shared.node.accounts().of(principal);
+    if peer.charge.get().is_none() {
+        let mut charge = account.input();
+        charge.set(CONNECTION_BYTES)?;
+        peer.charge.get_or_init(|| charge);
+    }
+    let token = grant.and_then(|grant| grant.token);
     if token.is_some() {
-        permit.known();
+        peer.permit.known();
     }
     if route.right == Right::Administer {
         let body = whole(&shared.node, body).await?;
@@ -186,8 +199,13 @@ async fn carry_out(
         );
         return act(&shared.node, route.endpoint, &body).await;
     }
-    let query = Query::parse(head.uri.query().unwrap_or_default())?;
-    show(shared, route.endpoint, &query).await
+    let shown = Scope::new(account).run(async {
+        account::turn().await;
+        // A view of the whole cluster takes about as long as copying this much.
+        account::work(CONNECTION_BYTES);
+        show(shared, route.endpoint, &query()?).await
+    });
+    shown.await
 }
 
 /// Describes the client in the audit log.

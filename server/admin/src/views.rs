@@ -132,13 +132,14 @@ pub(super) async fn siblings(node: &Node, bucket: &str, after: Option<Vec<u8>>) 
     let (mut looked_at, mut last, mut keys) = (0, Bytes::new(), Vec::new());
     while let Some(item) = scan.next().await? {
         looked_at += 1;
+        // Copy the key, because it shares its memory with a whole page of values.
+        last = Bytes::copy_from_slice(&item.key);
         if item.entry.conflicted() {
-            keys.push((item.entry.siblings().len(), item.key.clone()));
+            keys.push((item.entry.siblings().len(), last.clone()));
+            keys.sort_by_key(|(siblings, _)| Reverse(*siblings));
+            keys.truncate(SHOWN_MAX);
         }
-        last = item.key;
     }
-    keys.sort_by_key(|(siblings, _)| Reverse(*siblings));
-    keys.truncate(SHOWN_MAX);
     let shown = |(siblings, key): (usize, Bytes)| Conflicted {
         key: String::from_utf8_lossy(&key).into_owned(),
         key_hex: hex::encode(&key),

@@ -128,7 +128,6 @@ impl Gathered {
             bucket: text_of("redis.bucket").unwrap_or("default").to_owned(),
             tokens: node.tls.tokens.clone(),
             tls: secure.then_some(tls),
-            requests_bytes_max: node.limits.client_request_bytes,
             clients_max: node.limits.connections,
             clients_per_address_max: node.limits.connections_per_address,
             handshake: std::time::Duration::from_millis(node.timeouts.connect_ms),

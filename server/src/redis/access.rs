@@ -1,5 +1,8 @@
 //! Authorizes the clients of the gateway. If the node has tokens, a client sends one as its password.
 
+use std::sync::Arc;
+
+use ringkeep_base::account::{Account, CONNECTION_BYTES, Charge, Principal};
 use ringkeep_wire::{AccessLevel, Grant, Token};
 
 use super::command::Command;
@@ -15,14 +18,37 @@ pub(super) struct Access {
     level: AccessLevel,
     /// The client's token, and the version of the token file that it was checked against.
     shown: Option<(Token, u64)>,
+    /// The connection's share of the client's account.
+    charge: Charge,
+}
+
+/// The identity of a client before it sends a token: its certificate, or its address if the port asks for
+/// nothing. `None` for a stranger.
+pub(super) type Certified = Option<(AccessLevel, Principal)>;
+
+/// Charges a connection to an account.
+fn connect(account: &Arc<Account>) -> Result<Charge, Reply> {
+    let mut charge = account.input();
+    charge.set(CONNECTION_BYTES)?;
+    Ok(charge)
 }
 
 impl Access {
-    /// The initial permissions of a client, from its certificate. Without tokens and TLS, every client may
-    /// read and write.
-    pub(super) fn first(shared: &Shared, certified: AccessLevel) -> Self {
-        let asked = shared.tokens.is_some() || shared.is_secure();
-        Self { level: if asked { certified } else { AccessLevel::Writer }, shown: None }
+    /// The initial permissions of a client.
+    ///
+    /// # Errors
+    /// The error reply if its account has no room for another connection.
+    pub(super) fn first(shared: &Shared, certified: Certified) -> Result<Self, Reply> {
+        let (level, account) = match certified {
+            Some((level, principal)) => (level, shared.accounts().of(principal)),
+            None => (AccessLevel::Nobody, shared.accounts().of_stranger()),
+        };
+        Ok(Self { level, shown: None, charge: connect(&account)? })
+    }
+
+    /// The account that the client's commands are charged to.
+    pub(super) fn account(&self) -> &Arc<Account> {
+        self.charge.account()
     }
 
     /// Authenticates a client with a token as its password. `user` is `default` or the name of the token.
@@ -39,7 +65,11 @@ impl Access {
         if user != b"default" && grant.token.as_ref().is_none_or(|name| name.as_bytes() != user) {
             return Err(wrong());
         }
-        self.level = level(&grant, shared)?;
+        let (level, account) = (level(&grant, shared)?, shared.accounts().of(grant.principal()));
+        if !Arc::ptr_eq(&account, self.account()) {
+            self.charge = connect(&account)?;
+        }
+        self.level = level;
         self.shown = Some((token, edition));
         Ok(())
     }
@@ -53,7 +83,10 @@ impl Access {
         let now = tokens.edition();
         if *edition != now {
             let gone = |_| Reply::Error("NOAUTH the token of this connection was revoked.".to_owned());
-            self.level = level(&tokens.grant(token).map_err(gone)?, shared)?;
+            let grant = tokens.grant(token).map_err(gone)?;
+            self.level = level(&grant, shared)?;
+            // The size of the account follows the role.
+            let _account = shared.accounts().of(grant.principal());
             *edition = now;
         }
         Ok(())

@@ -8,23 +8,21 @@ use std::time::Duration;
 use bytes::Bytes;
 use futures_util::{StreamExt, stream};
 use ringkeep::{Error, ErrorKind, Kind, Result};
+use ringkeep_base::account::{self, Charge};
 use ringkeep_base::ids::Time;
 use ringkeep_store::TOGETHER;
 use ringkeep_wire::VALUE_BYTES_MAX;
-use ringkeep_wire::strong::{Expected, Outcome, Step};
+use ringkeep_wire::strong::{Expected, Outcome, STEPS_MAX, Step};
 
 use super::command::{self, Command, Run, Running, unknown};
 use super::draft::{Draft, Rules, Stop, Values, found};
 use super::eventual;
-use super::gateway::BudgetShare;
 use super::keyspace::Keyspace;
 use super::reply::Reply;
 use super::request::Request;
 
 /// Pause after a conflict. It doubles up to the second value, and is cut by a random part.
 const PAUSES: (Duration, Duration) = (Duration::from_millis(1), Duration::from_millis(64));
-/// Maximum size of all values that a transaction reads, writes or returns.
-const BYTES_MAX: usize = 64 << 20;
 
 /// A command with its arguments.
 #[derive(Clone, Debug)]
@@ -55,12 +53,13 @@ pub(super) async fn run_one(bucket: &Keyspace, request: Request) -> Result<Reply
     if bucket.bucket_settings().await?.kind == Kind::Eventual {
         return eventual::run(bucket, &call).await;
     }
-    let replies = run_all(bucket, &[call], &Versions::new()).await?;
+    let replies = run_all(bucket, &[call], &Versions::new(), None).await?;
     Ok(replies.and_then(|mut replies| replies.pop()).unwrap_or(Reply::Null))
 }
 
 /// Runs commands on a strong bucket at one moment. Returns their replies, or `None` if a watched key has
-/// changed. The replies of commands that do not use keys are null.
+/// changed. The replies of commands that do not use keys are null. `charge` takes their size before anything is
+/// changed: many replies may contain the same value.
 ///
 /// # Errors
 /// `InvalidArgument` if the transaction is too large, `Timeout` if conflicts do not end in time, otherwise as
@@ -69,22 +68,27 @@ pub(super) async fn run_all(
     bucket: &Keyspace,
     calls: &[Call],
     watched: &Versions,
+    mut charge: Option<&mut Charge>,
 ) -> Result<Option<Vec<Reply>>> {
     let (ttl_ms, env) = (bucket.bucket_settings().await?.ttl_ms, bucket.env());
     let value_bytes_max = bucket.settings().limits.value_bytes as usize;
     let deadline = env.deadline(bucket.settings().timeout());
     let (mut values, mut pause) = (Values::new(), PAUSES.0);
-    // A write is carried out even if unread replies take too much memory.
-    let mut room = calls.iter().all(|call| !call.command.writes).then(|| bucket.room());
     loop {
         let rules = Rules { now: bucket.unix_ms(), ttl_ms, value_bytes_max };
-        let (replies, changes) = match attempt(calls, &values, rules)? {
+        account::turn().await;
+        let (replies, changes) = match attempt(calls, &values, rules, bucket.reply_bytes_max())? {
             Attempt::Unread(keys) => {
-                read(bucket, keys, &mut values, &mut room).await?;
+                let more = bucket.read_together(|| read(bucket, keys.clone(), &values)).await?;
+                values.extend(more);
                 continue;
             }
             Attempt::Done { replies, steps } => (replies, steps),
         };
+        if let Some(charge) = &mut charge {
+            let written: usize = changes.iter().map(|step| step.value().len()).sum();
+            charge.set(written + replies.iter().map(Reply::byte_len).sum::<usize>())?;
+        }
         if changes.is_empty() && watched.is_empty() && values.len() < 2 {
             // A single read is atomic by itself.
             return Ok(Some(replies));
@@ -137,7 +141,7 @@ enum Attempt {
     },
 }
 
-fn attempt(calls: &[Call], values: &Values, rules: Rules) -> Result<Attempt> {
+fn attempt(calls: &[Call], values: &Values, rules: Rules, bytes_max: usize) -> Result<Attempt> {
     let (mut draft, mut unread) = (Draft::new(values, rules), BTreeSet::new());
     let (mut replies, mut returned) = (Vec::with_capacity(calls.len()), 0);
     for Call { command, request } in calls {
@@ -151,14 +155,21 @@ fn attempt(calls: &[Call], values: &Values, rules: Rules) -> Result<Attempt> {
                 replies.push(reply);
             }
             Err(Stop::Unread) => {
-                unread.extend(command.keys_of(request).filter(|key| !values.contains_key(*key)).cloned());
+                for key in command.keys_of(request).filter(|key| !values.contains_key(*key)) {
+                    unread.insert(key.clone());
+                    if unread.len() > STEPS_MAX {
+                        return Err(Error::invalid(format!(
+                            "the transaction reads more than {STEPS_MAX} keys"
+                        )));
+                    }
+                }
             }
         }
-        if returned + draft.written() > BYTES_MAX {
-            let text = format!("the values of the transaction have more than {BYTES_MAX} bytes together");
-            return Err(Error::invalid(text));
+        if returned + draft.written() > bytes_max {
+            return Err(too_large(bytes_max));
         }
     }
+    account::work(returned + draft.written());
     if !unread.is_empty() {
         return Ok(Attempt::Unread(unread));
     }
@@ -176,30 +187,26 @@ fn attempt(calls: &[Call], values: &Values, rules: Rules) -> Result<Attempt> {
     Ok(Attempt::Done { replies, steps: steps.collect() })
 }
 
-/// Reads keys, each for itself. The checks of the transaction find out whether one has changed since. `room`
-/// limits the memory of all values, if there is one.
-async fn read(
-    bucket: &Keyspace,
-    keys: BTreeSet<Bytes>,
-    values: &mut Values,
-    room: &mut Option<BudgetShare>,
-) -> Result<()> {
-    let mut bytes: usize = values.values().flatten().map(|found| found.value.len()).sum();
+/// The error for a transaction that reads, writes or returns too much.
+pub(super) fn too_large(bytes_max: usize) -> Error {
+    Error::invalid(format!("the values of the transaction have more than {bytes_max} bytes together"))
+}
+
+/// Reads keys, each for itself. The checks of the transaction find out whether one has changed since.
+async fn read(bucket: &Keyspace, keys: BTreeSet<Bytes>, known: &Values) -> Result<Values> {
+    let mut values = Values::new();
+    let mut bytes: usize = known.values().flatten().map(|found| found.value.len()).sum();
     let read = |key: Bytes| async move { (key.clone(), bucket.read(key).await) };
     let mut entries = stream::iter(keys.into_iter().map(read)).buffer_unordered(TOGETHER);
     while let Some((key, entry)) = entries.next().await {
         let found = found(&entry?)?;
         bytes += found.as_ref().map_or(0, |found| found.value.len());
-        if bytes > BYTES_MAX {
-            let text = format!("the values of the transaction have more than {BYTES_MAX} bytes together");
-            return Err(Error::invalid(text));
-        }
-        if let Some(room) = room {
-            room.holds(bytes)?;
+        if bytes > bucket.reply_bytes_max() {
+            return Err(too_large(bucket.reply_bytes_max()));
         }
         values.insert(key, found);
     }
-    Ok(())
+    Ok(values)
 }
 
 #[cfg(test)]
@@ -219,7 +226,7 @@ mod tests {
         });
         let found = FoundValue { version: Time(7), expires: Some(1_050), value: Bytes::from_static(b"1") };
         let values = Values::from([(Bytes::from_static(b"known"), Some(found))]);
-        attempt(&calls.collect::<Vec<_>>(), &values, RULES).unwrap()
+        attempt(&calls.collect::<Vec<_>>(), &values, RULES, usize::MAX).unwrap()
     }
 
     fn done(lines: &[&str]) -> (Vec<Reply>, Vec<Step>) {

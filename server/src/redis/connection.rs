@@ -7,24 +7,23 @@ use std::collections::VecDeque;
 use std::future::poll_fn;
 use std::io;
 use std::pin::Pin;
+use std::sync::Arc;
 use std::sync::atomic::Ordering;
-use std::task::{Context, Poll, ready};
 use std::time::Duration;
 
-use bytes::{Buf, Bytes, BytesMut};
+use bytes::Bytes;
 use futures_util::StreamExt;
 use futures_util::stream::FuturesOrdered;
 use ringkeep::Env;
-use ringkeep_base::env::poll_once;
-use ringkeep_wire::{ConnectionPermit, SecureStream, VALUE_BYTES_MAX};
+use ringkeep_base::account::{Charge, ITEM_BYTES, REQUEST_BYTES, REQUEST_WORK, Scope};
+use ringkeep_base::env::{Deadline, poll_once};
+use ringkeep_wire::{ConnectionPermit, VALUE_BYTES_MAX};
 use smallvec::SmallVec;
-use tokio::io::{AsyncReadExt, AsyncWrite, AsyncWriteExt};
-use tokio::net::TcpStream;
-use tokio_util::either::Either;
+use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio_util::sync::CancellationToken;
 
+use super::buffers::{INPUT_BYTES, Input, OUTPUT_BYTES, Output, Stream, exchange};
 use super::command::{Command, Keys, Run, Running};
-use super::gateway::{BudgetShare, USUAL_BYTES};
 use super::keyspace::Keyspace;
 use super::reply::Reply;
 use super::request::{Parser, Request, RequestLimits};
@@ -38,22 +37,12 @@ const UNDER_WAY_MAX: usize = 64;
 const TURN: u64 = 100;
 /// Maximum number of keys to compare. A command with more counts as touching all keys.
 const KEYS_COMPARED_MAX: usize = 16;
-/// Initial size of the input buffer.
-const INPUT_BYTES: usize = 16 << 10;
-/// Maximum buffer size that is reserved for an argument before its bytes have arrived.
-const INPUT_BYTES_AHEAD: usize = 1 << 20;
-/// Maximum input that is buffered while the client has unread replies.
-const INPUT_BYTES_WAITING: usize = 64 << 20;
-/// Size of the output at which it is sent. No further command starts until it has shrunk.
-const OUTPUT_BYTES: usize = 64 << 10;
-
-/// Memory limit for concurrent replies.
-const REPLIES_BYTES: usize = 64 << 20;
-/// Minimum read rate of a client in bytes per second while the replies budget is exceeded.
+/// Minimum read rate of a client in bytes per second while its account is more than half full.
 const TAKEN_PER_SECOND_MIN: u64 = 1 << 20;
-/// Interval for checking whether the memory budget allows reading again.
-const LOOK: Duration = Duration::from_millis(100);
-/// How long to wait until the client closes the connection after the last reply.
+/// Interval for checking whether the account has room again.
+const POLL_INTERVAL: Duration = Duration::from_millis(5);
+/// How long to wait until the client closes the connection after the last reply. Also how long a read
+/// continues after the client has closed its sending side, which looks the same as a client that has gone.
 const LINGERS: Duration = Duration::from_secs(1);
 /// How long a client may stop reading while the last replies are sent.
 const LAST_WORDS: Duration = Duration::from_secs(10);
@@ -63,12 +52,15 @@ struct Touched {
     /// `None`: possibly all keys.
     keys: Option<SmallVec<[Bytes; 2]>>,
     writes: bool,
+    /// For the request.
+    _charge: Charge,
 }
 
 impl Touched {
-    fn by(command: &Command, request: &Request) -> Self {
+    fn by(command: &Command, request: &Request, charge: Charge) -> Self {
         let few = command.keys != Keys::Everything && request.len() <= KEYS_COMPARED_MAX;
-        Self { keys: few.then(|| command.keys_of(request).cloned().collect()), writes: command.writes }
+        let keys = few.then(|| command.keys_of(request).cloned().collect());
+        Self { keys, writes: command.writes, _charge: charge }
     }
 
     /// Whether the commands must run one after the other.
@@ -81,85 +73,14 @@ impl Touched {
     }
 }
 
-/// A client's socket, with or without TLS.
-pub(super) type Stream = Either<TcpStream, SecureStream>;
-
-/// Replies that have not been sent.
-#[derive(Default)]
-struct Output {
-    bytes: BytesMut,
-    /// Largest capacity of the buffer since it was last released.
-    grown: usize,
-    /// Whether the stream may still buffer data, as TLS does.
-    held: bool,
-    /// Bytes sent since the client's read rate was last checked.
-    taken: usize,
-}
-
-impl Output {
-    fn is_empty(&self) -> bool {
-        self.bytes.is_empty() && !self.held
-    }
-
-    /// Memory use. The buffer keeps its full capacity until everything has been sent.
-    fn room(&self) -> usize {
-        if self.is_empty() { 0 } else { self.grown }
-    }
-
-    /// Whether the client must read some replies before the next command starts.
-    fn is_full(&self) -> bool {
-        self.bytes.len() >= OUTPUT_BYTES
-    }
-
-    /// Sends as much as the stream accepts. Ready once at most `left` bytes remain.
-    fn poll_send(
-        &mut self,
-        stream: &mut Stream,
-        context: &mut Context<'_>,
-        left: usize,
-    ) -> Poll<io::Result<()>> {
-        while !self.bytes.is_empty() {
-            match Pin::new(&mut *stream).poll_write(context, &self.bytes)? {
-                Poll::Ready(0) => return Poll::Ready(Err(io::ErrorKind::WriteZero.into())),
-                Poll::Ready(sent) => {
-                    self.bytes.advance(sent);
-                    self.taken += sent;
-                }
-                Poll::Pending if self.bytes.len() <= left => return Poll::Ready(Ok(())),
-                Poll::Pending => return Poll::Pending,
-            }
-            self.held = true;
-        }
-        ready!(Pin::new(stream).poll_flush(context))?;
-        if self.grown > 4 * OUTPUT_BYTES {
-            (self.bytes, self.grown) = (BytesMut::new(), 0);
-        }
-        self.held = false;
-        Poll::Ready(Ok(()))
-    }
-}
-
-/// Sends output until at most `left` bytes remain. If `reads` is set, also receives input meanwhile, because
-/// some clients send everything before they read. Returns the number of received bytes, or `None` once the
-/// output is sent.
-async fn exchange(
-    stream: &mut Stream,
-    input: &mut BytesMut,
-    output: &mut Output,
-    left: usize,
-    reads: bool,
-) -> io::Result<Option<usize>> {
-    let sends = !output.is_empty();
-    poll_fn(|context| {
-        if sends && output.poll_send(stream, context, left)?.is_ready() {
-            return Poll::Ready(Ok(None));
-        }
-        if !reads {
-            return Poll::Pending;
-        }
-        std::pin::pin!(stream.read_buf(input)).poll(context).map_ok(Some)
-    })
-    .await
+/// Why a connection stops to serve commands.
+enum Stop {
+    /// The client has authenticated, or ended its authentication.
+    OtherAccount,
+    /// The last replies remain to be sent.
+    Part,
+    /// The connection closes at once.
+    Close,
 }
 
 pub(super) struct Connection {
@@ -168,13 +89,8 @@ pub(super) struct Connection {
     session: Session,
     keyspace: Keyspace,
     parser: Parser,
-    input: BytesMut,
-    /// Largest capacity of the input buffer since it was last released.
-    grown: usize,
-    room: BudgetShare,
+    input: Input,
     output: Output,
-    /// Memory of unread replies, counted towards the shared budget.
-    unread: BudgetShare,
     /// Approximate size of recent large replies. It limits the number of concurrent commands, so that their
     /// replies fit into memory.
     largest: usize,
@@ -193,12 +109,9 @@ impl Connection {
         keyspace: Keyspace,
         permit: ConnectionPermit,
     ) -> Self {
-        let (room, unread) =
-            (BudgetShare::new(&session.shared.requests), BudgetShare::new(&session.shared.replies));
         Self {
-            room,
-            unread,
-            grown: 0,
+            input: Input::new(session.account()),
+            output: Output::new(session.account()),
             largest: VALUE_BYTES_MAX,
             says_more: true,
             gone: false,
@@ -207,8 +120,6 @@ impl Connection {
             session,
             keyspace,
             parser: Parser::default(),
-            input: BytesMut::new(),
-            output: Output::default(),
             under_way: FuturesOrdered::new(),
             touched: VecDeque::new(),
         }
@@ -217,87 +128,121 @@ impl Connection {
     /// Serves the client until it disconnects, or until the gateway closes and all received commands are
     /// answered.
     pub(super) async fn run(mut self, env: &Env, closing: CancellationToken) {
-        let (handshake, wait_max) = (self.session.shared.handshake, self.session.shared.replies_wait_max);
-        let (mut known, mut patience) = (false, env.deadline(handshake));
-        let mut reads_by = env.deadline(wait_max);
+        loop {
+            let account = Arc::clone(self.session.account());
+            self.input.charge_to(&account);
+            self.output.charge_to(&account);
+            self.keyspace.account = Arc::clone(&account);
+            match Scope::new(account).run(self.serve(env, &closing)).await {
+                Stop::OtherAccount => {}
+                Stop::Part => return self.part(env, &closing).await,
+                Stop::Close => return,
+            }
+        }
+    }
+
+    /// Runs commands for as long as they are charged to the same account.
+    async fn serve(&mut self, env: &Env, closing: &CancellationToken) -> Stop {
+        let (known, wait_max) = (self.session.is_known(), self.session.shared.room_wait_max);
+        if known && !self.permit.known() {
+            // Another connection got the slot a moment ago.
+            return Stop::Close;
+        }
+        let (patience, mut reads_by) = (env.deadline(self.session.shared.handshake), env.deadline(wait_max));
+        let mut room_by: Option<Deadline> = None;
         loop {
             let waits = self.begin_all().await;
-            let was_known = std::mem::replace(&mut known, self.session.is_known());
-            if known && !self.permit.known() {
-                // Another connection got the slot a moment ago.
-                return;
-            }
-            if !known && was_known {
-                // `RESET` has ended the authentication, so the time limit starts again.
-                patience = env.deadline(handshake);
-            }
-            if known != was_known && !self.session.ends {
-                // Parse the buffered input again: its limits depend on authentication.
-                continue;
+            if self.has_other_account() && !self.session.ends {
+                return Stop::OtherAccount;
             }
             if self.session.ends || !self.says_more && !waits {
                 // A client that has closed its sending side can still receive replies.
-                break self.settle().await;
-            }
-            let Some(reads) = self.make_room(waits) else {
                 self.settle().await;
-                self.say(&Reply::Error("OVERLOADED requests of all clients take too much memory".to_owned()));
-                break;
-            };
-            let left = if waits { OUTPUT_BYTES / 2 } else { 0 };
-            self.unread.is(self.output.room());
+                return Stop::Part;
+            }
+            let reads = self.make_space(waits);
+            // With full output, the connection waits for the client. Otherwise it waits for the account.
+            let lacks_room = !self.output.is_full() && (waits || !reads);
+            room_by = lacks_room.then(|| room_by.unwrap_or_else(|| env.deadline(wait_max)));
+            if room_by.is_some_and(Deadline::passed) {
+                self.settle().await;
+                self.say(&Reply::from(self.keyspace.account.refusal()));
+                return Stop::Part;
+            }
+            let left = if self.output.is_full() { OUTPUT_BYTES / 2 } else { 0 };
             tokio::select! {
                 biased;
                 _late = patience.limit(std::future::pending::<()>()), if !known => {
-                    break self.say(&Reply::error("the client sent no token in time"));
+                    self.say(&Reply::error("the client sent no token in time"));
+                    return Stop::Part;
                 }
                 // Another connection needs the slot.
-                () = self.permit.evicted(), if !known => return,
+                () = self.permit.evicted(), if !known => return Stop::Close,
                 Some(reply) = self.under_way.next() => self.answer(&reply),
                 moved = exchange(&mut self.stream, &mut self.input, &mut self.output, left, reads) => self.note(&moved),
-                _late = reads_by.limit(std::future::pending::<()>()), if self.unread.counts() => {
-                    let taken = std::mem::take(&mut self.output.taken);
-                    let least = TAKEN_PER_SECOND_MIN.saturating_mul(wait_max.as_secs().max(1));
-                    if (taken as u64) < least && self.session.shared.replies.is_exceeded() {
-                        // Frees memory for other clients. The client would not read an error message either.
-                        // Started commands are completed.
-                        return self.settle().await;
+                _late = reads_by.limit(std::future::pending::<()>()), if self.output.is_full() => {
+                    if self.reads_too_slowly(wait_max) {
+                        // The client would not read an error message either. Started writes are completed.
+                        self.fail();
+                        self.settle().await;
+                        return Stop::Close;
                     }
                     reads_by = env.deadline(wait_max);
                 }
-                // Check again whether other clients have released memory.
-                () = env.sleep(LOOK), if waits && !reads => {}
-                () = closing.cancelled(), if !waits && self.under_way.is_empty() && self.output.is_empty() => return,
+                () = env.sleep(POLL_INTERVAL), if lacks_room => {}
+                () = closing.cancelled(), if !waits && self.under_way.is_empty() && self.output.is_empty() => return Stop::Close,
+            }
+            if !self.output.is_full() && reads_by.passed() {
+                reads_by = env.deadline(wait_max);
             }
         }
-        self.part(env, &closing).await;
     }
 
-    /// Handles the result of an exchange. If the connection has failed, complete commands still run, except
-    /// those that have no effect besides their reply.
+    fn has_other_account(&self) -> bool {
+        !Arc::ptr_eq(self.session.account(), &self.keyspace.account)
+    }
+
+    /// Whether this connection keeps memory from the other connections of its account.
+    fn reads_too_slowly(&mut self, within: Duration) -> bool {
+        let (taken, account) = (std::mem::take(&mut self.output.taken), &self.keyspace.account);
+        let least = TAKEN_PER_SECOND_MIN.saturating_mul(within.as_secs().max(1));
+        (taken as u64) < least && account.held() > account.bytes_max() / 2
+    }
+
+    /// Handles the result of an exchange.
     fn note(&mut self, moved: &io::Result<Option<usize>>) {
-        if moved.is_err() {
-            self.output = Output::default();
-            self.gone = true;
+        match moved {
+            Ok(Some(0)) => self.says_more = false,
+            Ok(read) => self.keyspace.account.work(read.unwrap_or(0)),
+            Err(_) => self.fail(),
         }
-        self.says_more &= !matches!(moved, Ok(Some(0)) | Err(_));
+    }
+
+    /// Notes that the client has gone. Complete commands still run, except those that have no effect besides
+    /// their reply.
+    fn fail(&mut self) {
+        (self.gone, self.says_more) = (true, false);
+        self.output = Output::new(&self.keyspace.account);
+        self.session.ends |= !self.keyspace.account.principal().writes;
+        if self.touched.iter().all(|touched| !touched.writes) {
+            (self.under_way, self.touched) = (FuturesOrdered::new(), VecDeque::new());
+        }
     }
 
     /// Sends the last replies. Gives up on clients that stop reading, and on unauthenticated ones after the
     /// handshake timeout.
     async fn part(mut self, env: &Env, closing: &CancellationToken) {
         let known = self.session.is_known();
-        // Further input is discarded. Without spare capacity, each read would get only 64 bytes.
-        (self.input, self.grown) = (BytesMut::with_capacity(INPUT_BYTES), 0);
-        self.room.is(0);
-        self.unread.is(self.output.room());
+        // Further input is discarded.
+        (self.input, self.parser) = (Input::new(&self.keyspace.account), Parser::default());
+        self.session.transaction = Default::default();
         loop {
-            let waiting = self.output.bytes.len();
+            let waiting = self.output.len();
             let patience = env.deadline(if known { LAST_WORDS } else { self.session.shared.handshake });
             if patience.limit(self.last_words()).await.is_ok() {
                 break;
             }
-            if !known || self.output.bytes.len() == waiting {
+            if !known || self.output.len() == waiting {
                 return;
             }
         }
@@ -305,8 +250,8 @@ impl Connection {
         // loses its last replies.
         let unread = async {
             while self.says_more {
-                self.input.clear();
-                self.says_more = self.stream.read_buf(&mut self.input).await.is_ok_and(|read| read > 0);
+                self.input.bytes.clear();
+                self.says_more = self.stream.read_buf(&mut self.input.bytes).await.is_ok_and(|read| read > 0);
             }
         };
         let _closed = closing.run_until_cancelled(env.deadline(LINGERS).limit(unread)).await;
@@ -316,7 +261,7 @@ impl Connection {
     /// sent everything.
     async fn last_words(&mut self) {
         while !self.output.is_empty() {
-            self.input.clear();
+            self.input.bytes.clear();
             let Self { stream, input, output, .. } = self;
             let moved = exchange(stream, input, output, 0, self.says_more).await;
             self.note(&moved);
@@ -324,14 +269,38 @@ impl Connection {
         self.says_more &= self.stream.shutdown().await.is_ok();
     }
 
-    /// Starts all complete commands. Returns whether some must wait until the client has read replies.
+    /// Starts all complete commands. Returns whether some must wait until the client has read replies, or until
+    /// its account has room.
     async fn begin_all(&mut self) -> bool {
-        let mut commands = 0_u64;
+        let (mut commands, account) = (0_u64, Arc::clone(&self.keyspace.account));
         let known = self.session.is_known();
-        while !self.session.ends && known == self.session.is_known() && !self.output.is_full() {
-            self.parser.limit(if known { RequestLimits::default() } else { RequestLimits::STRANGER });
-            match self.parser.next(&mut self.input) {
-                Ok(None) => break,
+        self.parser.limit(if known { RequestLimits::of(&account) } else { RequestLimits::STRANGER });
+        let waits = loop {
+            if self.output.is_full() || account.is_turn_over() {
+                // Sending also shows whether the client has gone.
+                let Self { stream, output, .. } = self;
+                let send = poll_fn(|context| output.poll_send(stream, context, 0));
+                if let Some(Err(_)) = poll_once(std::pin::pin!(send)).await {
+                    self.fail();
+                }
+                // A running command may be ahead in the queue for the turn, so keep polling these.
+                let mut turn = std::pin::pin!(account.turn());
+                loop {
+                    tokio::select! {
+                        biased;
+                        () = &mut turn => break,
+                        Some(reply) = self.under_way.next() => self.answer(&reply),
+                    }
+                }
+            }
+            if self.session.ends || self.has_other_account() {
+                break false;
+            }
+            if self.output.is_full() || account.is_overdrawn() && !self.input.bytes.is_empty() {
+                break true;
+            }
+            match self.parser.next(&mut self.input.bytes) {
+                Ok(None) => break false,
                 Ok(Some(request)) => self.begin(request).await,
                 Err(malformed) => {
                     self.settle().await;
@@ -340,22 +309,21 @@ impl Connection {
                 }
             }
             commands += 1;
-            if self.output.is_full() {
-                // Errors are ignored here; the next exchange reports them.
-                let Self { stream, output, .. } = self;
-                let _sent =
-                    poll_once(std::pin::pin!(poll_fn(|context| output.poll_send(stream, context, 0)))).await;
-            }
             if commands.is_multiple_of(TURN) {
                 // Local commands never yield, and a client may have sent millions of them.
                 tokio::task::yield_now().await;
             }
-        }
+        };
         self.session.shared.commands.fetch_add(commands, Ordering::Relaxed);
-        self.output.is_full()
+        waits
     }
 
     async fn begin(&mut self, request: Request) {
+        // The request takes the place of the input from which it was copied.
+        let bytes: usize = request.iter().map(|argument| ITEM_BYTES + argument.len()).sum();
+        let mut charge = self.keyspace.account.input();
+        charge.force(REQUEST_BYTES + bytes);
+        charge.account().work(REQUEST_WORK + bytes);
         let command = match self.session.find(&request) {
             Ok(command) => command,
             Err(refusal) => {
@@ -375,13 +343,12 @@ impl Connection {
             Run::Now(run) => {
                 self.settle().await;
                 let reply = run(&mut self.session, &request);
-                return self.say_result(&reply, false);
+                return self.say(&reply);
             }
             Run::Alone(run) => {
                 self.settle().await;
-                let writes = self.session.transaction.writes();
                 let reply = run(&mut self.session, &self.keyspace, &request).await;
-                return self.say_result(&reply, writes);
+                return self.say(&reply);
             }
             Run::Store(run) | Run::Keys(run, _) => run,
         };
@@ -389,22 +356,26 @@ impl Connection {
             // The reply may be large, so do not buffer it beside others.
             self.settle().await;
         }
-        if !self.under_way.is_empty() {
-            self.wait_for_room(&Touched::by(command, &request)).await;
+        let touched = Touched::by(command, &request, charge);
+        self.wait_for_room(&touched).await;
+        if self.gone && !command.writes {
+            return;
         }
         let mut running = run(&self.keyspace, &request);
         match poll_once(Pin::new(&mut running)).await {
-            Some(reply) if self.under_way.is_empty() => return self.say_result(&reply, command.writes),
+            Some(reply) if self.under_way.is_empty() => return self.say(&reply),
             Some(reply) => self.under_way.push_back(Running::ended(reply)),
             None => self.under_way.push_back(running),
         }
-        self.touched.push_back(Touched::by(command, &request));
+        self.touched.push_back(touched);
     }
 
     /// Waits until a command can run concurrently with the ones that are already running.
     async fn wait_for_room(&mut self, touched: &Touched) {
-        while self.under_way.len() >= (REPLIES_BYTES / self.largest).clamp(1, UNDER_WAY_MAX)
-            || self.touched.iter().any(|other| touched.meets(other))
+        while !self.under_way.is_empty()
+            && (self.under_way.len()
+                >= (self.keyspace.reply_bytes_max() / self.largest).clamp(1, UNDER_WAY_MAX)
+                || self.touched.iter().any(|other| touched.meets(other)))
         {
             self.next_reply().await;
         }
@@ -417,79 +388,40 @@ impl Connection {
         }
     }
 
+    /// Waits for the next reply or the socket. A running command may need the memory that sending frees.
     async fn next_reply(&mut self) {
-        if let Some(reply) = self.under_way.next().await {
-            self.answer(&reply);
+        let reads = self.says_more && self.input.has_space();
+        let is_read = self.touched.front().is_some_and(|first| !first.writes);
+        tokio::select! {
+            biased;
+            Some(reply) = self.under_way.next() => self.answer(&reply),
+            moved = exchange(&mut self.stream, &mut self.input, &mut self.output, 0, reads) => self.note(&moved),
+            () = self.keyspace.env().sleep(LINGERS), if is_read && !self.says_more => self.fail(),
         }
     }
 
     /// Writes the reply of the oldest running command.
     fn answer(&mut self, reply: &Reply) {
-        let writes = self.touched.pop_front().is_some_and(|touched| touched.writes);
-        let before = self.output.bytes.len();
-        self.say_result(reply, writes);
-        self.largest = (self.output.bytes.len() - before).max(self.largest / 2).max(1);
-    }
-
-    /// Writes the result of a command. If unread replies take too much memory, an error replaces a large
-    /// result. But a write keeps its result, because the error means that nothing was changed.
-    fn say_result(&mut self, reply: &Reply, writes: bool) {
-        let bytes = reply.byte_len();
-        if bytes > USUAL_BYTES
-            && let Err(error) = self.unread.holds(self.output.room() + bytes)
-            && !writes
-        {
-            self.unread.is(self.output.room());
-            return self.say(&Reply::from(error));
-        }
+        self.touched.pop_front();
+        self.largest = reply.byte_len().max(self.largest / 2).max(1);
         self.say(reply);
     }
 
     fn say(&mut self, reply: &Reply) {
-        let bytes = reply.byte_len();
-        if bytes > USUAL_BYTES {
-            // Reserve once, because growing step by step would copy the buffer each time.
-            self.output.bytes.reserve(bytes + bytes / 8);
-        }
-        reply.write(&mut self.output.bytes, self.session.version);
-        self.output.grown = self.output.grown.max(self.output.bytes.capacity());
-    }
-
-    /// Makes room for more input. Returns whether to read now: not if commands are waiting and enough input
-    /// is buffered. Returns `None` if a request does not fit into the shared memory budget.
-    fn make_room(&mut self, waits: bool) -> Option<bool> {
-        if self.grown > USUAL_BYTES && self.input.len() < INPUT_BYTES {
-            let mut rest = BytesMut::with_capacity(2 * INPUT_BYTES);
-            rest.extend_from_slice(&self.input);
-            (self.input, self.grown) = (rest, 0);
-        }
-        let most = if self.session.is_known() { INPUT_BYTES_WAITING } else { INPUT_BYTES };
-        if !self.says_more || waits && self.input.len() >= most {
-            return Some(false);
-        }
-        let missing = self.parser.missing(&self.input).min(INPUT_BYTES_AHEAD);
-        if self.input.capacity() - self.input.len() < missing.max(INPUT_BYTES / 4) {
-            self.input.reserve(missing.max(INPUT_BYTES));
-        }
-        self.grown = self.grown.max(self.input.capacity());
-        match self.room.is(self.grown) {
-            true => Some(true),
-            false if waits => Some(false),
-            false => (!self.parser.has_begun()).then_some(true),
+        match self.gone {
+            true => self.fail(),
+            false => self.output.push(reply, self.session.version),
         }
     }
-}
 
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn replies_that_are_read_in_part_take_their_whole_room() {
-        let mut output = Output { bytes: BytesMut::zeroed(1 << 20), grown: 1 << 20, ..Output::default() };
-        output.bytes.advance((1 << 20) - 1);
-        assert_eq!(output.room(), 1 << 20);
-        output.bytes.advance(1);
-        assert_eq!(output.room(), 0);
+    /// Makes space for more input. Returns whether to read now: not if commands are waiting and enough input is
+    /// buffered, or if the account has no room.
+    fn make_space(&mut self, waits: bool) -> bool {
+        let known = self.session.is_known();
+        let most = if known { RequestLimits::of(&self.keyspace.account).bytes } else { INPUT_BYTES };
+        if !self.says_more || waits && self.input.bytes.len() >= most {
+            return false;
+        }
+        self.input.make_space(self.parser.missing(&self.input.bytes), self.parser.byte_len())
     }
 }

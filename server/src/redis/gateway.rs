@@ -1,17 +1,20 @@
 //! The listener of the Redis gateway: accepts and counts clients up to a limit. When it closes, clients still
 //! get the replies to the commands that they have sent.
 
+use std::net::SocketAddr;
 use std::path::PathBuf;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 
-use ringkeep::{Env, Error, ErrorKind, Node, Result, Settings};
+use ringkeep::{Env, Error, Node, Result};
+use ringkeep_base::account::Accounts;
 use ringkeep_base::settings::{TlsSettings, is_loopback, parse_address};
 use ringkeep_node as node;
 use ringkeep_ring::bucket::BUCKET_DEFAULT;
 use ringkeep_wire::{
-    AccessLevel, ConnectionLimit, ConnectionPermit, Limits, SecurePort, Tokens, configure, leaves_descriptors,
+    AccessLevel, ConnectionLimit, ConnectionPermit, Limits, SecurePort, Tokens, configure,
+    leaves_descriptors, principal_at,
 };
 use tokio::io::AsyncWriteExt;
 use tokio::net::{TcpListener, TcpStream};
@@ -21,13 +24,12 @@ use tokio_util::sync::CancellationToken;
 use super::answers::server_lines;
 use super::connection::Connection;
 use super::keyspace::Keyspace;
+use super::reply::Version;
 use super::session::Session;
 
 /// Pause after a failed `accept`. The process is short of file descriptors, which other connections will
 /// free.
 const PAUSE: Duration = Duration::from_millis(50);
-/// Buffers up to this size do not count towards the memory budgets.
-pub(super) const USUAL_BYTES: usize = 64 << 10;
 /// Polling interval for remaining clients during shutdown.
 const LOOK: Duration = Duration::from_millis(1);
 
@@ -48,13 +50,9 @@ pub struct GatewaySettings {
     pub clients_max: u32,
     /// Maximum number of clients from one IP address.
     pub clients_per_address_max: u32,
-    /// Memory budget in bytes for buffered requests of all clients.
-    pub requests_bytes_max: u64,
-    /// Memory budget in bytes for unread replies of all clients. Above it, clients that read too slowly for
-    /// `replies_wait_max` are disconnected.
-    pub replies_bytes_max: u64,
-    /// How long a client may read too slowly while the replies budget is exceeded.
-    pub replies_wait_max: Duration,
+    /// How long a connection may wait for room in its account, or read too slowly while that is more than half
+    /// full. It is closed then.
+    pub room_wait_max: Duration,
     /// Time limit for the TLS handshake and for authentication.
     pub handshake: Duration,
 }
@@ -71,11 +69,8 @@ impl GatewaySettings {
             tls: None,
             clients_max: 10_000,
             clients_per_address_max: Limits::default().connections_per_address_max,
-            requests_bytes_max: Settings::default().limits.client_request_bytes,
-            // Four replies of the largest `MGET`.
-            replies_bytes_max: 256 << 20,
             // Longer than network problems delay a working client.
-            replies_wait_max: Duration::from_secs(10),
+            room_wait_max: Duration::from_secs(10),
             handshake: Limits::default().handshake,
         }
     }
@@ -103,11 +98,7 @@ pub(super) struct Shared {
     node: Node,
     pub(super) tokens: Option<Arc<Tokens>>,
     secure: Option<SecurePort>,
-    /// Memory of requests that have not been started.
-    pub(super) requests: Arc<Budget>,
-    /// Memory of replies that have not been read.
-    pub(super) replies: Arc<Budget>,
-    pub(super) replies_wait_max: Duration,
+    pub(super) room_wait_max: Duration,
     pub(super) handshake: Duration,
     pub(super) bucket: String,
     address: String,
@@ -122,9 +113,8 @@ impl Shared {
         self.node.id()
     }
 
-    /// Whether the port uses TLS. Clients then authenticate with a certificate or a token.
-    pub(super) fn is_secure(&self) -> bool {
-        self.secure.is_some()
+    pub(super) fn accounts(&self) -> &Accounts {
+        self.node.accounts()
     }
 
     pub(super) fn gateways(&self) -> Vec<node::Gateway> {
@@ -152,82 +142,6 @@ impl Shared {
             ("Replication", vec![("role", "master".to_owned()), ("connected_slaves", "0".to_owned())]),
             ("Cluster", vec![("cluster_enabled", "0".to_owned())]),
         ]
-    }
-}
-
-/// A memory budget that all clients share.
-#[derive(Debug)]
-pub(super) struct Budget {
-    max: u64,
-    taken: AtomicU64,
-}
-
-impl Budget {
-    pub(super) fn new(max: u64) -> Arc<Self> {
-        Arc::new(Self { max, taken: AtomicU64::new(0) })
-    }
-
-    /// Whether the clients use more than the budget.
-    pub(super) fn is_exceeded(&self) -> bool {
-        self.taken.load(Ordering::Relaxed) > self.max
-    }
-}
-
-/// The share of a budget that one client uses.
-#[derive(Debug)]
-pub(super) struct BudgetShare {
-    all: Arc<Budget>,
-    bytes: u64,
-}
-
-impl BudgetShare {
-    pub(super) fn new(all: &Arc<Budget>) -> Self {
-        Self { all: Arc::clone(all), bytes: 0 }
-    }
-
-    /// Sets the client's current memory use. Returns false if the budget is exceeded.
-    pub(super) fn is(&mut self, bytes: usize) -> bool {
-        // Small buffers are not counted: the maximum number of clients limits them.
-        let bytes = if bytes > USUAL_BYTES { bytes as u64 } else { 0 };
-        let before = std::mem::replace(&mut self.bytes, bytes);
-        if bytes == 0 && before == 0 {
-            return true;
-        }
-        let all = &self.all.taken;
-        if bytes <= before {
-            let taken = all.fetch_sub(before - bytes, Ordering::Relaxed) - (before - bytes);
-            return bytes == 0 || taken <= self.all.max;
-        }
-        let more = bytes - before;
-        all.fetch_add(more, Ordering::Relaxed) + more <= self.all.max
-    }
-
-    /// Like `is`, for a reply or the values that a command reads for it.
-    ///
-    /// # Errors
-    /// `Overloaded` if the budget is exceeded and others use it too.
-    pub(super) fn holds(&mut self, bytes: usize) -> Result<()> {
-        if self.is(bytes) || !self.others() {
-            return Ok(());
-        }
-        let text = "unread replies to other clients take too much memory";
-        Err(Error::new(ErrorKind::Overloaded, text))
-    }
-
-    /// Whether other clients use the budget too.
-    fn others(&self) -> bool {
-        self.all.taken.load(Ordering::Relaxed) > self.bytes
-    }
-
-    /// Whether this client uses enough memory to be counted.
-    pub(super) fn counts(&self) -> bool {
-        self.bytes > 0
-    }
-}
-
-impl Drop for BudgetShare {
-    fn drop(&mut self) {
-        self.all.taken.fetch_sub(self.bytes, Ordering::Relaxed);
     }
 }
 
@@ -270,9 +184,7 @@ impl Gateway {
             node: node.clone(),
             tokens,
             secure,
-            requests: Budget::new(settings.requests_bytes_max),
-            replies: Budget::new(settings.replies_bytes_max),
-            replies_wait_max: settings.replies_wait_max,
+            room_wait_max: settings.room_wait_max,
             handshake: settings.handshake,
             bucket: settings.bucket.clone(),
             address,
@@ -286,8 +198,8 @@ impl Gateway {
             ..Limits::default()
         });
         let gateway = Self { shared, env, closing: CancellationToken::new(), connections };
-        let replies = Arc::clone(&gateway.shared.replies);
-        gateway.accept(listener, Keyspace::new(node.store(), &settings.bucket, replies));
+        gateway
+            .accept(listener, Keyspace::new(node.store(), &settings.bucket, node.accounts().of_stranger()));
         Ok(gateway)
     }
 
@@ -326,7 +238,7 @@ impl Gateway {
                 };
                 match connections.take(Some(peer.ip().to_canonical())) {
                     Ok(permit) => {
-                        let client = Client { stream, peer: peer.to_string(), permit };
+                        let client = Client { stream, peer, permit };
                         env.spawn(serve(
                             Arc::clone(&shared),
                             env.clone(),
@@ -351,7 +263,7 @@ impl Drop for Gateway {
 /// An accepted connection.
 struct Client {
     stream: TcpStream,
-    peer: String,
+    peer: SocketAddr,
     permit: ConnectionPermit,
 }
 
@@ -367,17 +279,33 @@ async fn serve(
     // detection of dead clients.
     let _configured = configure(&stream);
     let local = stream.local_addr().ok().map(|address| address.ip().to_canonical());
-    let (stream, level) = match &shared.secure {
-        None => (Either::Left(stream), AccessLevel::Nobody),
+    let (address, peer) = (peer.ip().to_canonical(), peer.to_string());
+    let (mut stream, certified) = match &shared.secure {
+        // Without tokens and TLS, every client may read and write.
+        None if shared.tokens.is_none() => {
+            (Either::Left(stream), Some((AccessLevel::Writer, principal_at(Some(address)))))
+        }
+        None => (Either::Left(stream), None),
         Some(secure) => {
             let secured = env.deadline(shared.handshake).limit(secure.accept(stream, &peer)).await;
             // Disconnect without a reply if the handshake fails or takes too long, as on the members' port.
-            let Ok(Ok((stream, level))) = secured else { return };
-            (Either::Right(stream), level)
+            let Ok(Ok((stream, grant))) = secured else { return };
+            (
+                Either::Right(stream),
+                (grant.level > AccessLevel::Nobody).then(|| (grant.level, grant.principal())),
+            )
         }
     };
     let id = shared.accepted.fetch_add(1, Ordering::Relaxed) + 1;
-    let session = Session::new(Arc::clone(&shared), id, peer, local, level);
+    let session = match Session::new(Arc::clone(&shared), id, peer, local, certified) {
+        Ok(session) => session,
+        Err(refusal) => {
+            let mut text = bytes::BytesMut::new();
+            refusal.write(&mut text, Version::Resp2);
+            let _told = env.deadline(shared.handshake).limit(stream.write_all(&text)).await;
+            return;
+        }
+    };
     shared.clients.fetch_add(1, Ordering::Relaxed);
     Connection::new(stream, session, keyspace, permit).run(&env, closing).await;
     shared.clients.fetch_sub(1, Ordering::Relaxed);

@@ -1,49 +1,52 @@
-//! The bucket that the gateway serves, and the cursors of its scans.
+//! The bucket that the gateway serves, as one client uses it.
 
-use std::collections::BTreeMap;
 use std::ops::Deref;
 use std::sync::Arc;
 
-use bytes::Bytes;
-use parking_lot::Mutex;
 use ringkeep::{Bucket, BucketSettings, Error, ErrorKind, Result, Settings, Store};
+use ringkeep_base::account::{self, Account};
 use ringkeep_client::TransactRequest;
 use ringkeep_wire::strong::{Outcome, STEPS_MAX, Step};
 
-use super::gateway::{Budget, BudgetShare};
+use super::cursors::Cursors;
 
-/// Maximum number of stored cursors. A running scan needs two; each takes at most a few kilobytes.
-const CURSORS_MAX: usize = 4_096;
+/// Maximum size of a reply, and of the values that one command or transaction reads.
+const REPLY_BYTES_MAX: usize = 64 << 20;
 
 /// The bucket that clients use.
 #[derive(Clone, Debug)]
 pub struct Keyspace {
     store: Store,
     bucket: Bucket,
-    /// Memory of replies, which commands already use while they read.
-    replies: Arc<Budget>,
+    /// The client's account.
+    pub(super) account: Arc<Account>,
     /// Cursors of running scans.
-    pub cursors: Arc<Cursors>,
+    pub(super) cursors: Arc<Cursors>,
 }
 
 impl Keyspace {
     /// Creates the keyspace of a bucket.
     #[must_use]
-    pub(super) fn new(store: &Store, bucket: &str, replies: Arc<Budget>) -> Self {
+    pub(super) fn new(store: &Store, bucket: &str, account: Arc<Account>) -> Self {
         let bucket = store.bucket(bucket);
         // Start at a random number, so that cursors of an earlier process are recognised as invalid.
         let first = bucket.env().random() >> 16;
-        Self {
-            store: store.clone(),
-            bucket,
-            replies,
-            cursors: Arc::new(Cursors(Mutex::new(Table { next: first.max(1), positions: BTreeMap::new() }))),
-        }
+        Self { store: store.clone(), bucket, account, cursors: Arc::new(Cursors::new(first)) }
     }
 
-    /// Returns the memory for the values that a command reads.
-    pub(super) fn room(&self) -> BudgetShare {
-        BudgetShare::new(&self.replies)
+    /// Maximum size of a reply. The values and their encoding must both fit into the account. A reader can still
+    /// get two values of the largest size.
+    pub(super) fn reply_bytes_max(&self) -> usize {
+        REPLY_BYTES_MAX.min(self.account.bytes_max() / 5 * 2 + (64 << 10))
+    }
+
+    /// Runs reads whose values are kept together. If one finds no room, all are dropped and run again later.
+    /// Otherwise commands could wait for each other's memory.
+    pub(super) async fn read_together<T, F>(&self, reads: impl Fn() -> F) -> Result<T>
+    where
+        F: Future<Output = Result<T>>,
+    {
+        account::attempt(self.env().deadline(self.settings().timeout()), reads).await
     }
 
     /// Returns the settings of the store.
@@ -117,68 +120,5 @@ impl Deref for Keyspace {
 
     fn deref(&self) -> &Bucket {
         &self.bucket
-    }
-}
-
-/// Maps the numeric cursors of Redis to positions in key order.
-#[derive(Debug)]
-pub struct Cursors(Mutex<Table>);
-
-#[derive(Debug)]
-struct Table {
-    next: u64,
-    positions: BTreeMap<u64, CursorPosition>,
-}
-
-#[derive(Debug)]
-struct CursorPosition {
-    /// The last key of the page.
-    after: Bytes,
-    /// The cursor that requested this page. It stays valid until the client uses the next one, so that a
-    /// client can repeat a request whose reply was lost.
-    before: u64,
-}
-
-impl Cursors {
-    /// Returns the last key before a cursor; `None` if the cursor is unknown.
-    #[must_use]
-    pub fn position(&self, cursor: u64) -> Option<Bytes> {
-        self.0.lock().positions.get(&cursor).map(|position| position.after.clone())
-    }
-
-    /// Creates a cursor for the position after a key. `before` is the cursor of the request, 0 at the
-    /// beginning.
-    pub fn note(&self, after: Bytes, before: u64) -> u64 {
-        let mut table = self.0.lock();
-        if let Some(used) = table.positions.get(&before).map(|position| position.before) {
-            table.positions.remove(&used);
-        }
-        if table.positions.len() >= CURSORS_MAX {
-            table.positions.pop_first();
-        }
-        let cursor = table.next;
-        table.next += 1;
-        table.positions.insert(cursor, CursorPosition { after, before });
-        cursor
-    }
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn a_scan_can_ask_again_for_its_last_page_and_holds_two_places() {
-        let cursors = Cursors(Mutex::new(Table { next: 7, positions: BTreeMap::new() }));
-        let first = cursors.note(Bytes::from_static(b"a"), 0);
-        let second = cursors.note(Bytes::from_static(b"b"), first);
-        let third = cursors.note(Bytes::from_static(b"c"), second);
-        assert_eq!(cursors.position(first), None);
-        assert_eq!(cursors.position(second).as_deref(), Some(b"b".as_slice()));
-        assert_eq!(cursors.position(third).as_deref(), Some(b"c".as_slice()));
-        for _ in 0..2 * CURSORS_MAX {
-            cursors.note(Bytes::new(), 0);
-        }
-        assert_eq!(cursors.0.lock().positions.len(), CURSORS_MAX);
     }
 }

@@ -10,9 +10,11 @@
 mod access;
 mod answers;
 mod atomic;
+mod buffers;
 mod cluster;
 pub mod command;
 mod connection;
+mod cursors;
 mod decimal;
 mod docs;
 pub mod draft;

@@ -71,17 +71,20 @@ impl Reply {
         Self::Map(entries.into_iter().map(|(name, value)| (Self::bulk(name), value)).collect())
     }
 
-    /// The approximate size of the reply in bytes: only its bulk strings count.
+    /// The size of the reply in memory, in bytes. Its encoding is never longer.
     #[must_use]
     pub fn byte_len(&self) -> usize {
-        match self {
-            Self::Bulk(bytes) => bytes.len(),
-            Self::Array(replies) | Self::Set(replies) => replies.iter().map(Self::byte_len).sum(),
-            Self::Map(entries) => {
-                entries.iter().map(|(name, value)| name.byte_len() + value.byte_len()).sum()
+        size_of::<Self>()
+            + match self {
+                Self::Bulk(bytes) => bytes.len(),
+                Self::Simple(text) => text.len(),
+                Self::Error(text) | Self::Text(text) => text.len(),
+                Self::Array(replies) | Self::Set(replies) => replies.iter().map(Self::byte_len).sum(),
+                Self::Map(entries) => {
+                    entries.iter().map(|(name, value)| name.byte_len() + value.byte_len()).sum()
+                }
+                Self::Ok | Self::Integer(_) | Self::Null | Self::NullArray => 0,
             }
-            _ => 0,
-        }
     }
 
     /// Appends the encoded reply.

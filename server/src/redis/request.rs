@@ -1,10 +1,11 @@
 //! Parses requests of the Redis protocol: arrays of bulk strings, and inline commands. The parser does no I/O
 //! and is incremental: it never scans input twice and allocates nothing for data that has not arrived.
-//! Arguments are slices of the input buffer. Error messages match those of Redis.
+//! A request is a copy, so it does not keep the input buffer in memory. Error messages match those of Redis.
 
 use std::fmt;
 
 use bytes::{Buf, Bytes, BytesMut};
+use ringkeep_base::account::Account;
 use smallvec::SmallVec;
 
 /// A command name and its arguments; never empty.
@@ -28,6 +29,13 @@ pub struct RequestLimits {
 impl RequestLimits {
     /// Limits for unauthenticated clients, as in Redis.
     pub const STRANGER: Self = Self { arguments: 10, argument_bytes: 16 << 10, bytes: 64 << 10 };
+
+    /// Limits with which a request and its input fit into an account.
+    #[must_use]
+    pub fn of(account: &Account) -> Self {
+        let (most, all) = (Self::default(), account.bytes_max());
+        Self { arguments: most.arguments.min(all >> 10), bytes: most.bytes.min(all / 4), ..most }
+    }
 }
 
 impl Default for RequestLimits {
@@ -116,10 +124,10 @@ impl Parser {
         self.length.map_or(0, |length| (self.at + length + 2).saturating_sub(input.len()))
     }
 
-    /// Whether a request is partly parsed.
+    /// The memory for the positions of a partial request.
     #[must_use]
-    pub fn has_begun(&self) -> bool {
-        self.left.is_some()
+    pub fn byte_len(&self) -> usize {
+        if self.spans.spilled() { self.spans.capacity() * size_of::<(usize, usize)>() } else { 0 }
     }
 
     /// Parses the number of arguments. 0 stands for empty requests, which Redis ignores.
@@ -195,9 +203,10 @@ impl Parser {
     }
 
     fn take(&mut self, input: &mut BytesMut) -> Request {
-        let whole = input.split_to(self.at).freeze();
-        (self.at, self.left) = (0, None);
-        self.spans.drain(..).map(|(from, to)| whole.slice(from..to)).collect()
+        let whole = Bytes::copy_from_slice(input.get(..self.at).unwrap_or_default());
+        self.skip(input);
+        self.left = None;
+        std::mem::take(&mut self.spans).into_iter().map(|(from, to)| whole.slice(from..to)).collect()
     }
 }
 

@@ -3,6 +3,7 @@
 
 use bytes::{BufMut, Bytes, BytesMut};
 use ringkeep::ScanOptions;
+use ringkeep_base::account::{self, ITEM_BYTES};
 
 use super::command::Running;
 use super::glob;
@@ -16,8 +17,8 @@ const COUNT_DEFAULT: u64 = 10;
 /// Maximum number of keys to examine per page.
 const COUNT_MAX: u64 = 10_000;
 
-/// Amount of pattern matching, in byte comparisons, after which other clients get a turn.
-const COMPARED_MAX: usize = 1 << 16;
+/// Size of the keys at which a page ends, whatever its count.
+const PAGE_BYTES_MAX: usize = 1 << 20;
 
 struct Wanted {
     pattern: Bytes,
@@ -56,11 +57,12 @@ pub(super) fn scan(keyspace: &Keyspace, request: &Request) -> Running {
         Ok(wanted) => wanted,
         Err(reply) => return Running::ended(reply),
     };
-    let start = match (cursor, keyspace.cursors.position(cursor)) {
+    let start = match (cursor, keyspace.cursors.position(&keyspace.account, cursor)) {
         (0, _) => Bytes::new(),
         (_, Some(after)) => next_key(&after),
         (_, None) => {
-            let text = "invalid cursor: it belongs to another node, or has expired; start again with 0";
+            let text =
+                "invalid cursor: it belongs to another node or client, or has expired; start again with 0";
             return Running::ended(Reply::error(text));
         }
     };
@@ -69,22 +71,25 @@ pub(super) fn scan(keyspace: &Keyspace, request: &Request) -> Running {
         let prefix = Bytes::copy_from_slice(glob::prefix(&wanted.pattern));
         let mut scan =
             keyspace.scan(ScanOptions { prefix, start, limit: Some(wanted.count), ..ScanOptions::default() });
-        let (mut keys, mut last, mut seen, mut compared) = (Vec::new(), Bytes::new(), 0, 0);
-        while let Some(item) = scan.next().await? {
+        let (mut keys, mut last, mut seen) = (Vec::new(), Bytes::new(), 0);
+        let mut charge = keyspace.account.results();
+        while charge.bytes() < PAGE_BYTES_MAX
+            && let Some(item) = scan.next().await?
+        {
             seen += 1;
             // Copy the key, because it shares its memory with a whole page of values.
             last = Bytes::copy_from_slice(&item.key);
+            account::turn().await;
+            account::work(last.len() * wanted.pattern.len());
             if wanted.strings && glob::matches(&wanted.pattern, &last) {
+                charge.set(charge.bytes() + ITEM_BYTES + last.len())?;
                 keys.push(Reply::Bulk(last.clone()));
             }
-            compared += last.len() * wanted.pattern.len();
-            if compared > COMPARED_MAX {
-                compared = 0;
-                tokio::task::yield_now().await;
-            }
         }
-        let next = if seen < wanted.count { 0 } else { keyspace.cursors.note(last, cursor) };
-        Ok(Reply::Array(vec![Reply::bulk(next.to_string()), Reply::Array(keys)]))
+        let (bytes, now_ms) = (charge.bytes(), keyspace.unix_ms());
+        let ended = seen < wanted.count && bytes < PAGE_BYTES_MAX;
+        let next = if ended { 0 } else { keyspace.cursors.note(&keyspace.account, last, cursor, now_ms)? };
+        Ok(Reply::Array(vec![Reply::Bulk(charge.attach(bytes, next.to_string().into())), Reply::Array(keys)]))
     })
 }
 

@@ -5,9 +5,9 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 
-use ringkeep_wire::AccessLevel;
+use ringkeep_base::account::Account;
 
-use super::access::Access;
+use super::access::{Access, Certified};
 use super::command::{self, Command, Run, unknown, wrong_number};
 use super::gateway::Shared;
 use super::help::{self, other_subcommand};
@@ -22,6 +22,10 @@ pub const REDIS_VERSION: &str = "7.0.15";
 /// Maximum number of arguments of a command that uses the session. Commands on keys may have more, because
 /// others can run concurrently.
 const ARGUMENTS_MAX: usize = 1_024;
+/// Maximum size of these arguments together, except for the text of `ECHO` and `PING`. Replies may quote them.
+const ARGUMENT_BYTES_MAX: usize = 64 << 10;
+/// Maximum length of a client's name. The charge for a connection covers it.
+const NAME_BYTES_MAX: usize = 1_024;
 
 /// The state of one connection.
 #[derive(Debug)]
@@ -31,8 +35,7 @@ pub struct Session {
     /// Protocol version of the replies.
     pub(super) version: Version,
     access: Access,
-    /// Permissions from the client's certificate.
-    certified: AccessLevel,
+    certified: Certified,
     /// Whether to close the connection after the next reply.
     pub(super) ends: bool,
     id: u64,
@@ -49,10 +52,10 @@ impl Session {
         id: u64,
         peer: String,
         local: Option<IpAddr>,
-        certified: AccessLevel,
-    ) -> Self {
-        let (access, version, name) = (Access::first(&shared, certified), Version::default(), Bytes::new());
-        Self {
+        certified: Certified,
+    ) -> Result<Self, Reply> {
+        let (access, version, name) = (Access::first(&shared, certified)?, Version::default(), Bytes::new());
+        Ok(Self {
             shared,
             version,
             access,
@@ -63,7 +66,12 @@ impl Session {
             local,
             name,
             transaction: Transaction::default(),
-        }
+        })
+    }
+
+    /// The account that the client's commands are charged to.
+    pub(super) fn account(&self) -> &Arc<Account> {
+        self.access.account()
     }
 
     /// Finds the command of a request.
@@ -74,7 +82,7 @@ impl Session {
     pub(super) fn find(&mut self, request: &Request) -> Result<&'static Command, Reply> {
         let found = request.first().and_then(|name| command::find(name));
         let checked = match found {
-            Some(command) => self.check(command, request.len()).map(|()| command),
+            Some(command) => self.check(command, request).map(|()| command),
             None => {
                 self.ends |= is_http(request);
                 Err(unknown(request))
@@ -83,7 +91,8 @@ impl Session {
         checked.map_err(|refusal| self.transaction.refuse(found, refusal))
     }
 
-    fn check(&mut self, command: &Command, arguments: usize) -> Result<(), Reply> {
+    fn check(&mut self, command: &Command, request: &Request) -> Result<(), Reply> {
+        let arguments = request.len();
         if !command.takes(arguments) {
             return Err(wrong_number(command.name));
         }
@@ -92,6 +101,13 @@ impl Session {
         }
         if arguments > ARGUMENTS_MAX && matches!(command.run, Run::Now(_) | Run::Alone(_)) {
             let text = format!("{} takes at most {ARGUMENTS_MAX} arguments", command.name);
+            return Err(Reply::error(text));
+        }
+        if matches!(command.run, Run::Now(_))
+            && !matches!(command.name, "echo" | "ping")
+            && request.iter().map(Bytes::len).sum::<usize>() > ARGUMENT_BYTES_MAX
+        {
+            let text = format!("the arguments of {} have at most {ARGUMENT_BYTES_MAX} bytes", command.name);
             return Err(Reply::error(text));
         }
         Ok(())
@@ -134,8 +150,17 @@ impl Session {
 
     pub(super) fn reset(&mut self, _: &Request) -> Reply {
         (self.version, self.name) = (Version::default(), Bytes::new());
-        self.access = Access::first(&self.shared, self.certified);
         self.transaction = Transaction::default();
+        // A stranger keeps its account, and with it the time limit for authentication.
+        if self.is_known() {
+            match Access::first(&self.shared, self.certified) {
+                Ok(access) => self.access = access,
+                Err(refusal) => {
+                    self.ends = true;
+                    return refusal;
+                }
+            }
+        }
         Reply::Simple("RESET")
     }
 
@@ -248,6 +273,9 @@ fn is_http(request: &Request) -> bool {
 }
 
 fn checked(name: &Bytes) -> Result<Bytes, Reply> {
+    if name.len() > NAME_BYTES_MAX {
+        return Err(Reply::error(format!("a client's name has at most {NAME_BYTES_MAX} bytes")));
+    }
     if name.iter().all(|byte| (b'!'..=b'~').contains(byte)) {
         // Copy the name, because it shares its memory with other requests.
         return Ok(Bytes::copy_from_slice(name));

@@ -17,8 +17,6 @@ use super::keyspace::Keyspace;
 use super::reply::Reply;
 use super::request::Request;
 
-/// Maximum total size of the values of one `MGET`.
-const MGET_BYTES_MAX: usize = 64 << 20;
 /// Number of concurrent writes of an `MSET`.
 const TOGETHER: usize = 64;
 /// Number of concurrent reads of an `MGET`. Each value can have 8 MiB.
@@ -38,23 +36,22 @@ pub(super) fn get(bucket: &Keyspace, request: &Request) -> Running {
 
 pub(super) fn mget(bucket: &Keyspace, request: &Request) -> Running {
     let (bucket, request) = (bucket.clone(), request.clone());
-    Running::work(async move {
-        let (mut replies, mut bytes, mut room) = (Vec::new(), 0, bucket.room());
-        let keys = request.get(1..).unwrap_or_default().to_vec();
-        let get = |key: Bytes| bucket.get(key).into_future();
-        let mut values = stream::iter(keys.into_iter().map(get)).buffered(READ_TOGETHER);
-        while let Some(value) = values.next().await {
-            let value = value?;
-            bytes += value.as_ref().map_or(0, Bytes::len);
-            if bytes > MGET_BYTES_MAX {
-                let text = format!("the values have more than {MGET_BYTES_MAX} bytes together");
-                return Ok(Reply::error(text));
-            }
-            room.holds(bytes)?;
-            replies.push(Reply::value(value));
+    Running::work(async move { bucket.read_together(|| get_all(&bucket, &request)).await })
+}
+
+async fn get_all(bucket: &Keyspace, request: &Request) -> Result<Reply> {
+    let (mut replies, mut bytes, most) = (Vec::with_capacity(request.len()), 0, bucket.reply_bytes_max());
+    let get = |index: usize| bucket.get(argument(request, index)).into_future();
+    let mut values = stream::iter((1..request.len()).map(get)).buffered(READ_TOGETHER);
+    while let Some(value) = values.next().await {
+        let value = value?;
+        bytes += value.as_ref().map_or(0, Bytes::len);
+        if bytes > most {
+            return Ok(Reply::error(format!("the values have more than {most} bytes together")));
         }
-        Ok(Reply::Array(replies))
-    })
+        replies.push(Reply::value(value));
+    }
+    Ok(Reply::Array(replies))
 }
 
 pub(super) fn mset(bucket: &Keyspace, request: &Request) -> Running {

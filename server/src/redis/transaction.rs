@@ -5,6 +5,7 @@ use std::mem::take;
 
 use bytes::Bytes;
 use ringkeep::{Kind, Result, Version};
+use ringkeep_base::account::{self, Charge, ITEM_BYTES, REQUEST_WORK};
 use ringkeep_base::env::BoxFuture;
 use ringkeep_base::ids::Time;
 use ringkeep_ring::hash::tag;
@@ -12,7 +13,6 @@ use ringkeep_wire::strong::STEPS_MAX;
 
 use super::atomic::{self, Call, Versions};
 use super::command::{Command, Run};
-use super::gateway::BudgetShare;
 use super::keyspace::Keyspace;
 use super::reply::Reply;
 use super::request::Request;
@@ -30,6 +30,8 @@ pub(super) struct Transaction {
     /// The commands since `MULTI`; none: no transaction has begun.
     queue: Option<Queue>,
     watched: Versions,
+    /// For the watched keys.
+    charges: Vec<Charge>,
 }
 
 #[derive(Debug)]
@@ -37,8 +39,7 @@ struct Queue {
     state: State,
     calls: Vec<Call>,
     bytes: usize,
-    /// Their share of the memory for requests of all clients.
-    room: BudgetShare,
+    charge: Charge,
 }
 
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
@@ -59,7 +60,7 @@ impl Queue {
             self.state = State::Failed;
         }
         self.calls = Vec::new();
-        self.room.is(0);
+        self.charge.force(0);
     }
 
     /// Adds a command.
@@ -82,10 +83,8 @@ impl Queue {
             let text = format!("the commands of a transaction have more than {QUEUE_BYTES_MAX} bytes");
             return Err(Reply::error(text));
         }
-        if !self.room.is(self.bytes) {
-            let text = "OVERLOADED requests of all clients take too much memory";
-            return Err(Reply::Error(text.to_owned()));
-        }
+        // The list of calls grows by doubling.
+        self.charge.set(self.bytes + self.calls.len() * size_of::<Call>())?;
         // Copy the arguments, because they share their memory with other requests.
         let request = request.iter().map(|argument| Bytes::copy_from_slice(argument)).collect();
         self.calls.push(Call { command, request });
@@ -109,11 +108,6 @@ impl Transaction {
                 refusal
             }
         })
-    }
-
-    /// Whether `EXEC` may change keys.
-    pub(super) fn writes(&self) -> bool {
-        self.queue.as_ref().is_some_and(|queue| queue.calls.iter().any(|call| call.command.writes))
     }
 
     /// Notes that a command was refused, and returns the error to reply.
@@ -165,8 +159,8 @@ pub(super) fn multi<'a>(
             Ok(()) => (State::Open, Reply::Ok),
             Err(error) => (State::Refused, Reply::from(error)),
         };
-        let room = BudgetShare::new(&session.shared.requests);
-        session.transaction.queue = Some(Queue { state, calls: Vec::new(), bytes: 0, room });
+        let charge = keyspace.account.input();
+        session.transaction.queue = Some(Queue { state, calls: Vec::new(), bytes: 0, charge });
         reply
     })
 }
@@ -180,7 +174,7 @@ pub(super) fn discard(session: &mut Session, _: &Request) -> Reply {
 }
 
 pub(super) fn unwatch(session: &mut Session, _: &Request) -> Reply {
-    session.transaction.watched = Versions::new();
+    (session.transaction.watched, session.transaction.charges) = (Versions::new(), Vec::new());
     Reply::Ok
 }
 
@@ -193,15 +187,15 @@ pub(super) fn watch<'a>(
         if session.transaction.queue.is_some() {
             return Reply::error("WATCH inside MULTI is not allowed");
         }
-        let watched = &mut session.transaction.watched;
-        watch_all(watched, keyspace, request).await.unwrap_or_else(Reply::from)
+        watch_all(&mut session.transaction, keyspace, request).await.unwrap_or_else(Reply::from)
     })
 }
 
-async fn watch_all(watched: &mut Versions, keyspace: &Keyspace, request: &Request) -> Result<Reply> {
+async fn watch_all(transaction: &mut Transaction, keyspace: &Keyspace, request: &Request) -> Result<Reply> {
+    let Transaction { watched, charges, .. } = transaction;
     check_kind(keyspace, "WATCH").await?;
     let keys = request.get(1..).unwrap_or_default();
-    if !have_one_tag(watched.keys().chain(keys)) {
+    if !have_one_tag(watched.keys().take(1).chain(keys)) {
         return Ok(cross_slot());
     }
     if watched.len() + keys.len() > STEPS_MAX {
@@ -209,9 +203,12 @@ async fn watch_all(watched: &mut Versions, keyspace: &Keyspace, request: &Reques
     }
     for key in keys {
         if !watched.contains_key(key) {
+            let mut charge = keyspace.account.input();
+            charge.set(2 * ITEM_BYTES + key.len())?;
             let version = keyspace.read(key.clone()).await?.version().map(Version::number);
             // Copy the key, because it shares its memory with other requests.
             watched.insert(Bytes::copy_from_slice(key), version.map(Time));
+            charges.push(charge);
         }
     }
     Ok(Reply::Ok)
@@ -229,7 +226,8 @@ async fn run_queue(session: &mut Session, keyspace: &Keyspace) -> Result<Reply> 
     let Some(queue) = session.transaction.queue.take() else {
         return Ok(Reply::error("EXEC without MULTI"));
     };
-    let watched = take(&mut session.transaction.watched);
+    let (watched, _charges) =
+        (take(&mut session.transaction.watched), take(&mut session.transaction.charges));
     if queue.state != State::Open {
         return Ok(Reply::Error(ABORTED.to_owned()));
     }
@@ -241,12 +239,24 @@ async fn run_queue(session: &mut Session, keyspace: &Keyspace) -> Result<Reply> 
     if !have_one_tag(watched.keys().chain(keys)) {
         return Ok(cross_slot());
     }
-    let Some(mut replies) = atomic::run_all(keyspace, &queue.calls, &watched).await? else {
+    account::work(queue.bytes);
+    let mut charge = keyspace.account.results();
+    let Some(mut replies) = atomic::run_all(keyspace, &queue.calls, &watched, Some(&mut charge)).await?
+    else {
         return Ok(Reply::NullArray);
     };
+    let writes = queue.calls.iter().any(|call| call.command.writes);
     for (reply, call) in replies.iter_mut().zip(&queue.calls) {
-        if let Run::Now(run) = call.command.run {
-            *reply = run(session, &call.request);
+        let Run::Now(run) = call.command.run else { continue };
+        account::turn().await;
+        *reply = run(session, &call.request);
+        account::work(REQUEST_WORK + reply.byte_len());
+        let (bytes, most) = (charge.bytes() + reply.byte_len(), keyspace.reply_bytes_max());
+        match if bytes > most { Err(atomic::too_large(most)) } else { charge.set(bytes) } {
+            Ok(()) => {}
+            // The client needs the replies of the writes, which have taken effect.
+            Err(_) if writes => *reply = Reply::error("reply too large"),
+            Err(error) => return Err(error),
         }
     }
     Ok(Reply::Array(replies))
@@ -256,15 +266,17 @@ async fn run_queue(session: &mut Session, keyspace: &Keyspace) -> Result<Reply> 
 mod tests {
     use super::*;
     use crate::redis::command;
-    use crate::redis::gateway::Budget;
+    use ringkeep::{Env, Settings};
+    use ringkeep_base::account::Accounts;
 
     fn queue() -> Queue {
-        let room = BudgetShare::new(&Budget::new(u64::MAX));
-        Queue { state: State::Open, calls: Vec::new(), bytes: 0, room }
+        let env = Env::system(tokio::runtime::Handle::current()).unwrap();
+        let charge = Accounts::new(&env, &Settings::default()).of_stranger().input();
+        Queue { state: State::Open, calls: Vec::new(), bytes: 0, charge }
     }
 
-    #[test]
-    fn queued_commands_do_not_keep_the_input_buffer_in_memory() {
+    #[tokio::test]
+    async fn queued_commands_do_not_keep_the_input_buffer_in_memory() {
         let input = Bytes::from(b"SET k v".to_vec());
         let mut queue = queue();
         let request = Request::from_iter([input.slice(..3), input.slice(4..5), input.slice(6..)]);
@@ -274,8 +286,8 @@ mod tests {
         assert_eq!(queue.calls[0].request.as_slice(), ["SET", "k", "v"]);
     }
 
-    #[test]
-    fn empty_arguments_count_towards_the_size_of_a_transaction() {
+    #[tokio::test]
+    async fn empty_arguments_count_towards_the_size_of_a_transaction() {
         let request = Request::from_elem(Bytes::new(), QUEUE_BYTES_MAX / size_of::<Bytes>());
         assert!(queue().add(command::find(b"del").unwrap(), &request).is_err());
     }

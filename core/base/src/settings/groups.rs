@@ -42,12 +42,15 @@ define_settings! {
         /// rejected and read again, so tombstones can be removed after this time. Must exceed all time limits
         /// between nodes plus the usual clock error.
         record_age_ms: u64 = 30_000, 1_000..=TIMEOUT_MS_MAX;
-        /// Maximum number of client requests that a node handles at once. Further ones fail as `Overloaded`,
-        /// and clients retry them. The default keeps every core busy. A higher limit costs memory, but does
-        /// not increase throughput.
+        /// Maximum number of requests of one client that a node handles at once. A client is a token, a
+        /// certificate or an address. Further requests fail as `Overloaded`, and clients retry them. The
+        /// default keeps every core busy. A higher limit costs memory, but does not increase throughput.
         client_requests: u32 = 1_024, 1..=1 << 20;
-        /// Maximum size of the keys and values of these requests. It limits the memory that they use.
-        client_request_bytes: u64 = 256 << 20, 1 << 20..=1 << 40;
+        /// Memory that a node keeps for one client that may only read, on all ports together. Half of it is for
+        /// requests and connections, which count 32 KiB each. Copies add up to 24 MiB for a moment.
+        reader_bytes: u64 = 40 << 20, 40 << 20..=1 << 40;
+        /// Like `reader_bytes`, for a client that may write.
+        writer_bytes: u64 = 256 << 20, 40 << 20..=1 << 40;
         /// Maximum number of requests in flight on one connection. Further ones fail as `Overloaded`.
         requests_in_flight: u32 = 65_536, 1..=1 << 20;
         /// Maximum number of bytes in flight to another node. Beyond it, requests fail as `Overloaded`. A

@@ -55,7 +55,7 @@ impl NodeCore {
             ("version_in_use".to_owned(), gauge(self.topology.current().map_or(0, |t| t.version).into())),
             ("topology_epoch".to_owned(), gauge(self.topology.current().map_or(0, |t| t.epoch.number))),
             ("gossip_bytes_sent".to_owned(), gauge(self.gossip.bytes_sent())),
-            ("requests_refused_overloaded".to_owned(), gauge(self.admission.refused())),
+            ("requests_refused_overloaded".to_owned(), gauge(self.accounts.refused())),
             ("clock_lead_ms".to_owned(), gauge(self.clock.lead_ms())),
             ("background_share".to_owned(), self.latencies.throttle.share()),
             ("events".to_owned(), gauge(self.events.last())),

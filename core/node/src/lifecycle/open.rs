@@ -11,12 +11,13 @@ use super::identity::Identity;
 use super::serving::Serving;
 use crate::administration::{Administration, AuditLog};
 use crate::health::{Latencies, NodeClock, ProblemMonitor, Rejections};
-use crate::requests::{Admission, ReplicaService, RequestChecks, Service};
+use crate::requests::{ReplicaService, RequestChecks, Service};
 use crate::topology::{
     AcceptorState, Activate, Agreement, FOREIGN, Gossip, Handshakes, Joining, Moves, NodeTopology, Paxos,
     Routing, first_topology, founders, member,
 };
 use crate::{Node, NodeCore, NodeParts};
+use ringkeep_base::account::Accounts;
 use ringkeep_base::env::Env;
 use ringkeep_base::error::{Error, ErrorKind, Result};
 use ringkeep_base::events::Events;
@@ -178,7 +179,7 @@ fn compose(
         replicas: ReplicaService::new(&context, &topology, &checks, &handshakes, &lease, &throttle),
         checks,
         throttle,
-        admission: Arc::new(Admission::new(&context.settings)),
+        accounts: Accounts::new(&context.env, &context.settings),
         env: context.env,
         settings: context.settings,
         engine: context.engine,
@@ -247,7 +248,7 @@ fn reach(weak: &Weak<NodeCore>, settings: &Settings, env: &Env, transport: Arc<d
         transport,
         introduce,
         check,
-        Some(Arc::new(Service { core: weak.clone() })),
+        Some(Arc::new(Service { core: weak.clone(), accounts: None })),
         ringkeep_wire::Limits::of(settings),
         Duration::from_millis(settings.timeouts.connect_ms),
     );
@@ -278,7 +279,7 @@ impl NodeCore {
             let address = self.settings.advertise.clone().unwrap_or(bound);
             // Set only here.
             let _first = self.address.set(address);
-            let service = Arc::new(Service { core: Arc::downgrade(self) });
+            let service = Service::of(self);
             let listener = serve(&self.env, listener, service, ringkeep_wire::Limits::of(&self.settings));
             self.listeners.lock().push(listener);
         }

@@ -12,7 +12,7 @@ use ringkeep_base::settings::Settings;
 use ringkeep_base::throttle::Throttle;
 use ringkeep_client::{TopologySource, no_cluster};
 use ringkeep_replica::CopyRole;
-use ringkeep_ring::{BucketSettings, Topology};
+use ringkeep_ring::{BucketSettings, Kind, Topology};
 use ringkeep_wire::{Response, Route};
 
 /// The checks of requests.
@@ -109,11 +109,20 @@ impl RequestChecks {
     }
 }
 
+/// Refuses a request for the other kind of bucket. Each kind has its own records, which the other never reads.
+pub(super) fn check_kind(bucket: &BucketSettings, kind: Kind) -> Result<()> {
+    if bucket.kind == kind {
+        return Ok(());
+    }
+    let (is, needs) = if kind == Kind::Strong { ("eventual", "a strong") } else { ("strong", "an eventual") };
+    Err(Error::invalid(format!("the bucket {:?} is {is}; this request needs {needs} bucket", bucket.name)))
+}
+
 /// The bucket of a request, if the sender knows its current rules. The error is the response to send.
-pub(super) fn bucket_for(topology: &Topology, route: Route) -> Result<&BucketSettings, Response> {
+pub(super) fn bucket_for(topology: &Topology, route: Route, kind: Kind) -> Result<&BucketSettings, Response> {
     match topology.buckets.get(&route.bucket) {
         Some(bucket) if route.epoch < bucket.changed => Err(Response::StaleEpoch { epoch: topology.epoch }),
-        Some(bucket) => Ok(bucket),
+        Some(bucket) => check_kind(bucket, kind).map(|()| bucket).map_err(Response::Failed),
         None => Err(Response::NotOwner { epoch: topology.epoch }),
     }
 }

@@ -4,7 +4,9 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 
+use super::service::closed;
 use crate::NodeCore;
+use ringkeep_base::account;
 use ringkeep_base::error::{Error, ErrorKind, Result};
 use ringkeep_client::TopologySource;
 use ringkeep_membership::chain::Change;
@@ -51,6 +53,7 @@ impl NodeCore {
         if !matches!(kind, Kind::Join(_) | Kind::FetchTopology(_) | Kind::Status(_)) {
             self.handshakes.check_former(hello)?;
         }
+        account::turn().await;
         let reply = match kind {
             Kind::Prepare(_) | Kind::Accept(_) | Kind::GossipDelta(_) if !from_member => {
                 Err(Error::new(ErrorKind::Unauthorized, "only members may send this message"))
@@ -65,10 +68,15 @@ impl NodeCore {
             Kind::AskMoves(ask) => self.moves.answer(ask).await,
             Kind::Persist(_) => self.answer_persist(from_member).await,
             Kind::Status(_) => Ok(Kind::StatusReply(self.status_reply())),
-            Kind::FetchEvents(_) if peer.sees_some_buckets() => {
-                self.answer_inquiry(kind).await.map(without_buckets)
+            Kind::Inspect(_) | Kind::Explain(_) | Kind::FetchEvents(_) => {
+                let reply = tokio::select! {
+                    biased;
+                    reply = self.answer_inquiry(kind) => reply,
+                    () = peer.closed() => Err(closed()),
+                };
+                // The token may have been limited during the wait.
+                reply.map(|reply| if peer.sees_some_buckets() { without_buckets(reply) } else { reply })
             }
-            Kind::Inspect(_) | Kind::Explain(_) | Kind::FetchEvents(_) => self.answer_inquiry(kind).await,
             Kind::StartJob(_) | Kind::JobStatus(_) | Kind::CancelJob(_) => {
                 self.administration.answer(kind, peer).await
             }

@@ -6,20 +6,23 @@ use std::sync::Arc;
 use bytes::Bytes;
 use tracing::{Instrument, Span};
 
-use super::admission::Admitted;
 use super::checks::bucket_for;
 use super::pages::PAGE_ITEMS_MAX;
 use super::service::{closed, scan_response};
 use crate::NodeCore;
 use crate::health::{Operation, Served};
 use crate::lifecycle::Serving;
+use ringkeep_base::account;
 use ringkeep_base::env::{BoxFuture, Deadline};
 use ringkeep_base::error::{Error, ErrorKind, Result};
 use ringkeep_base::ids::{BucketId, NodeNumber, Time};
 use ringkeep_causality::CausalContext;
-use ringkeep_client::{Caller, ReadRequest, ScanRequest, TopologySource, WriteRequest, Written, level_of};
+use ringkeep_client::{
+    Caller, ReadRequest, ScanRequest, ScannedPage, TopologySource, WriteRequest, Written, level_of,
+};
 use ringkeep_membership::chain::Change;
 use ringkeep_replica::CopyRole;
+use ringkeep_ring::Kind;
 use ringkeep_wire::{Connection, Request, Response, Role, Route};
 
 impl NodeCore {
@@ -139,17 +142,18 @@ impl NodeCore {
     ) -> BoxFuture<'static, Response> {
         // A node that connected before it joined keeps the role of a joining node on that connection.
         let from_member = peer.hello().role != Role::Client;
-        let (admitted, request) = match span.in_scope(|| self.admit_write(write, from_member)) {
-            Ok(admitted) => admitted,
+        let request = match span.in_scope(|| self.admit_write(write, from_member)) {
+            Ok(request) => request,
             Err(response) => return Box::pin(ready(response)),
         };
         let answer = async move {
             // Closing the node waits for coordinated requests, as for its own operations.
             let written = match self.gate.enter() {
-                Ok(_guard) => self.write_anywhere(&request, from_member).await,
+                Ok(_guard) => {
+                    account::attempt(request.deadline, || self.write_anywhere(&request, from_member)).await
+                }
                 Err(error) => Err(error),
             };
-            drop(admitted);
             let WriteRequest { bucket, trace, .. } = request;
             let served = Served { operation: Operation::of(&request), bucket, trace, from_member };
             match self.latencies.served(&served, request.deadline, written) {
@@ -171,14 +175,12 @@ impl NodeCore {
         Box::pin(answer.instrument(span))
     }
 
-    /// Admits and checks a write. The error is the response to send.
-    fn admit_write(&self, write: Request, from_member: bool) -> Result<(Admitted, WriteRequest), Response> {
+    /// Checks that the node is open and the write valid. The error is the response to send.
+    fn admit_write(&self, write: Request, from_member: bool) -> Result<WriteRequest, Response> {
         if self.gate.is_closed() {
             return Err(Response::Failed(closed()));
         }
-        let admitted = self.admission.admit(&write).map_err(Response::Failed)?;
-        let checked = self.checked_write(write, from_member);
-        checked.map_err(Response::Failed)?.map(|request| (admitted, request))
+        self.checked_write(write, from_member).map_err(Response::Failed)?
     }
 
     /// Checks a write from a client or another node. The inner error is the response to send.
@@ -194,7 +196,7 @@ impl NodeCore {
             Ok(topology) => topology,
             Err(response) => return Ok(Err(response)),
         };
-        let bucket = match bucket_for(&topology, route) {
+        let bucket = match bucket_for(&topology, route, Kind::Eventual) {
             Ok(bucket) => bucket,
             Err(response) => return Ok(Err(response)),
         };
@@ -234,7 +236,7 @@ impl NodeCore {
             Ok(topology) => topology,
             Err(response) => return Ok(response),
         };
-        let bucket = match bucket_for(&topology, route) {
+        let bucket = match bucket_for(&topology, route, Kind::Eventual) {
             Ok(bucket) => bucket,
             Err(response) => return Ok(response),
         };
@@ -251,7 +253,7 @@ impl NodeCore {
             caller: Caller::Thread,
             trace: route.trace,
         };
-        let read = self.read_anywhere(&request, from_member).await;
+        let read = account::attempt(deadline, || self.read_anywhere(&request, from_member)).await;
         let served =
             Served { operation: Operation::Read, bucket: request.bucket, trace: request.trace, from_member };
         let (record, now) = self.latencies.served(&served, request.deadline, read)?;
@@ -302,13 +304,18 @@ impl NodeCore {
             caller: Caller::Thread,
             trace,
         };
-        let page = match self.topology.is_strong(bucket) {
-            true => self.scan_strong(&scan).await,
-            false => self.serving()?.coordinator.scan(&scan).await,
-        };
+        let page = account::attempt(scan.deadline, || self.scan_here(&scan)).await;
         let served = Served { operation: Operation::Scan, bucket, trace, from_member: false };
         let page = self.latencies.served(&served, scan.deadline, page)?;
         Ok(scan_response(&topology, bucket, page))
+    }
+
+    /// Coordinates one page of a scan, in a bucket of either kind.
+    pub(crate) async fn scan_here(self: &Arc<Self>, request: &ScanRequest) -> Result<ScannedPage> {
+        match self.topology.is_strong(request.bucket) {
+            true => self.scan_strong(request).await,
+            false => self.serving()?.coordinator.scan(request).await,
+        }
     }
 }
 

@@ -6,6 +6,7 @@ use std::time::Duration;
 use bytes::Bytes;
 
 use crate::NodeCore;
+use ringkeep_base::account;
 use ringkeep_base::error::{Error, ErrorKind, Result};
 use ringkeep_base::events::Event;
 use ringkeep_base::ids::{Actor, BucketId, CopyNumber, Dot, NodeNumber, TraceId};
@@ -30,6 +31,8 @@ impl NodeCore {
         let is_strong = self.topology.is_strong(request.bucket);
         // The owners' records do not show who leads the key. A read finds out.
         let read = if is_strong { Some(self.read_strong(request).await) } else { None };
+        account::check_room()?;
+        account::turn().await;
         let own = || self.key_state(request.bucket, &request.key);
         let explained = serving.coordinator.explain(request, &own, now_ms).await?;
         let topology = &explained.topology;
@@ -136,7 +139,8 @@ impl NodeCore {
                     key: Bytes::copy_from_slice(&explain.key),
                     deadline: self.env.deadline(within),
                 };
-                Ok(Kind::ExplainReply(self.explain_now(&request).await?.into()))
+                let explained = account::attempt(request.deadline, || self.explain_now(&request)).await?;
+                Ok(Kind::ExplainReply(explained.into()))
             }
             Kind::FetchEvents(fetch) => {
                 let page = self.events_page(&fetch.into()).await?;

@@ -1,13 +1,12 @@
 //! Requests of clients and other members:
 //!
-//! - `service` receives them and sends the responses. `admission` rejects those that would be too many.
+//! - `service` receives them and sends the responses.
 //! - `coordinating` and `strong` handle requests for any key: they find its owners, or its leader.
 //! - `replicas` serves this node's copies to other members. `pages` lists them, `merkle` compares them, and
 //!   `shipments` takes records from other data centres.
 //! - `control` passes messages about the cluster to the other parts, and admits joining nodes.
 //! - `inquiry` answers questions about the replicas of a key, and about events.
 
-mod admission;
 mod checks;
 mod control;
 mod coordinating;
@@ -19,7 +18,6 @@ mod service;
 mod shipments;
 mod strong;
 
-pub(crate) use admission::Admission;
 pub(crate) use checks::RequestChecks;
 pub(crate) use replicas::ReplicaService;
 pub(crate) use service::Service;

@@ -4,7 +4,7 @@ use std::sync::{Arc, OnceLock};
 
 use bytes::Bytes;
 
-use super::checks::RequestChecks;
+use super::checks::{RequestChecks, check_kind};
 use crate::health::Rejections;
 use crate::lifecycle::{NodeContext, Serving};
 use crate::topology::{Handshakes, NodeTopology};
@@ -17,7 +17,7 @@ use ringkeep_causality::encoding;
 use ringkeep_client::{Peers, TopologySource, no_cluster};
 use ringkeep_repair::{Delivery, GcRequest};
 use ringkeep_replica::{CopyId, CopyRole, Lease, Merged, Refusal, Replica};
-use ringkeep_ring::Topology;
+use ringkeep_ring::{Kind, Topology};
 use ringkeep_storage::{Batch, Engine, Lsn};
 use ringkeep_wire::{Ingest, Request, Response, Route};
 
@@ -74,6 +74,7 @@ impl ReplicaService {
             self.rejections.report("unknown_bucket", None, &format!("bucket number {}", route.bucket));
             return Err(Response::NotOwner { epoch: topology.epoch });
         };
+        check_kind(bucket, Kind::Eventual).map_err(Response::Failed)?;
         let Some(role) = self.checks.role(&topology, bucket, route).map_err(Response::Failed)? else {
             return Err(Response::NotOwner { epoch: topology.epoch });
         };

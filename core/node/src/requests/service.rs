@@ -7,19 +7,27 @@ use tracing::{Instrument, Span, debug_span};
 
 use super::pages::PAGE_BYTES_MAX;
 use crate::NodeCore;
+use ringkeep_base::account::{self, Accounts};
 use ringkeep_base::env::{BoxFuture, Deadline};
 use ringkeep_base::error::{Error, ErrorKind, Result};
 use ringkeep_base::ids::{BucketId, TraceId};
 use ringkeep_causality::encoding;
 use ringkeep_client::TopologySource;
 use ringkeep_ring::Topology;
-use ringkeep_wire::{
-    Connection, Grant, Handler, Hello, Kind, PageItem, Prepared, Request, Response, Role, Token,
-};
+use ringkeep_wire::{Connection, Grant, Handler, Hello, PageItem, Request, Response, Role, Token};
 
 /// Handles the requests of connections. The weak reference keeps no closed node alive.
 pub(crate) struct Service {
     pub(crate) core: Weak<NodeCore>,
+    /// `None` for connections that this node has opened.
+    pub(crate) accounts: Option<Arc<Accounts>>,
+}
+
+impl Service {
+    /// The handler for the ports of a node.
+    pub(crate) fn of(core: &Arc<NodeCore>) -> Arc<Self> {
+        Arc::new(Self { core: Arc::downgrade(core), accounts: Some(Arc::clone(&core.accounts)) })
+    }
 }
 
 impl Handler for Service {
@@ -49,8 +57,8 @@ impl Handler for Service {
         boxed(answer, span)
     }
 
-    fn overloaded(&self, kind: Kind) -> Option<Arc<Prepared>> {
-        if is_coordinated(kind) { self.core.upgrade().and_then(|core| core.admission.full()) } else { None }
+    fn accounts(&self) -> Option<&Arc<Accounts>> {
+        self.accounts.as_ref()
     }
 
     fn greet(&self, theirs: &Hello) -> Result<Hello> {
@@ -90,17 +98,12 @@ fn boxed(
     if span.is_disabled() { Box::pin(answer) } else { Box::pin(answer.instrument(span)) }
 }
 
-/// Whether a node coordinates this kind of request for others.
-fn is_coordinated(kind: Kind) -> bool {
-    matches!(kind, Kind::Write | Kind::Read | Kind::Scan | Kind::Transact)
-}
-
 /// The tracing span of a request that belongs to a caller's operation. Clients of older versions send no
 /// trace id, so they get one here.
 fn span_of(request: &mut Request, core: &NodeCore, peer: &Connection) -> Span {
     let kind = request.kind();
     let Some(trace) = request.trace() else { return Span::none() };
-    if *trace == TraceId(0) && is_coordinated(kind) {
+    if *trace == TraceId(0) && kind.is_coordinated() {
         *trace = core.env.trace();
     }
     if *trace == TraceId(0) {
@@ -133,6 +136,7 @@ impl NodeCore {
             Request::Fetch { route, key, full } => {
                 self.topology.catch_up(route.epoch).await;
                 self.handshakes.check_asker(hello)?;
+                account::turn().await;
                 self.replicas.fetch(route, &key, full).await
             }
             Request::Ingest(batch) => {
@@ -147,7 +151,8 @@ impl NodeCore {
             page @ Request::Page { epoch, .. } => {
                 self.topology.catch_up(epoch).await;
                 self.handshakes.check_asker(hello)?;
-                Box::pin(self.replicas.page(page, self.handshakes.speaker(hello))).await
+                let list = || self.replicas.page(page.clone(), self.handshakes.speaker(hello));
+                Box::pin(account::attempt(self.env.deadline(self.settings.timeout()), list)).await
             }
             collect @ Request::Collect { epoch, .. } => {
                 if !from_member {
@@ -168,18 +173,13 @@ impl NodeCore {
                 unreachable!("`handle` creates other futures for these")
             }
             // Closing the node waits for coordinated requests, as for its own operations.
-            read @ Request::Read { .. } => {
+            Request::Read { route, key, need, timeout_ms } => {
                 let _guard = self.gate.enter()?;
-                let _admitted = self.admission.admit(&read)?;
-                let Request::Read { route, key, need, timeout_ms } = read else {
-                    return Err(Error::invalid("not a read"));
-                };
                 let deadline = self.limit(timeout_ms);
                 Box::pin(self.coordinate_read((route, key, need), deadline, from_member)).await
             }
             scan @ Request::Scan { .. } => {
                 let _guard = self.gate.enter()?;
-                let _admitted = self.admission.admit(&scan)?;
                 Box::pin(self.coordinate_scan(scan)).await
             }
         }

@@ -7,10 +7,11 @@ use std::time::Duration;
 
 use futures_util::future::{join, join_all};
 
-use super::checks::bucket_for;
+use super::checks::{bucket_for, check_kind};
 use crate::NodeCore;
 use crate::health::{Operation, Served};
 use crate::lifecycle::Serving;
+use ringkeep_base::account;
 use ringkeep_base::env::{BoxFuture, Deadline};
 use ringkeep_base::error::{Error, ErrorKind, Result};
 use ringkeep_base::ids::{PartitionId, Time};
@@ -21,7 +22,7 @@ use ringkeep_client::{
 };
 use ringkeep_coordinator::tally::Coverage;
 use ringkeep_membership::chain::Change;
-use ringkeep_ring::Topology;
+use ringkeep_ring::{Kind, Topology};
 use ringkeep_strong::{Answer, Strong, Transaction};
 use ringkeep_wire::listing::{Listed, Listing, share};
 use ringkeep_wire::strong::{Outcome, RequestId, ShardId, Step};
@@ -115,7 +116,7 @@ impl NodeCore {
             Ok(topology) => topology,
             Err(response) => return Ok(response),
         };
-        let bucket = match bucket_for(&topology, *route) {
+        let bucket = match bucket_for(&topology, *route, Kind::Strong) {
             Ok(bucket) => bucket,
             Err(response) => return Ok(response),
         };
@@ -195,7 +196,9 @@ impl NodeCore {
                 self.topology.catch_up(listing.epoch).await;
                 self.handshakes.check_asker(hello)?;
                 let limit = self.env.deadline(Duration::from_millis(self.settings.timeouts.peer_ms));
-                Box::pin(self.list_here(&listing, limit)).await.map(Response::Listed)
+                Box::pin(account::attempt(limit, || self.list_here(&listing, limit)))
+                    .await
+                    .map(Response::Listed)
             }
             _ => Err(Error::invalid("not a request to a replica of a strong bucket")),
         }
@@ -209,7 +212,6 @@ impl NodeCore {
         from_member: bool,
     ) -> Result<Response> {
         let _guard = self.gate.enter()?;
-        let _admitted = self.admission.admit(request)?;
         let Request::Transact { route, timeout_ms, steps, .. } = request else {
             return Err(Error::invalid("not a transaction"));
         };
@@ -217,22 +219,10 @@ impl NodeCore {
         // The bucket may have been created a moment ago.
         self.topology.catch_up_or_refuse(route.epoch).await?;
         if from_member {
-            return self.transact_here(request, &deadline).await;
+            return account::attempt(deadline, || self.transact_here(request, &deadline)).await;
         }
         let shard = ShardId { partition: route.partition, bucket: route.bucket };
-        let leads = self.topology.sealed() && self.serving()?.strong.leads(shard);
-        let here = if leads { Some(self.transact_here(request, &deadline).await) } else { None };
-        // If this node fails, another owner may be able to lead the shard, for example if this disk is full.
-        let tried = match &here {
-            Some(Ok(Response::Transacted { .. })) => None,
-            Some(Err(error)) if error.kind() == ErrorKind::InvalidArgument => None,
-            Some(Err(error)) => Some(error.maybe_applied()),
-            _ => Some(false),
-        };
-        let ended = match (tried, here) {
-            (None, Some(ended)) => ended,
-            (tried, _) => Box::pin(self.forward(request, deadline, tried == Some(true))).await,
-        };
+        let ended = account::attempt(deadline, || self.lead_or_forward(request, shard, deadline)).await;
         if steps.is_empty() {
             // An empty transaction only finds the leader, so it is not measured.
             return ended;
@@ -240,6 +230,32 @@ impl NodeCore {
         let served =
             Served { operation: operation(steps), bucket: route.bucket, trace: route.trace, from_member };
         self.latencies.served(&served, deadline, ended)
+    }
+
+    /// Runs a client's transaction here if this node leads its shard, and otherwise at the leader.
+    async fn lead_or_forward(
+        self: &Arc<Self>,
+        request: &Request,
+        shard: ShardId,
+        deadline: Deadline,
+    ) -> Result<Response> {
+        let leads = self.topology.sealed() && self.serving()?.strong.leads(shard);
+        let here = if leads { Some(self.transact_here(request, &deadline).await) } else { None };
+        // If this node fails, another owner may be able to lead the shard, for example if this disk is full.
+        let tried = match &here {
+            Some(Ok(Response::Transacted { .. } | Response::Failed(_))) => None,
+            Some(Err(error))
+                if matches!(error.kind(), ErrorKind::InvalidArgument | ErrorKind::Overloaded) =>
+            {
+                None
+            }
+            Some(Err(error)) => Some(error.maybe_applied()),
+            _ => Some(false),
+        };
+        match (tried, here) {
+            (None, Some(ended)) => ended,
+            (tried, _) => Box::pin(self.forward(request, deadline, tried == Some(true))).await,
+        }
     }
 
     /// Runs a client's transaction at the leader of its shard. `tried` says whether this node may have executed
@@ -253,6 +269,11 @@ impl NodeCore {
         let Request::Transact { route, id, again, seen, steps, .. } = request else {
             return Err(Error::invalid("not a transaction"));
         };
+        if let Some(Some(bucket)) =
+            self.topology.current().as_ref().map(|known| known.buckets.get(&route.bucket))
+        {
+            check_kind(bucket, Kind::Strong)?;
+        }
         let request = TransactRequest {
             partition: Some(route.partition),
             origin: Some(Origin { id: *id, again: *again || tried, seen: *seen }),
@@ -299,6 +320,7 @@ impl NodeCore {
             if missing.is_empty() {
                 return Ok(merged(lists, request.items_max as usize));
             }
+            account::check_room()?;
             // Run an empty transaction on each missing shard, which elects a leader.
             for some in missing.chunks(TOGETHER) {
                 let lead = some.iter().map(|partition| {
@@ -339,7 +361,7 @@ impl NodeCore {
             prefix: request.prefix.clone(),
             // Each member leads about the same number of shards.
             items_max: share(request.items_max, topology.members.len()),
-            bytes_max: PAGE_BYTES_MAX,
+            bytes_max: account::page_bytes(PAGE_BYTES_MAX, topology.members.len()),
         };
         let limit = self.env.deadline(Duration::from_millis(self.settings.timeouts.peer_ms));
         let limit = request.deadline.min(limit);

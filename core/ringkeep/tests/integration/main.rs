@@ -25,6 +25,7 @@ mod lost;
 mod moves;
 mod overload;
 mod recover;
+mod requests;
 mod settled;
 mod sloppy;
 mod strong;

@@ -372,6 +372,35 @@ async fn a_revoked_token_stops_working_on_open_connections() {
     node.close(None).await.unwrap();
 }
 
+#[tokio::test(flavor = "multi_thread")]
+async fn a_token_that_is_limited_later_sees_no_details_of_events_on_open_connections() {
+    let authority = Authority::new();
+    let tokens = authority.directory.path().join("tokens.toml");
+    fs::write(&tokens, entry("look", "reader", "")).unwrap();
+    let tls = TlsSettings { tokens: Some(tokens.clone()), ..authority.sign("node", MEMBER, 2200) };
+    let node = member(&tls, None).await;
+    node.create_bucket(BucketSettings::eventual("secret", Replicas::Count(1))).await.unwrap();
+    let open = TlsSettings { ca: Some(authority.ca()), ..TlsSettings::default() };
+    let look = connect(&node, open, Some("look")).await.unwrap();
+    let sees_details = async || {
+        let page = look.events_page(EventsRequest { after: Some(0), max: 200, ..Default::default() }).await;
+        page.unwrap()
+            .events
+            .iter()
+            .any(|event| event.kind.starts_with("topology") && !event.detail.is_empty())
+    };
+    assert!(sees_details().await);
+    let changed = tokens.with_extension("new");
+    fs::write(&changed, entry("look", "reader", "buckets = [\"carts\"]\n")).unwrap();
+    fs::rename(&changed, &tokens).unwrap();
+    let patience = env().deadline(PATIENCE);
+    while look.default_bucket().get("k").await.is_ok() {
+        assert!(!patience.passed(), "the token is not limited");
+    }
+    assert!(!sees_details().await);
+    node.close(None).await.unwrap();
+}
+
 /// The first message of a TLS 1.2 client, which offers no newer version.
 fn hello_of_tls_1_2() -> Vec<u8> {
     let with_length = |bytes: &[u8]| [&u16::try_from(bytes.len()).unwrap().to_be_bytes()[..], bytes].concat();

@@ -57,6 +57,7 @@ use parking_lot::Mutex;
 
 use self::shared::Shared;
 use super::engine::{Batch, Cached, Engine, EngineStats, Lost, Lsn, Older, Opening, ScanPage};
+use ringkeep_base::account;
 use ringkeep_base::env::BoxFuture;
 use ringkeep_base::error::{Error, ErrorKind, Result};
 use ringkeep_base::settings::{Durability, Settings};
@@ -139,7 +140,7 @@ impl Engine for DiskEngine {
     }
 
     fn get(&self, key: &[u8]) -> Result<Option<Bytes>> {
-        self.shared.get(key)
+        self.shared.get(key).inspect(|value| account::work(value.as_ref().map_or(0, Bytes::len)))
     }
 
     fn is_slow(&self) -> bool {
@@ -182,7 +183,7 @@ impl Engine for DiskEngine {
     }
 
     fn scan(&self, from: &[u8], to: &[u8], items_max: usize, bytes_max: usize) -> Result<ScanPage> {
-        self.shared.scan(from, to, items_max, bytes_max)
+        self.shared.scan(from, to, items_max, bytes_max).inspect(|page| account::work(page.byte_len()))
     }
 
     fn drop_range(&self, from: &[u8], to: &[u8]) -> Result<()> {

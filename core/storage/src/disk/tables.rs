@@ -70,7 +70,9 @@ impl View {
     /// Returns the value of a key.
     pub(super) fn get(&self, key: &[u8]) -> Result<Option<Bytes>> {
         let item = (self.find)(key).map_err(table_error)?;
-        Ok(item.filter(|item| !item.is_tombstone()).map(|item| item.value.into()))
+        let value: Option<Bytes> = item.filter(|item| !item.is_tombstone()).map(|item| item.value.into());
+        // A slice keeps its whole block in memory, and a small value may share a block with one of 8 MiB.
+        Ok(value.map(|value| if value.len() < 16 << 10 { Bytes::copy_from_slice(&value) } else { value }))
     }
 
     /// Merged entries with `from <= key < to`, in key order. Tombstones are included as `None`.

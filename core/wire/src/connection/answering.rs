@@ -9,17 +9,24 @@ use std::sync::Arc;
 use std::sync::atomic::Ordering;
 use std::task::{Context, Poll, ready};
 
+use bytes::Bytes;
 use futures_util::StreamExt;
 use futures_util::stream::FuturesUnordered;
 use tokio::task::coop::has_budget_remaining;
 
 use super::Connection;
+use super::charging::{Admitted, writes};
 use crate::frame::Kind;
+use crate::hello::Role;
 use crate::request::Request;
 use crate::response::Response;
 use crate::scratch::with_scratch;
+use ringkeep_base::account::{Account, Scope};
 use ringkeep_base::env::{BoxFuture, poll_once};
-use ringkeep_base::error::{Error, ErrorKind};
+use ringkeep_base::error::{Error, ErrorKind, Result};
+
+/// From this size on, the values of a response carry their own charge until they are sent.
+const LARGE_BYTES: usize = 16 << 10;
 
 /// The requests that wait on the task of their connection.
 pub(super) type Answers = FuturesUnordered<Answer>;
@@ -30,24 +37,34 @@ pub(super) struct Answer {
     id: u64,
     /// `None` once the response is sent.
     response: Option<BoxFuture<'static, Response>>,
+    admitted: Option<Admitted>,
+    /// Whether the request only reads for a client, so that it is useless once the connection has ended.
+    pub(super) ends_with_client: bool,
 }
 
 impl Connection {
     /// Starts to answer a request. Never waits.
-    pub(super) async fn answer(self: &Arc<Self>, id: u64, request: Request, answers: &mut Answers) {
+    pub(super) async fn answer(
+        self: &Arc<Self>,
+        id: u64,
+        request: Request,
+        admitted: Option<Admitted>,
+        answers: &mut Answers,
+    ) {
         let Some(handler) = &self.handler else {
-            return self.reply(id, &Response::Failed(Error::invalid("this side answers no requests")));
+            return self.reply(id, &Response::Failed(Error::invalid("this side answers no requests")), None);
         };
         let requests_max = self.limits.requests_in_flight_max;
         if self.answering.load(Ordering::Relaxed) >= requests_max {
             let text = format!("{requests_max} requests of this connection are in flight");
             handler.refused("requests", &text);
-            return self.reply(id, &Response::Failed(Error::new(ErrorKind::Overloaded, text)));
+            return self.reply(id, &Response::Failed(Error::new(ErrorKind::Overloaded, text)), None);
         }
         let is_short = is_short(request.kind());
+        let ends_with_client = self.theirs.role == Role::Client && !writes(&request);
         let response = Some(handler.handle(self, request));
         self.answering.fetch_add(1, Ordering::Relaxed);
-        let mut answer = Answer { connection: Arc::clone(self), id, response };
+        let mut answer = Answer { connection: Arc::clone(self), id, response, admitted, ends_with_client };
         if is_short {
             answers.push(answer);
             poll_fn(|context| {
@@ -56,7 +73,14 @@ impl Connection {
             })
             .await;
         } else if poll_once(Pin::new(&mut answer)).await.is_none() {
-            self.env.spawn(answer);
+            let connection = Arc::clone(self);
+            self.env.spawn(async move {
+                tokio::select! {
+                    biased;
+                    () = connection.closed(), if ends_with_client => {}
+                    () = answer => {}
+                }
+            });
         }
     }
 
@@ -74,12 +98,9 @@ impl Connection {
         .await
     }
 
-    pub(super) fn reply(&self, id: u64, response: &Response) {
-        let sent = with_scratch(|head| {
-            let tail = response.encode(head);
-            self.send(response.kind(), id, head, tail)
-        });
-        let Err(error) = sent else { return };
+    /// Sends a response. Its values are charged to `account` until they have left this node.
+    pub(super) fn reply(&self, id: u64, response: &Response, account: Option<&Arc<Account>>) {
+        let Err(error) = self.send_response(id, response, account) else { return };
         if error.kind() == ErrorKind::Closed {
             return self.end(Some(error));
         }
@@ -88,13 +109,28 @@ impl Connection {
         }
         // The response is too long, or the queue is full. Send a short error, or else disconnect.
         let failed = Response::Failed(error.maybe_applied_if(true));
-        let sent = with_scratch(|head| {
-            let tail = failed.encode(head);
-            self.send(failed.kind(), id, head, tail)
-        });
-        if let Err(error) = sent {
+        if let Err(error) = self.send_response(id, &failed, None) {
             self.end(Some(error));
         }
+    }
+
+    fn send_response(&self, id: u64, response: &Response, account: Option<&Arc<Account>>) -> Result<()> {
+        with_scratch(|head| {
+            if response.is_copied() {
+                // A buffer that grows by doubling would take up to three times the memory.
+                head.reserve(response.content_bytes());
+            }
+            let tail = response.encode(head);
+            let bytes = head.len() + tail.len();
+            let account = account.inspect(|account| account.work(bytes)).filter(|_| bytes >= LARGE_BYTES);
+            let Some(account) = account else { return self.send(response.kind(), id, head, tail) };
+            if !response.is_copied() {
+                return self.send(response.kind(), id, head, &account.results().attach(bytes, tail.clone()));
+            }
+            head.extend_from_slice(tail);
+            let body = account.results().attach(head.capacity(), Bytes::from(std::mem::take(head)));
+            self.send(response.kind(), id, &[], &body)
+        })
     }
 }
 
@@ -121,14 +157,17 @@ impl Future for Answer {
     type Output = ();
 
     fn poll(mut self: Pin<&mut Self>, context: &mut Context<'_>) -> Poll<()> {
+        let scope = self.admitted.as_ref().map(|admitted| admitted.scope.clone());
         if let Some(response) = &mut self.response {
+            let poll = || Scope::enter(scope, || response.as_mut().poll(context));
             // A panic must not end the other requests of this task.
-            let response = match catch_unwind(AssertUnwindSafe(|| response.as_mut().poll(context))) {
+            let response = match catch_unwind(AssertUnwindSafe(poll)) {
                 Ok(polled) => ready!(polled),
                 Err(_) => failed(ErrorKind::Internal, "the request caused a panic"),
             };
             self.response = None;
-            self.connection.reply(self.id, &response);
+            let account = self.admitted.as_ref().map(|admitted| admitted.scope.account());
+            self.connection.reply(self.id, &response, account);
         }
         Poll::Ready(())
     }
@@ -137,7 +176,11 @@ impl Future for Answer {
 impl Drop for Answer {
     fn drop(&mut self) {
         if self.response.is_some() && self.connection.open.load(Ordering::Acquire) {
-            self.connection.reply(self.id, &failed(ErrorKind::Io, "the node closed before it answered"));
+            self.connection.reply(
+                self.id,
+                &failed(ErrorKind::Io, "the node closed before it answered"),
+                None,
+            );
         }
         self.connection.answering.fetch_sub(1, Ordering::Release);
     }

@@ -6,15 +6,16 @@ use std::fmt;
 use std::sync::Arc;
 use std::time::Duration;
 
-use bytes::BytesMut;
+use bytes::{Bytes, BytesMut};
 use tokio::io::{AsyncRead, AsyncReadExt};
 
 use super::client_time;
 use super::tls::broken;
-use crate::budget::{Budget, FREE_BYTES};
 use crate::frame::{Frame, FrameDecoder};
 use crate::hello::FIRST_BYTES_MAX;
+use crate::limits::Limits;
 use crate::transport::FrameReceiver;
+use ringkeep_base::account::{Account, Charge, REQUEST_WORK};
 use ringkeep_base::env::{BoxFuture, Deadline, Env};
 use ringkeep_base::error::{Error, ErrorKind, Result};
 use ringkeep_base::latch::Latch;
@@ -23,8 +24,8 @@ use ringkeep_base::latch::Latch;
 const READ_BYTES_MIN: usize = 8 << 10;
 /// Maximum read size in bytes. Larger reads gain nothing, and glibc trims its heap on frees of 64 KiB.
 const READ_BYTES_MAX: usize = 32 << 10;
-/// How often a client's connection retries while the shared budget is exhausted.
-const BUDGET_PAUSE: Duration = Duration::from_millis(20);
+/// How often a client's connection retries while its account has no room.
+const ROOM_INTERVAL: Duration = Duration::from_millis(5);
 /// Number of old buffers to keep for reuse.
 const USED_MAX: usize = 4;
 
@@ -33,21 +34,42 @@ const USED_MAX: usize = 4;
 struct Buffers {
     current: BytesMut,
     used: VecDeque<BytesMut>,
+    used_max: usize,
     read_bytes: usize,
+    read_bytes_max: usize,
+    /// Whether `current` has the size of one large frame.
+    has_own: bool,
 }
 
 impl Buffers {
+    fn new() -> Self {
+        Self {
+            used_max: USED_MAX,
+            read_bytes: READ_BYTES_MIN,
+            read_bytes_max: READ_BYTES_MAX,
+            ..Self::default()
+        }
+    }
+
     /// Ensures space for the next read. `missing` is the number of bytes that the current frame still lacks.
     fn make_room(&mut self, missing: usize) {
         let room = self.current.capacity() - self.current.len();
-        // The decoder has reserved space for the rest of a partial frame. Tiny reads are not worthwhile.
-        if (missing > 0 && room >= missing)
-            || room >= self.read_bytes / 4
-            || self.current.try_reclaim(self.read_bytes)
+        if missing > 0 && room >= missing {
+            return;
+        }
+        if self.is_large(missing) {
+            // A buffer of its own, so that no other frame keeps it in memory.
+            let mut own = BytesMut::with_capacity(self.current.len() + missing);
+            own.extend_from_slice(&self.current);
+            (self.current, self.has_own) = (own, true);
+            return;
+        }
+        // Tiny reads are not worthwhile.
+        if room >= missing.max(self.read_bytes / 4) || self.current.try_reclaim(self.read_bytes.max(missing))
         {
             return;
         }
-        let wanted = self.read_bytes + self.current.len();
+        let wanted = self.read_bytes.max(missing) + self.current.len();
         let free =
             (0..self.used.len()).find(|at| self.used.get_mut(*at).is_some_and(|b| b.try_reclaim(wanted)));
         let mut next =
@@ -55,10 +77,15 @@ impl Buffers {
         next.extend_from_slice(&self.current);
         let mut last = std::mem::replace(&mut self.current, next);
         last.clear();
-        if self.used.len() == USED_MAX {
+        self.used.push_back(last);
+        if self.used.len() > self.used_max {
             self.used.pop_front();
         }
-        self.used.push_back(last);
+    }
+
+    /// Whether the current frame gets a buffer of its own.
+    fn is_large(&self, missing: usize) -> bool {
+        missing > 0 && self.current.len() + missing > self.read_bytes_max
     }
 
     /// Reads available data into the current buffer. Returns false at the end of the stream.
@@ -78,7 +105,7 @@ impl Buffers {
     /// Doubles the read size if the last read filled the buffer.
     fn filled(&mut self, read: usize, room: usize) {
         if read == room {
-            self.read_bytes = (self.read_bytes * 2).min(READ_BYTES_MAX);
+            self.read_bytes = (self.read_bytes * 2).min(self.read_bytes_max);
         }
     }
 }
@@ -91,29 +118,12 @@ struct TcpReceiver<R> {
     frame_bytes_max: usize,
     remote: String,
     env: Env,
-    /// The budget that all clients share for unfinished frames.
-    budget: Option<Arc<Budget>>,
-    /// Bytes of the budget that the current frame has reserved.
-    taken: u64,
+    /// For the buffer of a large frame, unless the peer is a member.
+    charge: Option<Charge>,
     /// When the current frame must be complete.
     deadline: Option<Deadline>,
     /// Completes if the client did not read its answers in time. Then it is `None`.
     unread: Option<BoxFuture<'static, ()>>,
-}
-
-impl<R> Drop for TcpReceiver<R> {
-    fn drop(&mut self) {
-        self.frame_ended();
-    }
-}
-
-impl<R> TcpReceiver<R> {
-    fn frame_ended(&mut self) {
-        self.deadline = None;
-        if let Some(budget) = &self.budget {
-            budget.give_back(std::mem::take(&mut self.taken));
-        }
-    }
 }
 
 impl<R> fmt::Debug for TcpReceiver<R> {
@@ -135,13 +145,12 @@ where
 {
     TcpReceiver {
         reader,
-        buffers: Buffers { read_bytes: READ_BYTES_MIN, ..Buffers::default() },
+        buffers: Buffers::new(),
         decoder: FrameDecoder::new(FIRST_BYTES_MAX),
         frame_bytes_max: usize::try_from(frame_bytes_max).unwrap_or(usize::MAX),
         remote: remote.to_owned(),
         env: env.clone(),
-        budget: None,
-        taken: 0,
+        charge: None,
         deadline: None,
         unread: Some(Box::pin(async move { unread.wait().await })),
     }
@@ -150,53 +159,71 @@ where
 impl<R: AsyncRead + Unpin> TcpReceiver<R> {
     /// Reads available data. Returns false at the end of the stream.
     async fn fill(&mut self) -> Result<bool> {
-        self.buffers.make_room(self.decoder.missing());
-        if self.budget.is_some() && self.deadline.is_none() && self.decoder.missing() == 0 {
-            return self.read_from_client().await;
-        }
-        let Some(budget) = self.budget.clone() else { return self.read().await };
-        let held = u64::try_from(self.buffers.current.len().saturating_sub(FREE_BYTES)).unwrap_or(u64::MAX);
-        let more = held.saturating_sub(self.taken);
-        let deadline =
-            *self.deadline.get_or_insert_with(|| self.env.deadline(client_time(self.decoder.missing())));
-        let (env, remote) = (self.env.clone(), self.remote.clone());
-        let arriving = async {
-            while more > 0 && budget.take(more).is_err() {
-                // Other clients have reserved the budget for their frames. Each of these has a deadline too.
-                env.sleep(BUDGET_PAUSE).await;
-            }
-            self.taken += more;
-            self.read().await
+        let Self { buffers, reader, remote, env, .. } = self;
+        let missing = self.decoder.missing();
+        let Some(charge) = &mut self.charge else {
+            buffers.make_room(missing);
+            return buffers.read(reader, remote).await;
         };
-        let late =
-            |_| Error::new(ErrorKind::Timeout, format!("a frame from {remote} did not arrive in time"));
-        deadline.limit(arriving).await.map_err(late)?
-    }
-
-    /// Like `read`, but fails once the client is found not to read its answers.
-    async fn read_from_client(&mut self) -> Result<bool> {
+        if missing > 0 && self.deadline.is_none() {
+            self.deadline = Some(env.deadline(client_time(missing)));
+        }
+        let arriving = async {
+            while buffers.is_large(missing) && !charge.try_set(buffers.current.len() + missing) {
+                env.sleep(ROOM_INTERVAL).await;
+            }
+            buffers.make_room(missing);
+            let before = buffers.current.len();
+            let more = buffers.read(reader, remote).await?;
+            charge.account().work(buffers.current.len() - before);
+            // Even a refusal takes memory until the client reads it.
+            while more && charge.account().is_overdrawn() {
+                env.sleep(ROOM_INTERVAL).await;
+            }
+            charge.account().turn().await;
+            Ok(more)
+        };
+        let late = |what: &str| Error::new(ErrorKind::Timeout, format!("{remote} did not {what} in time"));
+        if let Some(deadline) = self.deadline {
+            return deadline.limit(arriving).await.map_err(|_| late("finish a frame"))?;
+        }
         if let Some(unread) = &mut self.unread {
             tokio::select! {
                 biased;
-                read = self.buffers.read(&mut self.reader, &self.remote) => return read,
+                arrived = arriving => return arrived,
                 () = unread => self.unread = None,
             }
         }
-        Err(Error::new(ErrorKind::Timeout, format!("{} did not read its answers in time", self.remote)))
+        Err(late("read its answers"))
     }
 
-    async fn read(&mut self) -> Result<bool> {
-        self.buffers.read(&mut self.reader, &self.remote).await
+    /// Takes the next complete frame from the buffer.
+    fn next_frame(&mut self) -> Result<Option<Frame>> {
+        let Some(mut frame) = self.decoder.decode(&mut self.buffers.current)? else { return Ok(None) };
+        self.deadline = None;
+        let is_large = std::mem::take(&mut self.buffers.has_own);
+        if is_large {
+            self.buffers.current = BytesMut::from(&self.buffers.current[..]);
+        }
+        if let Some(charge) = &mut self.charge {
+            // The connection charges the request from here on, by the size of its frame.
+            charge.force(0);
+            charge.account().work(REQUEST_WORK);
+            if !is_large {
+                frame.body = Bytes::copy_from_slice(&frame.body);
+            }
+        }
+        Ok(Some(frame))
     }
 }
 
 impl<R: AsyncRead + Unpin + Send> FrameReceiver for TcpReceiver<R> {
-    fn share(&mut self, budget: &Arc<Budget>) {
-        self.budget = Some(Arc::clone(budget));
-    }
-
-    fn limit(&mut self, frame_bytes_max: usize) {
-        self.decoder.set_frame_bytes_max(frame_bytes_max);
+    fn charge_to(&mut self, account: &Arc<Account>) {
+        self.charge = Some(account.input());
+        // A client does not know a lower limit of this node. Its request gets an error that names the limit.
+        self.decoder.set_frame_bytes_max(Limits::default().frame_bytes_max as usize);
+        // The charge for a connection covers one small buffer.
+        (self.buffers.used_max, self.buffers.read_bytes_max) = (0, READ_BYTES_MIN);
     }
 
     fn receive_hello(&mut self) -> BoxFuture<'_, Result<Option<Frame>>> {
@@ -217,11 +244,10 @@ impl<R: AsyncRead + Unpin + Send> FrameReceiver for TcpReceiver<R> {
         Box::pin(async move {
             let before = into.len();
             loop {
-                while let Some(frame) = self.decoder.decode(&mut self.buffers.current)? {
+                while let Some(frame) = self.next_frame()? {
                     into.push(frame);
                 }
                 if into.len() > before {
-                    self.frame_ended();
                     return Ok(true);
                 }
                 if !self.fill().await? {
@@ -239,11 +265,13 @@ mod tests {
     use super::*;
     use crate::frame::{Kind, Outgoing};
     use crate::tcp::CLIENT_TIME;
+    use ringkeep_base::account::Accounts;
     use ringkeep_base::env::SystemClock;
+    use ringkeep_base::settings::Settings;
 
     #[test]
     fn a_buffer_is_read_into_again_once_its_frames_are_gone() {
-        let mut buffers = Buffers { read_bytes: READ_BYTES_MIN, ..Buffers::default() };
+        let mut buffers = Buffers::new();
         let mut places = std::collections::BTreeSet::new();
         let mut held = VecDeque::new();
         for _ in 0..1_000 {
@@ -265,15 +293,19 @@ mod tests {
         Env::new(tokio::runtime::Handle::current(), Arc::new(SystemClock), 1, String::new())
     }
 
-    /// Returns the receiver of a client that sends the first `percent` of a 4 MB frame.
-    fn sent_by_client(env: &Env, budget: &Arc<Budget>, percent: usize) -> impl FrameReceiver + use<> {
+    /// Returns the receiver of a client that sends the first `percent` of a 12 MB frame.
+    async fn sent_by_client(env: &Env, account: &Arc<Account>, percent: usize) -> impl FrameReceiver + use<> {
         let (mut client, server) = duplex(64 << 10);
         let mut receiver = open(env, server, 16 << 20, "a client", Arc::default());
-        receiver.share(budget);
-        receiver.limit(16 << 20);
-        let (mut frame, body) = (Vec::new(), vec![7; 4_000_000].into());
+        let (mut frame, body) = (Vec::new(), vec![7; 12_000_000].into());
         Outgoing { version: 0, kind: Kind::Write, id: 1, head: &[], tail: &body }.append_to(&mut frame);
         frame.truncate(frame.len() * percent / 100);
+        let mut hello = Vec::new();
+        Outgoing { version: 0, kind: Kind::Hello, id: 0, head: &[], tail: &Bytes::new() }
+            .append_to(&mut hello);
+        client.write_all(&hello).await.unwrap();
+        receiver.receive_hello().await.unwrap();
+        receiver.charge_to(account);
         env.spawn(async move {
             client.write_all(&frame).await.unwrap();
             std::future::pending::<()>().await;
@@ -284,21 +316,25 @@ mod tests {
     #[tokio::test(start_paused = true)]
     async fn clients_that_finish_no_frame_hold_their_memory_for_some_seconds() {
         let env = env();
-        let budget = Budget::for_peers(1_000_000);
-        let mut idle = sent_by_client(&env, &budget, 70);
+        let (accounts, client) =
+            (Accounts::new(&env, &Settings::default()), crate::Grant::of(crate::AccessLevel::Reader));
+        let account = accounts.of(client.principal());
+        let mut idle = sent_by_client(&env, &account, 70).await;
         let begun = env.now();
         let ended = env.clone();
         env.spawn(async move {
             let error = idle.receive(&mut Vec::new()).await.unwrap_err();
             assert_eq!(error.kind(), ErrorKind::Timeout);
-            assert!(ended.now() - begun < 2 * CLIENT_TIME);
+            assert!(ended.now() - begun < 4 * CLIENT_TIME);
         });
         env.sleep(CLIENT_TIME / 2).await;
 
-        // The budget has no room for this frame until the first one times out.
         let mut frames = Vec::new();
-        sent_by_client(&env, &budget, 100).receive(&mut frames).await.unwrap();
-        assert_eq!(frames.len(), 1);
+        sent_by_client(&env, &accounts.of_stranger(), 100).await.receive(&mut frames).await.unwrap();
+        assert!(env.now() - begun < CLIENT_TIME, "another client does not wait");
+        // The account has no room for this frame until the first one times out.
+        sent_by_client(&env, &account, 100).await.receive(&mut frames).await.unwrap();
+        assert_eq!(frames.len(), 2);
         assert!(env.now() - begun > CLIENT_TIME);
     }
 }

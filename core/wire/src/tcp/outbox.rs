@@ -16,9 +16,9 @@ use tokio::task;
 use super::client_time;
 use super::plain::Plain;
 use super::tls::Secured;
-use crate::budget::{Budget, FREE_BYTES};
 use crate::frame::Outgoing;
 use crate::transport::FrameSender;
+use ringkeep_base::account::{Account, Charge};
 use ringkeep_base::env::Env;
 use ringkeep_base::error::{Error, ErrorKind, Result};
 use ringkeep_base::latch::Latch;
@@ -27,6 +27,8 @@ use ringkeep_base::latch::Latch;
 const COPIED_BYTES_MAX: usize = 16 << 10;
 /// Larger buffers are freed after use.
 const KEPT_BYTES_MAX: usize = 256 << 10;
+/// The same for clients, which may have many connections. The charge for a connection covers this size.
+const CLIENT_KEPT_BYTES_MAX: usize = 4 << 10;
 /// Maximum number of parts in a vectored write.
 const PARTS_MAX: usize = 32;
 /// How long a closed connection may take to send its queue.
@@ -38,6 +40,8 @@ struct Batch {
     copied: Vec<u8>,
     large: Vec<(usize, Bytes)>,
     large_bytes: usize,
+    /// For `copied`, if the peer is a client. Large parts carry their own charge.
+    charge: Option<Charge>,
 }
 
 impl Batch {
@@ -53,6 +57,7 @@ impl Batch {
     fn put_back(&mut self, bytes: &[u8]) {
         self.copied.splice(..0, bytes.iter().copied());
         self.large.iter_mut().for_each(|(at, _)| *at += bytes.len());
+        self.update_charge();
     }
 
     fn byte_len(&self) -> usize {
@@ -63,8 +68,16 @@ impl Batch {
         self.copied.clear();
         self.large.clear();
         self.large_bytes = 0;
-        if self.copied.capacity() > KEPT_BYTES_MAX {
-            self.copied = Vec::new();
+        let kept = if self.charge.is_some() { CLIENT_KEPT_BYTES_MAX } else { KEPT_BYTES_MAX };
+        if self.copied.capacity() > kept {
+            (self.copied, self.large) = (Vec::new(), Vec::new());
+        }
+        self.update_charge();
+    }
+
+    fn update_charge(&mut self) {
+        if let Some(charge) = &mut self.charge {
+            charge.force(self.copied.capacity().saturating_sub(CLIENT_KEPT_BYTES_MAX));
         }
     }
 
@@ -91,10 +104,6 @@ struct Queue {
     batch: Batch,
     /// Size of the batch that is being written.
     writing: usize,
-    /// The budget shared with other connections, and its bytes taken for `batch` and the batch in progress.
-    budget: Option<Arc<Budget>>,
-    taken: u64,
-    taken_writing: u64,
     /// Set while a sending thread writes its frame itself. No other thread writes then.
     direct: bool,
     /// The task whose frames wait until it calls `uncork`.
@@ -117,10 +126,8 @@ impl Outbox {
     /// Writes the queued frames on this thread if they are small and no other write is in progress. Otherwise
     /// leaves them to the writing task.
     fn write_directly(&self, mut queue: MutexGuard<'_, Queue>) {
-        let is_small = queue.batch.large.is_empty() && queue.batch.byte_len() <= FREE_BYTES;
-        let Some(socket) =
-            queue.socket.clone().filter(|_| is_small && queue.writing == 0 && queue.taken == 0)
-        else {
+        let is_small = queue.batch.large.is_empty() && queue.batch.byte_len() <= KEPT_BYTES_MAX;
+        let Some(socket) = queue.socket.clone().filter(|_| is_small && queue.writing == 0) else {
             return self.wake_writer(queue);
         };
         let frames = std::mem::take(&mut queue.batch.copied);
@@ -138,7 +145,7 @@ impl Outbox {
         let more = queue.closed || !queue.batch.copied.is_empty();
         if queue.batch.copied.capacity() == 0 {
             queue.batch.copied = frames;
-            queue.batch.copied.clear();
+            queue.batch.clear();
         }
         queue.woken = more;
         drop(queue);
@@ -157,15 +164,6 @@ impl Outbox {
     fn close(&self) {
         self.queue.lock().closed = true;
         self.wake.notify_one();
-    }
-}
-
-impl Drop for Outbox {
-    fn drop(&mut self) {
-        let queue = self.queue.get_mut();
-        if let Some(budget) = &queue.budget {
-            budget.give_back(queue.taken + queue.taken_writing);
-        }
     }
 }
 
@@ -194,17 +192,11 @@ impl FrameSender for OutboxSender {
             let text = format!("{queued} bytes are queued to {}, of {most} at most", self.0.remote);
             return Err(Error::new(ErrorKind::Overloaded, text));
         }
-        if queued + frame.byte_len() > FREE_BYTES
-            && let Some(budget) = &queue.budget
-        {
-            let bytes = frame.byte_len() as u64;
-            budget.take(bytes)?;
-            queue.taken += bytes;
-        }
         match header {
             Some(header) => queue.batch.push_large(&header, &frame),
             None => frame.append_to(&mut queue.batch.copied),
         }
+        queue.batch.update_charge();
         match task::try_id() {
             // A thread outside the runtime saves waking another thread.
             None if queued == 0 => self.0.write_directly(queue),
@@ -227,8 +219,8 @@ impl FrameSender for OutboxSender {
         }
     }
 
-    fn share(&self, budget: &Arc<Budget>) {
-        self.0.queue.lock().budget = Some(Arc::clone(budget));
+    fn charge_to(&self, account: &Arc<Account>) {
+        self.0.queue.lock().batch.charge = Some(account.results());
     }
 
     fn is_idle(&self) -> bool {
@@ -302,7 +294,10 @@ struct CloseOnDrop(Arc<Outbox>);
 impl Drop for CloseOnDrop {
     fn drop(&mut self) {
         self.0.close();
-        self.0.queue.lock().socket = None;
+        let mut queue = self.0.queue.lock();
+        // Nobody will send these frames, and they must not stay in the account.
+        queue.batch.clear();
+        queue.socket = None;
     }
 }
 
@@ -330,7 +325,7 @@ async fn write(outbox: &Outbox, socket: &mut Socket, env: &Env, unread: &Latch) 
                 biased;
                 written = socket.write(&batch) => Ok(written),
                 () = closed_for(outbox, env, CLOSE_GRACE) => return,
-                () = client_is_late(outbox, env, batch.byte_len()) => return unread.set(),
+                () = client_is_late(env, &batch) => return unread.set(),
             }
         };
         // The reader detects a broken socket by itself.
@@ -350,10 +345,8 @@ fn take(outbox: &Outbox, batch: &mut Batch) -> Option<bool> {
     }
     std::mem::swap(&mut queue.batch, batch);
     (queue.writing, queue.woken) = (batch.byte_len(), false);
-    let taken = std::mem::take(&mut queue.taken);
-    let written = std::mem::replace(&mut queue.taken_writing, taken);
-    if let Some(budget) = &queue.budget {
-        budget.give_back(written);
+    if queue.batch.charge.is_none() {
+        queue.batch.charge = batch.charge.as_ref().map(|charge| charge.account().results());
     }
     Some(queue.closed)
 }
@@ -367,13 +360,11 @@ async fn closed_for(outbox: &Outbox, env: &Env, grace: Duration) {
 }
 
 /// Resolves when a client has had enough time to read a batch. Other members may take longer.
-async fn client_is_late(outbox: &Outbox, env: &Env, bytes: usize) {
-    // Only clients share a budget.
-    let is_client = outbox.queue.lock().budget.is_some();
-    if !is_client {
+async fn client_is_late(env: &Env, batch: &Batch) {
+    if batch.charge.is_none() {
         std::future::pending::<()>().await;
     }
-    env.sleep(client_time(bytes)).await;
+    env.sleep(client_time(batch.byte_len())).await;
 }
 
 async fn write_batch(socket: &Plain, batch: &Batch) -> io::Result<()> {

@@ -21,6 +21,7 @@ use tokio_rustls::{TlsAcceptor, TlsConnector, TlsStream};
 
 use crate::access_level::{AccessLevel, NODE_SUFFIX};
 use crate::grant::Grant;
+use crate::origin::principal_id;
 use ringkeep_base::error::{Error, ErrorKind, Result};
 use ringkeep_base::reread::Reread;
 use ringkeep_base::settings::TlsSettings;
@@ -160,21 +161,22 @@ impl SecurePort {
         Ok(Self(Arc::new(tls)))
     }
 
-    /// Performs the handshake and returns the peer's access level: `Nobody` without a certificate, which is
-    /// accepted only if tokens are configured. The caller must set a deadline.
+    /// Performs the handshake and returns the peer's rights. Their level is `Nobody` without a certificate,
+    /// which is accepted only if tokens are configured. The caller must set a deadline.
     ///
     /// # Errors
     /// `Unauthorized` if the authority has not signed the certificate, `Io` or `Closed` on failure.
-    pub async fn accept(&self, stream: TcpStream, remote: &str) -> Result<(Secured, AccessLevel)> {
+    pub async fn accept(&self, stream: TcpStream, remote: &str) -> Result<(Secured, Grant)> {
         let secured = self.0.accept(stream, remote).await?;
-        let level = grant(&secured).level;
-        Ok((secured, level))
+        let grant = grant(&secured);
+        Ok((secured, grant))
     }
 }
 
 /// Reads the access rights from the peer's certificate.
 pub(super) fn grant(stream: &Secured) -> Grant {
     let certificate = stream.get_ref().1.peer_certificates().and_then(<[_]>::first);
+    let id = principal_id("certificate", certificate.map_or(&[][..], AsRef::as_ref));
     let certificate = certificate.and_then(|certificate| webpki::EndEntityCert::try_from(certificate).ok());
     let named = |level: &AccessLevel| {
         let name = ServerName::try_from(level.name()).ok();
@@ -186,7 +188,7 @@ pub(super) fn grant(stream: &Secured) -> Grant {
     let level = AccessLevel::ALL.into_iter().find(named).unwrap_or(AccessLevel::Nobody);
     let mut names = certificate.iter().flat_map(|certificate| certificate.valid_dns_names());
     let node = names.find_map(|name| name.strip_suffix(NODE_SUFFIX)).map(Arc::from);
-    Grant { node, ..Grant::of(level) }
+    Grant { id, node, ..Grant::of(level) }
 }
 
 /// Converts a socket error. Certificate errors become `Unauthorized`.

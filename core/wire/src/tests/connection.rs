@@ -1,19 +1,20 @@
 //! Tests of connections: matching responses to requests, deadlines, closing, refusals and overload.
 
 use std::sync::Arc;
-use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
 use bytes::Bytes;
 
-use super::{CLUSTER, Echo, control, dial, echo, env, hello, serve_echo, soon};
+use super::{CLUSTER, Echo, control, dial, echo, env, hello, samples, serve_echo, soon};
+use crate::origin::{principal_at, principal_id};
+use crate::strong::Step;
 use crate::{
-    Connection, Handler, Hello, Kind, Limits, LinkQuality, MemoryNetwork, Prepared, Request, Response, Role,
-    TcpTransport, Transport, serve,
+    Connection, Handler, Hello, Kind, Limits, LinkQuality, MemoryNetwork, Response, Role, TcpTransport,
+    Transport, serve,
 };
-use ringkeep_base::env::BoxFuture;
-use ringkeep_base::error::{Error, ErrorKind, Result};
-use ringkeep_base::ids::ClusterId;
+use ringkeep_base::account::Principal;
+use ringkeep_base::error::ErrorKind;
+use ringkeep_base::ids::{ClusterId, TraceId};
 use ringkeep_base::versions::VersionRange;
 
 #[tokio::test]
@@ -263,36 +264,24 @@ async fn connections_past_the_limit_are_refused_until_one_ends() {
     dial(&env, &*transport, address, limits).await;
 }
 
-/// A handler that refuses all requests as `Overloaded` while its flag is set.
-struct Busy(AtomicBool);
-
-impl Handler for Busy {
-    fn handle(&self, _peer: &Arc<Connection>, _request: Request) -> BoxFuture<'static, Response> {
-        Box::pin(async { Response::Control(Bytes::new()) })
-    }
-
-    fn overloaded(&self, _kind: Kind) -> Option<Arc<Prepared>> {
-        let refusal = Response::Failed(Error::new(ErrorKind::Overloaded, "busy"));
-        self.0.load(Ordering::Relaxed).then(|| Arc::new(Prepared::new(&refusal)))
-    }
-
-    fn greet(&self, _theirs: &Hello) -> Result<Hello> {
-        Ok(hello())
-    }
-}
-
 #[tokio::test(start_paused = true)]
 async fn an_overloaded_node_reads_requests_of_a_client_more_slowly() {
     let env = env();
-    let (limits, busy) = (Limits::default(), Arc::new(Busy(AtomicBool::new(true))));
+    let (limits, echo) = (Limits::default(), Echo::new(&env));
     let network = MemoryNetwork::new(&env, 1, limits);
     let listener = network.transport("n1").listen("n1:7400").await.unwrap();
-    serve(&env, listener, Arc::clone(&busy) as _, limits);
+    serve(&env, listener, Arc::clone(&echo) as _, limits);
+    let mut requests = samples::requests(TraceId(7)).into_iter().map(|(_, request)| request);
+    let read = requests.find(|request| request.kind() == Kind::Read).unwrap();
+    // Use up the requests of both peers.
+    let member = Principal { id: principal_id("member", hello().id.as_bytes()), writes: true };
+    let accounts = [principal_at(None), member].map(|principal| echo.accounts().unwrap().of(principal));
+    let busy: Vec<_> = accounts.iter().flat_map(|account| std::iter::from_fn(|| account.request())).collect();
     let ask = async |connection: &Connection, times: u32| {
         let began = env.now();
         let mut refused = 0;
         for _ in 0..times {
-            let answered = connection.call(&control("x"), soon(&env)).await.and_then(Response::into_result);
+            let answered = connection.call(&read, soon(&env)).await.and_then(Response::into_result);
             refused += u32::from(answered.is_err_and(|error| error.kind() == ErrorKind::Overloaded));
         }
         (refused, env.now() - began)
@@ -309,7 +298,35 @@ async fn an_overloaded_node_reads_requests_of_a_client_more_slowly() {
     // Members are not paused, because their frames may be responses that others wait for.
     let (refused, took) = ask(&member, 8).await;
     assert!(refused == 8 && took < Duration::from_millis(50), "{refused} in {took:?}");
-    busy.0.store(false, Ordering::Relaxed);
+    drop(busy);
     let (refused, took) = ask(&client, 100).await;
     assert!(refused == 0 && took < Duration::from_millis(500), "{refused} in {took:?}");
+}
+
+#[tokio::test(start_paused = true)]
+async fn reads_end_when_their_client_has_gone_and_writes_continue() {
+    let env = env();
+    let (limits, echo) = (Limits::default(), Echo::new(&env));
+    let network = MemoryNetwork::new(&env, 1, limits);
+    serve(&env, network.transport("n1").listen("n1:7400").await.unwrap(), Arc::clone(&echo) as _, limits);
+    let sample =
+        |kind| samples::requests(TraceId(7)).into_iter().find(|(_, one)| one.kind() == kind).unwrap().1;
+    let transaction = |step| {
+        let mut request = sample(Kind::Transact);
+        if let crate::Request::Transact { steps, .. } = &mut request {
+            *steps = vec![step];
+        }
+        request
+    };
+    let (get, delete) = (Step::Get { key: "k".into() }, Step::Delete { key: "k".into() });
+    for (request, ends) in
+        [(sample(Kind::Scan), true), (transaction(get), true), (transaction(delete), false)]
+    {
+        let connection = dial(&env, &*network.transport("n2"), "n1:7400", limits).await;
+        connection.submit(&request, soon(&env), Box::new(drop));
+        env.sleep(Duration::from_secs(1)).await;
+        connection.close();
+        env.sleep(Duration::from_secs(1)).await;
+        assert_eq!(echo.accounts().unwrap().held() == 0, ends, "{request:?}");
+    }
 }

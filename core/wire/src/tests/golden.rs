@@ -9,12 +9,15 @@ use bytes::{Bytes, BytesMut};
 
 use super::{control_samples, samples};
 use crate::control::{self, proto};
-use crate::{Frame, FrameDecoder, Hello, Kind, Outgoing, Request, Response};
+use crate::{Frame, FrameDecoder, Hello, Kind, Outgoing, Request, Response, origin};
+use ringkeep_base::account::Principal;
 use ringkeep_base::ids::TraceId;
 use ringkeep_base::versions::{VERSION_OF_TRACES, VersionRange};
 use ringkeep_ring::Topology;
 
 const TRACE: TraceId = TraceId(0x1122_3344_5566_7788);
+
+const PRINCIPAL: Principal = Principal { id: 0x0102_0304_0506_0708, writes: true };
 
 /// The protocol version for tests that do not depend on it.
 pub(super) const VERSION: u8 = VersionRange::SUPPORTED.most;
@@ -89,6 +92,11 @@ fn encoded(version: u8) -> BTreeMap<String, String> {
         let frame = frame_of(version, request.kind(), 0x0102_0304_0506_0708, encode);
         add(&format!("request: {name}"), frame);
     }
+    let forwarded = |head: &mut Vec<u8>| {
+        origin::put(head, PRINCIPAL, Kind::ControlRequest);
+        Bytes::from_static(b"inside")
+    };
+    add("forwarded", frame_of(version, Kind::Forwarded, 9, forwarded));
     for (name, response) in samples::responses() {
         let encode = |head: &mut Vec<u8>| response.encode(head).clone();
         add(&format!("response: {name}"), frame_of(version, response.kind(), 9, encode));
@@ -103,6 +111,10 @@ fn bytes_of(hex: &str) -> BytesMut {
 fn described(frame: Frame) -> String {
     match frame.kind {
         Kind::Hello => format!("{:?}", Hello::decode(frame.body).unwrap()),
+        Kind::Forwarded => {
+            let (principal, inside) = origin::unwrap(frame).unwrap();
+            format!("{principal:?} {}", described(inside))
+        }
         kind if kind.is_response() => format!("{:?}", Response::decode(kind, frame.body).unwrap()),
         kind => format!("{:?}", Request::decode(frame.version, kind, frame.body).unwrap()),
     }
@@ -130,7 +142,10 @@ fn golden_bytes_decode_to_their_messages() {
             found.insert(name, described(frame));
         }
         assert_eq!(kinds.into_iter().collect::<Vec<_>>(), Kind::ALL, "every kind has a vector");
-        let hello = [("hello".to_owned(), format!("{:?}", samples::hello()))];
+        let forwarded =
+            format!("{:?} {:?}", Some(PRINCIPAL), Request::Control(Bytes::from_static(b"inside")));
+        let hello =
+            [("hello".to_owned(), format!("{:?}", samples::hello())), ("forwarded".to_owned(), forwarded)];
         let requests =
             requests(version).into_iter().map(|(n, m)| (format!("request: {n}"), format!("{m:?}")));
         let responses =

@@ -332,18 +332,19 @@ impl Listener for ForReaders {
 }
 
 #[tokio::test]
-async fn a_client_that_may_only_read_cannot_send_large_frames() {
+async fn a_large_request_of_a_reader_is_answered() {
     let env = env();
     let limits = Limits::default();
     let transport = TcpTransport::new(&env, limits);
     let listener = transport.listen("127.0.0.1:0").await.unwrap();
     let address = listener.address();
     serve(&env, Box::new(ForReaders(listener)), Echo::new(&env), limits);
-    for (bytes, ends) in [(60 << 10, false), (70 << 10, true)] {
-        let connection = dial(&env, &transport, &address, limits).await;
-        let answer = connection.call(&control(vec![0xff; bytes]), soon(&env)).await;
-        // The small request is answered, with a refusal. The large one is not even received.
-        assert_eq!(answer.is_err(), ends, "{answer:?}");
-        assert_eq!(connection.is_open(), !ends);
+    let connection = dial(&env, &transport, &address, limits).await;
+    for (_, mut request) in samples::requests(TraceId(7)) {
+        let Request::Write { change, .. } = &mut request else { continue };
+        *change = crate::Change::Value(vec![0; 8 << 20].into());
+        let error = connection.call(&request, soon(&env)).await.unwrap().into_result().unwrap_err();
+        assert_eq!((error.kind(), error.maybe_applied()), (ErrorKind::Unauthorized, false));
     }
+    assert!(connection.is_open());
 }

@@ -7,9 +7,11 @@ use bytes::Bytes;
 use parking_lot::Mutex;
 
 use super::{Connection, Handler, Hello, Limits, Request, Response, Role, Transport, serve};
+use ringkeep_base::account::Accounts;
 use ringkeep_base::env::{BoxFuture, Deadline, Env, SystemClock};
 use ringkeep_base::error::{Error, ErrorKind, Result};
 use ringkeep_base::ids::ClusterId;
+use ringkeep_base::settings::Settings;
 
 mod connection;
 mod control_samples;
@@ -42,21 +44,27 @@ fn control(text: impl Into<Bytes>) -> Request {
     Request::Control(text.into())
 }
 
-/// Echoes control requests. `wait:MS:…` delays the response, `never` sends none, and `panic` panics.
+/// Echoes control requests. `wait:MS:…` delays the response, `never` sends none, and `panic` panics. Scans and
+/// transactions never end.
 #[derive(Default)]
 struct Echo {
     env: Mutex<Option<Env>>,
     refused: Mutex<Vec<&'static str>>,
+    accounts: Option<Arc<Accounts>>,
 }
 
 impl Echo {
     fn new(env: &Env) -> Arc<Self> {
-        Arc::new(Self { env: Mutex::new(Some(env.clone())), ..Self::default() })
+        let accounts = Some(Accounts::new(env, &Settings::default()));
+        Arc::new(Self { env: Mutex::new(Some(env.clone())), accounts, ..Self::default() })
     }
 }
 
 impl Handler for Echo {
     fn handle(&self, _peer: &Arc<Connection>, request: Request) -> BoxFuture<'static, Response> {
+        if matches!(request, Request::Scan { .. } | Request::Transact { .. }) {
+            return Box::pin(std::future::pending());
+        }
         let Request::Control(bytes) = request else {
             return Box::pin(async { Response::Failed(Error::invalid("only control here")) });
         };
@@ -74,6 +82,10 @@ impl Handler for Echo {
             }
             Response::Control(bytes)
         })
+    }
+
+    fn accounts(&self) -> Option<&Arc<Accounts>> {
+        self.accounts.as_ref()
     }
 
     fn refused(&self, what: &'static str, _reason: &str) {

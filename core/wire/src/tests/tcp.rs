@@ -7,8 +7,10 @@ use std::time::Duration;
 use bytes::Bytes;
 
 use super::{Echo, control, dial, echo, env, hello, serve_echo, soon};
-use crate::{Budget, Connection, Limits, Response, TcpTransport, Transport, serve};
+use crate::{Connection, Limits, Response, TcpTransport, Transport, serve};
+use ringkeep_base::account::Accounts;
 use ringkeep_base::error::ErrorKind;
+use ringkeep_base::settings::Settings;
 
 #[tokio::test]
 async fn names_and_ipv6_addresses_are_dialed() {
@@ -127,37 +129,30 @@ async fn a_closed_connection_still_sends_what_was_queued() {
 }
 
 #[tokio::test]
-async fn connections_that_are_not_read_share_what_may_be_queued() {
+async fn queued_answers_are_charged_until_the_client_has_read_them() {
     let env = env();
     let transport = TcpTransport::new(&env, Limits::default());
     let mut listener = transport.listen("127.0.0.1:0").await.unwrap();
-    let (address, budget) = (listener.address(), Budget::for_peers(1 << 20));
-    let mut duplexes = Vec::new();
-    for _ in 0..2 {
-        let (dialed, accepted) = tokio::join!(transport.dial(&address), listener.accept());
-        let accepted = accepted.unwrap().proving.await.unwrap();
-        accepted.sender.share(&budget);
-        duplexes.push((dialed.unwrap(), accepted));
+    let (address, account) = (listener.address(), Accounts::new(&env, &Settings::default()).of_stranger());
+    let (client, accepted) = tokio::join!(transport.dial(&address), listener.accept());
+    let (mut client, accepted) = (client.unwrap(), accepted.unwrap().proving.await.unwrap());
+    accepted.sender.charge_to(&account);
+    super::super::greeting::send_hello(&*accepted.sender, &hello()).unwrap();
+    let (kind, tail) = (crate::Kind::ControlResponse, Bytes::from(vec![9; 1_000]));
+    // More than the sockets buffer.
+    for _ in 0..30_000 {
+        accepted.sender.send(crate::Outgoing { version: 1, kind, id: 0, head: b"", tail: &tail }).unwrap();
     }
-    let [(reader, first), (_unread, second)] = &mut duplexes[..] else { panic!("two") };
-    let (small, large) = (Bytes::from_static(b"small"), Bytes::from(vec![9; 3 << 20]));
-    let kind = crate::Kind::ControlResponse;
-    let frame = |tail| crate::Outgoing { version: 1, kind, id: 0, head: b"", tail };
-    super::super::greeting::send_hello(&*first.sender, &hello()).unwrap();
-    // No other task runs before the next await, so both frames stay queued.
-    first.sender.send(frame(&large)).unwrap();
-    assert_eq!(second.sender.send(frame(&large)).unwrap_err().kind(), ErrorKind::Overloaded);
-    second.sender.send(frame(&small)).unwrap();
-    // Once the first client has read its frame, the budget has room for the second.
-    assert!(reader.receiver.receive_hello().await.unwrap().is_some());
+    assert!(account.held() > 10_000_000, "{}", account.held());
+    assert!(client.receiver.receive_hello().await.unwrap().is_some());
     let mut frames = Vec::new();
-    while frames.is_empty() {
-        assert!(reader.receiver.receive(&mut frames).await.unwrap());
+    while frames.len() < 30_000 {
+        assert!(client.receiver.receive(&mut frames).await.unwrap());
     }
     let deadline = soon(&env);
-    while second.sender.send(frame(&large)).is_err() {
+    while account.held() > 0 {
         assert!(!deadline.passed());
-        env.sleep(Duration::from_millis(1)).await;
+        tokio::task::yield_now().await;
     }
 }
 
@@ -165,11 +160,11 @@ async fn connections_that_are_not_read_share_what_may_be_queued() {
 async fn a_client_that_does_not_read_its_answers_is_disconnected() {
     let transport = TcpTransport::new(&env(), Limits::default());
     let mut listener = transport.listen("127.0.0.1:0").await.unwrap();
-    let (address, budget) = (listener.address(), Budget::for_peers(16 << 20));
+    let (address, account) = (listener.address(), Accounts::new(&env(), &Settings::default()).of_stranger());
     let (client, accepted) = tokio::join!(transport.dial(&address), listener.accept());
     let mut accepted = accepted.unwrap().proving.await.unwrap();
-    accepted.sender.share(&budget);
-    accepted.receiver.share(&budget);
+    accepted.sender.charge_to(&account);
+    accepted.receiver.charge_to(&account);
     let tail = Bytes::from(vec![9; 15 << 20]);
     let kind = crate::Kind::ControlResponse;
     accepted.sender.send(crate::Outgoing { version: 1, kind, id: 0, head: b"", tail: &tail }).unwrap();

@@ -12,7 +12,7 @@ use ringkeep_wire::{Token, hash};
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::TcpStream;
 
-const PATIENCE: Duration = Duration::from_secs(120);
+pub(super) const PATIENCE: Duration = Duration::from_secs(120);
 
 pub(super) async fn alone() -> Node {
     let env = Env::system(tokio::runtime::Handle::current()).unwrap();
@@ -30,7 +30,7 @@ pub(super) async fn served() -> (Node, Gateway) {
     (node, gateway)
 }
 
-pub(super) struct Talk(TcpStream);
+pub(super) struct Talk(pub(super) TcpStream);
 
 impl Talk {
     pub(super) async fn to(gateway: &Gateway) -> Self {
@@ -323,18 +323,6 @@ async fn a_stranger_sends_little_and_an_address_has_its_part() {
 }
 
 #[tokio::test]
-async fn large_requests_of_all_clients_have_a_bound_together() {
-    let node = alone().await;
-    let settings = GatewaySettings { requests_bytes_max: 1 << 20, ..GatewaySettings::new("127.0.0.1:0") };
-    let gateway = Gateway::open(&node, settings).await.unwrap();
-    let mut well = Talk::to(&gateway).await;
-    let mut large = Talk::to(&gateway).await;
-    large.send("*3\r\n$3\r\nSET\r\n$1\r\nk\r\n$4000000\r\n").await;
-    assert!(large.rest().await.starts_with("-OVERLOADED "));
-    well.ask("SET k v\r\n", "+OK\r\n").await;
-}
-
-#[tokio::test]
 async fn a_client_may_send_a_whole_pipeline_before_it_reads_the_first_reply() {
     const COMMANDS: usize = 2_000;
     let (_node, gateway) = served().await;
@@ -376,9 +364,7 @@ async fn a_client_with_a_large_pipeline_does_not_block_others() {
 
 #[tokio::test]
 async fn replies_that_have_left_take_no_room_however_many_are_under_way() {
-    let (node, most) = (alone().await, 8 << 20);
-    let settings = GatewaySettings { requests_bytes_max: most, ..GatewaySettings::new("127.0.0.1:0") };
-    let gateway = Gateway::open(&node, settings).await.unwrap();
+    let (node, gateway) = served().await;
     let mut talk = Talk::to(&gateway).await;
     let value = "v".repeat(100_000);
     talk.ask(&format!("*3\r\n$3\r\nSET\r\n$1\r\nk\r\n$100000\r\n{value}\r\n"), "+OK\r\n").await;
@@ -390,6 +376,7 @@ async fn replies_that_have_left_take_no_room_however_many_are_under_way() {
         talk.send("GET").await;
         talk.send(" k\r\n").await;
         talk.hear(&reply).await;
+        assert!(node.accounts().held() < 8 << 20);
     }
     talk.hear(&reply.repeat(100)).await;
 }
@@ -451,34 +438,6 @@ async fn help_lists_the_subcommands_that_there_are() {
         let read = talk.rest().await;
         assert!(read.starts_with('*') && read.contains(&format!("\r\n+{command} <subcommand> ")), "{read}");
         assert!(read.ends_with("\r\n+HELP\r\n+    Prints this help.\r\n+OK\r\n"), "{read}");
-    }
-}
-
-#[tokio::test]
-async fn a_client_with_too_many_unread_replies_is_disconnected() {
-    let node = alone().await;
-    let settings = GatewaySettings {
-        replies_bytes_max: 1 << 20,
-        replies_wait_max: Duration::from_millis(50),
-        ..GatewaySettings::new("127.0.0.1:0")
-    };
-    let gateway = Gateway::open(&node, settings).await.unwrap();
-    node.default_bucket().put("k", vec![b'v'; 8_000_000]).await.unwrap();
-    let mut slow = Talk::to(&gateway).await;
-    slow.ask("PING\r\n", "+PONG\r\n").await;
-    // More than the sockets buffer.
-    slow.send(&"GET k\r\n".repeat(12)).await;
-    let deadline = node.env().deadline(PATIENCE);
-    loop {
-        // If it read nothing, the kernel would close the connection after a while.
-        let _ended = slow.0.try_read(&mut [0; 4_096]);
-        let mut other = Talk::to(&gateway).await;
-        other.send("INFO clients\r\nQUIT\r\n").await;
-        if other.rest().await.contains("connected_clients:1\r\n") {
-            break;
-        }
-        assert!(!deadline.passed(), "the client is still connected");
-        node.env().sleep(Duration::from_millis(10)).await;
     }
 }
 

@@ -1,66 +1,166 @@
-//! Tests that clients which do not read their replies cost little memory and time.
+//! Tests that a client uses up only its own account, and that its commands end when it has gone.
 
 use std::pin::pin;
 use std::time::Duration;
 
-use ringkeep::Node;
+use ringkeep::{Env, Node, Settings};
+use ringkeep_base::account::Charge;
 use ringkeep_base::env::poll_once;
 use ringkeep_server::redis::{Gateway, GatewaySettings};
+use ringkeep_wire::{Token, hash, principal_at};
 
-use super::gateway::{Talk, alone, served};
+use super::gateway::{PATIENCE, Talk, alone, served};
 
 /// Number of operations that the node has carried out.
 fn operations(node: &Node) -> u64 {
     node.operations().iter().map(|(_, measured)| measured.done.count()).sum()
 }
 
-/// Returns a gateway whose memory for replies is used up by a client that reads nothing. Also returns that
-/// client.
-pub(super) async fn crowded(node: &Node) -> (Gateway, Talk) {
+/// Returns a gateway with short time limits. The charge leaves no room for large things in the account of this
+/// machine's address.
+pub(super) async fn crowded() -> (Node, Gateway, Charge) {
+    let env = Env::system(tokio::runtime::Handle::current()).unwrap();
+    let node = Node::open(Settings { timeout_ms: 500, ..Settings::default() }, env).await.unwrap();
+    let room_wait_max = Duration::from_millis(50);
+    let settings = GatewaySettings { room_wait_max, ..GatewaySettings::new("127.0.0.1:0") };
+    let gateway = Gateway::open(&node, settings).await.unwrap();
+    let mut unread = node.accounts().of(principal_at(Some([127, 0, 0, 1].into()))).results();
+    unread.force(240 << 20);
+    (node, gateway, unread)
+}
+
+/// Returns a gateway with the tokens `reader` and `writer`.
+async fn with_tokens(node: &Node) -> Gateway {
+    let tokens = tempfile::NamedTempFile::new().unwrap();
+    let entry =
+        |role| format!("[{role}]\nsha256 = \"{}\"\nrole = \"{role}\"\n", hash(&Token::new(role).unwrap()));
+    std::fs::write(tokens.path(), entry("reader") + &entry("writer")).unwrap();
+    let tokens = tokens.into_temp_path().keep().unwrap();
     let settings = GatewaySettings {
-        replies_bytes_max: 1 << 20,
-        replies_wait_max: Duration::from_secs(600),
+        tokens: Some(tokens.clone()),
+        handshake: PATIENCE,
         ..GatewaySettings::new("127.0.0.1:0")
     };
     let gateway = Gateway::open(node, settings).await.unwrap();
-    let bucket = node.default_bucket();
-    bucket.put("large", vec![b'v'; 8_000_000]).await.unwrap();
-    bucket.put("probe", vec![b'v'; 100_000]).await.unwrap();
-    let mut silent = Talk::to(&gateway).await;
-    // More than the sockets buffer.
-    silent.send(&"GET large\r\n".repeat(12)).await;
-    let mut talk = Talk::to(&gateway).await;
-    loop {
-        talk.send("GET probe\r\n").await;
-        if talk.lines(1).await[0].starts_with("-OVERLOADED ") {
-            return (gateway, silent);
-        }
-        talk.lines(1).await;
+    // Without the file, the tokens stay valid.
+    std::fs::remove_file(tokens).unwrap();
+    gateway
+}
+
+async fn log_in(gateway: &Gateway, token: &str) -> Talk {
+    let mut talk = Talk::to(gateway).await;
+    talk.ask(&format!("AUTH {token}\r\n"), "+OK\r\n").await;
+    talk
+}
+
+async fn until(node: &Node, what: &str, holds: impl Fn() -> bool) {
+    let deadline = node.env().deadline(PATIENCE);
+    while !holds() {
+        assert!(!deadline.passed(), "waited in vain until {what}");
+        node.env().sleep(Duration::from_millis(5)).await;
     }
 }
 
 #[tokio::test]
-async fn commands_that_read_many_values_stop_when_replies_take_too_much_memory() {
-    const KEYS: usize = 50;
-    const CLIENTS: u64 = 10;
-    let node = alone().await;
-    let keys: Vec<_> = (0..KEYS).map(|number| format!("{{t}}{number}")).collect();
+async fn commands_that_read_many_values_stop_when_the_account_is_used_up() {
+    let (node, gateway, _unread) = crowded().await;
+    let keys: Vec<_> = (0..50).map(|number| format!("{{t}}{number}")).collect();
     for key in &keys {
         node.default_bucket().put(key.clone(), vec![b'v'; 100_000]).await.unwrap();
     }
-    let (gateway, _silent) = crowded(&node).await;
-    let before = operations(&node);
-    for _ in 0..CLIENTS {
-        let mut talk = Talk::to(&gateway).await;
-        talk.send(&format!("MGET {}\r\n", keys.join(" "))).await;
-        assert!(talk.lines(1).await[0].starts_with("-OVERLOADED "));
-        let gets: String = keys.iter().map(|key| format!("GET {key}\r\n")).collect();
-        talk.send(&format!("MULTI\r\n{gets}EXEC\r\n")).await;
-        let result = talk.lines(KEYS + 2).await;
-        assert!(result[KEYS + 1].starts_with("-OVERLOADED "), "{result:?}");
+    let mut talk = Talk::to(&gateway).await;
+    talk.send(&format!("MGET {}\r\n", keys.join(" "))).await;
+    assert!(talk.lines(1).await[0].starts_with("-OVERLOADED "));
+    let gets: String = keys.iter().map(|key| format!("GET {key}\r\n")).collect();
+    talk.send(&format!("MULTI\r\n{gets}EXEC\r\n")).await;
+    let result = talk.lines(keys.len() + 2).await;
+    assert!(result[keys.len() + 1].starts_with("-OVERLOADED "), "{result:?}");
+    talk.ask("SET k v\r\nGET k\r\n", "+OK\r\n$1\r\nv\r\n").await;
+}
+
+#[tokio::test]
+async fn a_request_that_finds_no_room_in_time_ends_its_connection() {
+    let (_node, gateway, _unread) = crowded().await;
+    let mut large = Talk::to(&gateway).await;
+    large.send("*3\r\n$3\r\nSET\r\n$1\r\nk\r\n$4000000\r\n").await;
+    assert!(large.rest().await.starts_with("-OVERLOADED "));
+}
+
+#[tokio::test]
+async fn a_client_with_too_many_unread_replies_is_disconnected() {
+    let (node, gateway, mut unread) = crowded().await;
+    unread.force(128 << 20);
+    node.default_bucket().put("k", vec![b'v'; 8_000_000]).await.unwrap();
+    let mut slow = Talk::to(&gateway).await;
+    // More than the sockets buffer.
+    slow.ask(&"GET k\r\n".repeat(12), "$8000000").await;
+    until(&node, "its memory is free", || node.accounts().held() == unread.bytes()).await;
+}
+
+#[tokio::test]
+async fn the_replies_of_session_commands_count_towards_the_size_of_a_transaction() {
+    let node = alone().await;
+    let gateway = with_tokens(&node).await;
+    let mut talk = log_in(&gateway, "reader").await;
+    talk.ask(
+        &format!("CLIENT SETNAME {}\r\n", "a".repeat(2_000)),
+        "-ERR a client's name has at most 1024 bytes\r\n",
+    )
+    .await;
+    talk.ask(&format!("CLIENT SETNAME {}\r\nMULTI\r\n", "a".repeat(1_000)), "+OK\r\n+OK\r\n").await;
+    talk.ask(&"CLIENT GETNAME\r\n".repeat(20_000), &"+QUEUED\r\n".repeat(20_000)).await;
+    talk.ask("EXEC\r\n", "-ERR the values of the transaction have more than").await;
+}
+
+#[tokio::test]
+async fn open_transactions_of_a_reader_use_up_only_its_own_account() {
+    let node = alone().await;
+    let gateway = with_tokens(&node).await;
+    let echo = format!("*2\r\n$4\r\nECHO\r\n$1000000\r\n{}\r\n", "x".repeat(1_000_000));
+    let (mut open, mut queued) = (Vec::new(), 0);
+    for _ in 0..30 {
+        let mut talk = log_in(&gateway, "reader").await;
+        talk.ask("MULTI\r\n", "+OK\r\n").await;
+        talk.send(&echo).await;
+        queued += usize::from(talk.lines(1).await[0] == "+QUEUED");
+        open.push(talk);
     }
-    let read = operations(&node) - before;
-    assert!(read < 20 * CLIENTS, "{read} values were read");
+    assert!((10..20).contains(&queued), "{queued}");
+    let set = format!("*3\r\n$3\r\nSET\r\n$1\r\nk\r\n$8000000\r\n{}\r\n", "v".repeat(8_000_000));
+    log_in(&gateway, "writer").await.ask(&set, "+OK\r\n").await;
+    drop(open);
+    until(&node, "the accounts are empty", || node.accounts().held() == 0).await;
+}
+
+#[tokio::test]
+async fn a_reader_gets_more_large_values_than_fit_into_its_account() {
+    let node = alone().await;
+    let gateway = with_tokens(&node).await;
+    let value = "v".repeat(8_000_000);
+    node.default_bucket().put("k", value.clone()).await.unwrap();
+    let (mut talk, reply) = (log_in(&gateway, "reader").await, format!("$8000000\r\n{value}\r\n"));
+    talk.ask(&"GET k\r\n".repeat(12), &reply.repeat(12)).await;
+    talk.ask("MGET k k\r\n", &format!("*2\r\n{reply}{reply}")).await;
+    talk.ask("MGET k k k\r\n", "-ERR the values have more than").await;
+}
+
+#[tokio::test]
+async fn a_long_read_ends_when_its_client_has_gone() {
+    const KEYS: usize = 40_000;
+    let node = alone().await;
+    let gateway = with_tokens(&node).await;
+    node.default_bucket().put("k", "v").await.unwrap();
+    let (mut talk, before) = (log_in(&gateway, "reader").await, operations(&node));
+    let exists = format!("*{}\r\n$6\r\nEXISTS\r\n{}", KEYS + 1, "$1\r\nk\r\n".repeat(KEYS));
+    talk.send(&format!("PING\r\n{exists}")).await;
+    // All tasks share one thread, so the command has only begun after this.
+    while operations(&node) == before {
+        tokio::task::yield_now().await;
+    }
+    // The unread reply makes the kernel reset the connection.
+    drop(talk);
+    until(&node, "the account is empty", || node.accounts().held() == 0).await;
+    assert!(operations(&node) - before < KEYS as u64 / 2);
 }
 
 #[tokio::test]

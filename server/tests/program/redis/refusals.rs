@@ -118,15 +118,15 @@ async fn an_error_after_some_keys_were_changed_says_so() {
 }
 
 #[tokio::test]
-async fn a_write_is_answered_even_if_unread_replies_take_too_much_memory() {
-    let node = alone().await;
-    let value = "v".repeat(100_000);
-    for key in ["{t}a", "{t}b"] {
-        node.default_bucket().put(key, value.clone()).await.unwrap();
-    }
-    let (gateway, _silent) = crowded(&node).await;
+async fn a_write_whose_reply_finds_no_room_changes_nothing() {
+    let (node, gateway, unread) = crowded().await;
+    node.default_bucket().put("k", vec![b'v'; 3 << 20]).await.unwrap();
     let mut talk = Talk::to(&gateway).await;
-    let reply = format!("$100000\r\n{value}\r\n");
-    talk.ask("GETDEL {t}a\r\n", &reply).await;
-    talk.ask("MULTI\r\nGETDEL {t}b\r\nEXEC\r\n", &format!("+OK\r\n+QUEUED\r\n*1\r\n{reply}")).await;
+    talk.send("GETDEL k\r\nMULTI\r\nGETDEL k\r\nEXEC\r\n").await;
+    let replies = talk.lines(4).await;
+    for refusal in [&replies[0], &replies[3]] {
+        assert!(refusal.starts_with("-OVERLOADED ") && !refusal.contains("applied"), "{refusal}");
+    }
+    drop(unread);
+    assert!(node.default_bucket().get("k").await.unwrap().is_some());
 }

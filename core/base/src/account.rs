@@ -1,0 +1,348 @@
+//! One account for each client, on every port. A node charges the memory that it keeps for a client to its
+//! account, and counts the work that it does. A client can use up its own account, but never that of another
+//! (see `docs/decisions/0044-accounts.md`).
+
+use std::collections::BTreeMap;
+use std::sync::Arc;
+use std::sync::atomic::Ordering::Relaxed;
+use std::sync::atomic::{AtomicBool, AtomicU64, AtomicUsize};
+
+use bytes::Bytes;
+use parking_lot::Mutex;
+
+use super::env::Env;
+use super::error::{Error, ErrorKind, Result};
+use super::settings::Settings;
+pub use scope::{Scope, attempt, check_room, hold, is_turn_over, keep, page_bytes, turn, work};
+
+mod scope;
+#[cfg(test)]
+mod tests;
+
+/// The charge for an open connection: its task, its smallest buffers and the state of TLS.
+pub const CONNECTION_BYTES: usize = 32 << 10;
+/// The charge for a request in progress, without its keys and values.
+pub const REQUEST_BYTES: usize = 4 << 10;
+/// The charge for the structures around one key or argument.
+pub const ITEM_BYTES: usize = 128;
+/// Charges above this size leave a sixteenth of the account free, so that small requests still pass.
+const SMALL_BYTES: usize = 64 << 10;
+/// Bytes of work after which other clients get a turn: about a millisecond of reading and copying.
+const TURN_BYTES: usize = 1 << 20;
+/// The work of decoding a frame, or of running a step or an operation, in bytes.
+pub const REQUEST_WORK: usize = 256;
+
+/// The holder of an account: a token, a certificate, an address, or the application of another member.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub struct Principal {
+    /// A hash of its name. It is the same on all members.
+    pub id: u64,
+    /// Whether it may write. Readers have smaller accounts.
+    pub writes: bool,
+}
+
+/// The accounts of a node.
+#[derive(Debug)]
+pub struct Accounts {
+    shared: Arc<Shared>,
+    table: Mutex<Table>,
+}
+
+#[derive(Debug)]
+struct Shared {
+    env: Env,
+    reader_bytes: usize,
+    writer_bytes: usize,
+    requests_max: usize,
+    refused: AtomicU64,
+}
+
+#[derive(Debug, Default)]
+struct Table {
+    accounts: BTreeMap<u64, Arc<Account>>,
+    /// Number of accounts at which the unused ones are removed.
+    prune_at: usize,
+}
+
+impl Accounts {
+    /// Creates accounts with the limits of the settings.
+    #[must_use]
+    pub fn new(env: &Env, settings: &Settings) -> Arc<Self> {
+        let size = |bytes: u64| usize::try_from(bytes).unwrap_or(usize::MAX);
+        let shared = Arc::new(Shared {
+            env: env.clone(),
+            reader_bytes: size(settings.limits.reader_bytes),
+            writer_bytes: size(settings.limits.writer_bytes),
+            requests_max: settings.limits.client_requests as usize,
+            refused: AtomicU64::new(0),
+        });
+        Arc::new(Self { shared, table: Mutex::default() })
+    }
+
+    /// Returns the account of a client. Its size follows the client's present role.
+    #[must_use]
+    pub fn of(&self, principal: Principal) -> Arc<Account> {
+        let mut table = self.table.lock();
+        if table.accounts.len() >= table.prune_at {
+            table.accounts.retain(|_, account| Arc::strong_count(account) > 1);
+            table.prune_at = 2 * table.accounts.len() + 64;
+        }
+        let account = table.accounts.entry(principal.id).or_insert_with(|| self.create(principal.id));
+        account.writes.store(principal.writes, Relaxed);
+        Arc::clone(account)
+    }
+
+    /// Returns an account for one connection that has not authenticated yet. Strangers share no account, so
+    /// that none can keep another from logging in.
+    #[must_use]
+    pub fn of_stranger(&self) -> Arc<Account> {
+        self.create(0)
+    }
+
+    fn create(&self, id: u64) -> Arc<Account> {
+        Arc::new(Account {
+            shared: Arc::clone(&self.shared),
+            id,
+            writes: AtomicBool::new(false),
+            input: AtomicUsize::new(0),
+            results: AtomicUsize::new(0),
+            requests: AtomicUsize::new(0),
+            work: AtomicUsize::new(0),
+            yielding: tokio::sync::Mutex::default(),
+            waiting: tokio::sync::Mutex::default(),
+        })
+    }
+
+    /// Number of requests that were refused because their account was used up.
+    #[must_use]
+    pub fn refused(&self) -> u64 {
+        self.shared.refused.load(Relaxed)
+    }
+
+    /// Bytes that are charged to all accounts together.
+    #[must_use]
+    pub fn held(&self) -> usize {
+        self.table.lock().accounts.values().map(|account| account.held()).sum()
+    }
+}
+
+/// The memory and the work of one client on one node.
+#[derive(Debug)]
+pub struct Account {
+    shared: Arc<Shared>,
+    id: u64,
+    writes: AtomicBool,
+    /// Bytes of connections, requests and the state of sessions. They get half of the account, so that the
+    /// requests among them always find room for their results.
+    input: AtomicUsize,
+    /// Bytes of results, from the read until the client has received them.
+    results: AtomicUsize,
+    requests: AtomicUsize,
+    /// Bytes of work since the client last yielded.
+    work: AtomicUsize,
+    /// The queue of tasks whose turn is over.
+    yielding: tokio::sync::Mutex<()>,
+    /// The queue of operations whose results found no room.
+    waiting: tokio::sync::Mutex<()>,
+}
+
+/// The purpose of a charge.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+enum Purpose {
+    Input,
+    /// Input that also counts towards `limits.client_requests`.
+    Request,
+    Results,
+}
+
+impl Account {
+    /// The holder of this account.
+    #[must_use]
+    pub fn principal(&self) -> Principal {
+        Principal { id: self.id, writes: self.writes.load(Relaxed) }
+    }
+
+    /// The size of this account in bytes.
+    #[must_use]
+    pub fn bytes_max(&self) -> usize {
+        if self.writes.load(Relaxed) { self.shared.writer_bytes } else { self.shared.reader_bytes }
+    }
+
+    /// Bytes that are charged now.
+    #[must_use]
+    pub fn held(&self) -> usize {
+        self.input.load(Relaxed) + self.results.load(Relaxed)
+    }
+
+    /// Whether forced charges exceed the account. The node then starts nothing new for this client.
+    #[must_use]
+    pub fn is_overdrawn(&self) -> bool {
+        self.held() > self.bytes_max() || self.input.load(Relaxed) > self.bytes_max() / 2
+    }
+
+    /// Returns an empty charge for input: connections, requests and the state of sessions.
+    #[must_use]
+    pub fn input(self: &Arc<Self>) -> Charge {
+        Charge { account: Arc::clone(self), purpose: Purpose::Input, bytes: 0 }
+    }
+
+    /// Returns an empty charge for results.
+    #[must_use]
+    pub fn results(self: &Arc<Self>) -> Charge {
+        Charge { account: Arc::clone(self), purpose: Purpose::Results, bytes: 0 }
+    }
+
+    /// Returns an empty charge for the input of a request that counts towards `limits.client_requests`. `None`
+    /// if this limit is reached.
+    #[must_use]
+    pub fn request(self: &Arc<Self>) -> Option<Charge> {
+        // Count first, then check, so that two concurrent requests cannot both pass.
+        let before = self.requests.fetch_add(1, Relaxed);
+        let charge = Charge { account: Arc::clone(self), purpose: Purpose::Request, bytes: 0 };
+        if before >= self.shared.requests_max {
+            self.shared.refused.fetch_add(1, Relaxed);
+            return None;
+        }
+        Some(charge)
+    }
+
+    /// Whether a charge of `own` bytes may grow by `more`.
+    fn has_room(&self, purpose: Purpose, own: usize, more: usize) -> bool {
+        let (input, results, all) = (self.input.load(Relaxed), self.results.load(Relaxed), self.bytes_max());
+        let most = if own + more > SMALL_BYTES { all - all / 16 } else { all };
+        let fits = input + results + more <= most;
+        match purpose {
+            Purpose::Input | Purpose::Request => fits && input + more <= most / 2,
+            // An operation that is alone always runs. Otherwise a page with a large value from each of many
+            // members could never be read.
+            Purpose::Results => fits || results.saturating_sub(own) <= all / 16,
+        }
+    }
+
+    fn counter(&self, purpose: Purpose) -> &AtomicUsize {
+        if purpose == Purpose::Results { &self.results } else { &self.input }
+    }
+
+    /// The error for a request that finds no room.
+    #[must_use]
+    pub fn refusal(&self) -> Error {
+        let setting = if self.writes.load(Relaxed) { "writer_bytes" } else { "reader_bytes" };
+        let text = format!(
+            "this client holds {} bytes of the node's memory, and has no room for more (limits.{setting}): \
+             read the replies, or send fewer requests at once",
+            self.held()
+        );
+        Error::new(ErrorKind::Overloaded, text)
+    }
+
+    /// Counts work: bytes that were read, copied or compared.
+    pub fn work(&self, bytes: usize) {
+        self.work.fetch_add(bytes, Relaxed);
+    }
+
+    /// Whether the client has to yield before its next work.
+    #[must_use]
+    pub fn is_turn_over(&self) -> bool {
+        self.work.load(Relaxed) > TURN_BYTES
+    }
+
+    /// Lets other clients run if this one has had its turn. All of its tasks wait in one queue, so more
+    /// connections give it no more turns.
+    pub async fn turn(&self) {
+        if !self.is_turn_over() {
+            return;
+        }
+        let _first = self.yielding.lock().await;
+        if self.is_turn_over() {
+            // Twice, because a caller may poll a new request once itself before it hands it to a set of
+            // futures, which polls it again at once.
+            tokio::task::yield_now().await;
+            tokio::task::yield_now().await;
+            self.work.store(0, Relaxed);
+        }
+    }
+}
+
+/// Bytes that are charged to an account until this is dropped.
+#[derive(Debug)]
+pub struct Charge {
+    account: Arc<Account>,
+    purpose: Purpose,
+    bytes: usize,
+}
+
+impl Charge {
+    /// The account that is charged.
+    #[must_use]
+    pub fn account(&self) -> &Arc<Account> {
+        &self.account
+    }
+
+    /// The charged bytes.
+    #[must_use]
+    pub fn bytes(&self) -> usize {
+        self.bytes
+    }
+
+    /// Changes the charge if the account has room, and returns whether it had. Call it before the memory is
+    /// allocated.
+    #[must_use]
+    pub fn try_set(&mut self, bytes: usize) -> bool {
+        let fits = bytes <= self.bytes || self.account.has_room(self.purpose, self.bytes, bytes - self.bytes);
+        if fits {
+            self.force(bytes);
+        }
+        fits
+    }
+
+    /// Like `try_set`, for callers that refuse a request if there is no room.
+    ///
+    /// # Errors
+    /// `Overloaded`. The charge is unchanged then.
+    pub fn set(&mut self, bytes: usize) -> Result<()> {
+        if self.try_set(bytes) {
+            return Ok(());
+        }
+        self.account.shared.refused.fetch_add(1, Relaxed);
+        Err(self.account.refusal())
+    }
+
+    /// Changes the charge even if the account has no room. For memory that takes the place of other memory,
+    /// such as an encoded reply, and for the results of writes that have taken effect.
+    pub fn force(&mut self, bytes: usize) {
+        let (counter, before) =
+            (self.account.counter(self.purpose), std::mem::replace(&mut self.bytes, bytes));
+        if bytes > before {
+            counter.fetch_add(bytes - before, Relaxed);
+        } else if bytes < before {
+            counter.fetch_sub(before - bytes, Relaxed);
+        }
+    }
+
+    /// Forces the charge to `size`, and lets it last until the last slice of `bytes` is dropped.
+    #[must_use]
+    pub fn attach(mut self, size: usize, bytes: Bytes) -> Bytes {
+        self.force(size);
+        Bytes::from_owner(Charged { bytes, _charge: self })
+    }
+}
+
+impl Drop for Charge {
+    fn drop(&mut self) {
+        self.force(0);
+        if self.purpose == Purpose::Request {
+            self.account.requests.fetch_sub(1, Relaxed);
+        }
+    }
+}
+
+struct Charged {
+    bytes: Bytes,
+    _charge: Charge,
+}
+
+impl AsRef<[u8]> for Charged {
+    fn as_ref(&self) -> &[u8] {
+        &self.bytes
+    }
+}

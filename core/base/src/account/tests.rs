@@ -1,0 +1,104 @@
+//! Tests of accounts: their limits, their turns, and operations that wait for room.
+
+use std::time::Duration;
+
+use super::*;
+use crate::env::SystemClock;
+
+const MIB: usize = 1 << 20;
+const READER: Principal = Principal { id: 1, writes: false };
+
+fn accounts() -> (Env, Arc<Accounts>) {
+    let env = Env::new(tokio::runtime::Handle::current(), Arc::new(SystemClock), 1, String::new());
+    let mut settings = Settings::default();
+    settings.limits.client_requests = 2;
+    (env.clone(), Accounts::new(&env, &settings))
+}
+
+#[tokio::test]
+async fn a_client_uses_up_its_own_account_and_no_other() {
+    let (_, accounts) = accounts();
+    let (one, other) = (accounts.of(READER), accounts.of(Principal { id: 2, ..READER }));
+    let (mut input, mut results) = (one.input(), accounts.of(READER).results());
+    input.set(18 * MIB).unwrap();
+    assert_eq!(input.set(20 * MIB).unwrap_err().kind(), ErrorKind::Overloaded, "input gets half");
+    results.set(19 * MIB).unwrap();
+    assert!(!one.results().try_set(MIB));
+    assert!(one.results().try_set(100) && one.input().try_set(100), "small requests still pass");
+    let requests = [one.request(), one.request()];
+    assert!(requests.iter().all(Option::is_some) && one.request().is_none());
+    assert!(other.input().try_set(18 * MIB) && other.request().is_some());
+    drop((input, results, requests));
+    assert!(one.request().is_some());
+    assert_eq!((accounts.held(), accounts.refused()), (0, 2));
+}
+
+#[tokio::test]
+async fn an_account_shrinks_with_the_role_of_its_holder() {
+    let (_, accounts) = accounts();
+    let account = accounts.of(Principal { writes: true, ..READER });
+    let mut input = account.input();
+    input.set(100 * MIB).unwrap();
+    assert!(Arc::ptr_eq(&accounts.of(READER), &account) && account.is_overdrawn());
+}
+
+#[tokio::test]
+async fn unused_accounts_are_removed() {
+    let (_, accounts) = accounts();
+    let used = accounts.of(READER);
+    for id in 2..10_000 {
+        drop(accounts.of(Principal { id, writes: false }));
+    }
+    assert!(accounts.table.lock().accounts.len() < 100);
+    assert!(Arc::ptr_eq(&accounts.of(READER), &used));
+}
+
+#[tokio::test]
+async fn a_slice_keeps_the_charge_of_its_value() {
+    let (_, accounts) = accounts();
+    let slice = accounts.of(READER).results().attach(MIB, vec![0; MIB].into()).slice(..1);
+    assert_eq!(accounts.held(), MIB);
+    drop(slice);
+    assert_eq!(accounts.held(), 0);
+}
+
+#[tokio::test(start_paused = true)]
+async fn an_operation_waits_for_room_until_its_deadline() {
+    let (env, accounts) = accounts();
+    let account = accounts.of(READER);
+    let mut unread = account.results();
+    unread.force(35 * MIB);
+    let read = |scope: Scope| {
+        let deadline = env.deadline(Duration::from_secs(1));
+        scope.run(async move { attempt(deadline, || attempt(deadline, async || hold(8 * MIB))).await })
+    };
+    let began = env.now();
+    assert!(read(Scope::waiting(Arc::clone(&account), Duration::ZERO)).await.is_err());
+    assert_eq!(env.now(), began, "a request of another member never waits");
+    assert_eq!(read(Scope::new(Arc::clone(&account))).await.unwrap_err().kind(), ErrorKind::Overloaded);
+    let (waited, ()) = tokio::join!(read(Scope::new(Arc::clone(&account))), async {
+        env.sleep(Duration::from_millis(500)).await;
+        drop(unread);
+    });
+    waited.unwrap();
+    assert_eq!(account.held(), 0);
+}
+
+#[tokio::test]
+async fn many_tasks_of_a_client_get_one_turn_together() {
+    let (env, accounts) = accounts();
+    let (account, done) = (accounts.of(READER), Arc::new(AtomicUsize::new(0)));
+    for _ in 0..100 {
+        let done = Arc::clone(&done);
+        env.spawn(Scope::new(Arc::clone(&account)).run(async move {
+            turn().await;
+            work(8 * MIB);
+            done.fetch_add(1, Relaxed);
+        }));
+    }
+    while done.load(Relaxed) < 100 {
+        let before = done.load(Relaxed);
+        tokio::task::yield_now().await;
+        assert!(done.load(Relaxed) <= before + 1, "{before}, then {done:?}");
+    }
+}

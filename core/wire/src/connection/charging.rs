@@ -1,0 +1,99 @@
+//! Charges requests and responses to the account of their client: those that arrive here, and those that this
+//! node sends to other members for a client.
+
+use std::sync::{Arc, LazyLock};
+use std::time::Duration;
+
+use super::{Connection, Done};
+use crate::frame::{Frame, Kind};
+use crate::hello::Role;
+use crate::request::Request;
+use crate::response::Response;
+use crate::strong::Step;
+use ringkeep_base::account::{Charge, ITEM_BYTES, Principal, REQUEST_BYTES, REQUEST_WORK, Scope};
+use ringkeep_base::error::{Error, ErrorKind, Result};
+
+/// How long a client's request waits for room. The client may need an answer before it reads from its other
+/// connections, whose replies take the room.
+const ROOM_WAIT_MAX: Duration = Duration::from_millis(500);
+
+/// The body of the `Failed` response to requests for which an account has no room. It is encoded only once,
+/// because an overloaded node sends many.
+pub(super) static REFUSAL: LazyLock<Vec<u8>> = LazyLock::new(|| {
+    let text = "this client has too many requests in flight at this node, or too large ones";
+    let mut body = Vec::new();
+    Response::Failed(Error::new(ErrorKind::Overloaded, text)).encode(&mut body);
+    body
+});
+
+/// A request's share of its client's account.
+pub(super) struct Admitted {
+    pub(super) scope: Scope,
+    charge: Charge,
+}
+
+impl Admitted {
+    /// Adds the steps of a decoded request and their results, which are much larger than in the frame.
+    pub(super) fn add_steps(&mut self, request: &Request) {
+        if let Request::Transact { steps, .. } = request {
+            self.charge.force(self.charge.bytes() + steps.len() * 2 * ITEM_BYTES);
+            self.scope.account().work(steps.len() * REQUEST_WORK);
+        }
+    }
+}
+
+/// The account has no room for a request.
+pub(super) struct NoRoom;
+
+impl Connection {
+    /// Charges a request before it is decoded. `origin` is the client for which a member sends it. The work
+    /// that members do among themselves has no account.
+    pub(super) fn admit(&self, frame: &Frame, origin: Option<Principal>) -> Result<Option<Admitted>, NoRoom> {
+        let (Some(own), Some(handler)) = (&self.account, &self.handler) else { return Ok(None) };
+        let scope = match (self.theirs.role, origin) {
+            (Role::Client, _) => Scope::waiting(Arc::clone(own), ROOM_WAIT_MAX),
+            // Requests of members never wait for room, because two members could wait for each other.
+            (_, Some(origin)) => match handler.accounts() {
+                Some(accounts) => Scope::waiting(accounts.of(origin), Duration::ZERO),
+                None => return Ok(None),
+            },
+            (_, None) if frame.kind.is_coordinated() => Scope::waiting(Arc::clone(own), Duration::ZERO),
+            (_, None) => return Ok(None),
+        };
+        let account = scope.account();
+        // A client at its limit of requests can still ask for the topology and the status.
+        let charge = if frame.kind.is_coordinated() { account.request() } else { Some(account.input()) };
+        let mut charge = charge.ok_or(NoRoom)?;
+        // A control message is decoded into a copy.
+        let copies = if frame.kind == Kind::ControlRequest { 2 } else { 1 };
+        charge.set(REQUEST_BYTES + copies * frame.body.len()).map_err(|_| NoRoom)?;
+        account.work(frame.body.len());
+        Ok(Some(Admitted { scope, charge }))
+    }
+}
+
+/// Lets the callback of a request for a client charge the response. A result that finds no room is dropped.
+pub(super) fn charging(scope: Scope, request: &Request, done: Done) -> Done {
+    let writes = writes(request);
+    Box::new(move |result| {
+        done(result.map(|response| match &response {
+            // The write may have taken effect, so its caller needs the result.
+            _ if writes => response,
+            Response::Failed(error) if error.kind() == ErrorKind::Overloaded => {
+                scope.note_lack(1);
+                response
+            }
+            _ => scope.hold(response.held_bytes()).map_or_else(Response::Failed, |()| response),
+        }));
+    })
+}
+
+/// Whether a request may change something. Other requests end when their client has gone.
+pub(super) fn writes(request: &Request) -> bool {
+    match request {
+        Request::Transact { steps, .. } => steps.iter().any(Step::writes),
+        Request::Read { .. } | Request::Scan { .. } => false,
+        Request::Fetch { .. } | Request::Page { .. } | Request::List(_) => false,
+        _ => true,
+    }
+}

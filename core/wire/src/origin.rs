@@ -1,0 +1,55 @@
+//! Names the client for which a request runs. A member wraps the requests that it sends for a client, so that
+//! the receiver charges them to that client's account, and not to the member's.
+
+use std::net::IpAddr;
+
+use bytes::BufMut;
+use ring::digest::{Context, SHA256};
+
+use super::codec::Reader;
+use super::frame::{Frame, Kind};
+use super::request::Request;
+use ringkeep_base::account::Principal;
+use ringkeep_base::error::{Error, Result};
+
+/// Returns the id of a principal: a hash of its kind, such as "token", and its name.
+pub(super) fn principal_id(kind: &str, name: &[u8]) -> u64 {
+    let mut hash = Context::new(&SHA256);
+    for part in [kind.as_bytes(), b" ", name] {
+        hash.update(part);
+    }
+    hash.finish().as_ref().first_chunk().map_or(0, |bytes| u64::from_le_bytes(*bytes))
+}
+
+/// The principal of clients that need no authentication. Those of a local socket have no address.
+#[must_use]
+pub fn principal_at(address: Option<IpAddr>) -> Principal {
+    let name = address.map(|address| address.to_string()).unwrap_or_default();
+    Principal { id: principal_id("address", name.as_bytes()), writes: true }
+}
+
+/// Whether the receiver of a request holds values for the client that caused it.
+pub(super) fn is_charged(request: &Request) -> bool {
+    request.kind().is_coordinated()
+        || matches!(request, Request::Fetch { full: true, .. } | Request::Page { .. } | Request::List(_))
+}
+
+/// Begins the body of a `Forwarded` frame. The request follows.
+pub(super) fn put(head: &mut Vec<u8>, principal: Principal, kind: Kind) {
+    head.put_u64_le(principal.id);
+    head.put_slice(&[u8::from(principal.writes), kind.code()]);
+}
+
+/// Returns the principal of a `Forwarded` frame and the frame inside. Other frames stay as they are.
+///
+/// # Errors
+/// `Corruption` if the body is invalid.
+pub(super) fn unwrap(frame: Frame) -> Result<(Option<Principal>, Frame)> {
+    if frame.kind != Kind::Forwarded {
+        return Ok((None, frame));
+    }
+    let mut reader = Reader::new(frame.body);
+    let principal = Principal { id: reader.u64()?, writes: reader.bool()? };
+    let kind = Kind::from_code(reader.u8()?).ok_or_else(|| Error::corrupt("a forwarded frame of no kind"))?;
+    Ok((Some(principal), Frame { kind, body: reader.rest(usize::MAX)?, ..frame }))
+}

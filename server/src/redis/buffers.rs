@@ -1,0 +1,197 @@
+//! The input and the output of a connection. Both are charged to the client's account as far as they exceed the
+//! small buffers that the charge for a connection covers.
+
+use std::collections::VecDeque;
+use std::future::poll_fn;
+use std::io;
+use std::pin::Pin;
+use std::sync::Arc;
+use std::task::{Context, Poll, ready};
+
+use bytes::{Buf, Bytes, BytesMut};
+use ringkeep_base::account::{Account, Charge};
+use ringkeep_wire::SecureStream;
+use tokio::io::{AsyncReadExt, AsyncWrite};
+use tokio::net::TcpStream;
+use tokio_util::either::Either;
+
+use super::reply::{Reply, Version};
+
+/// Initial size of the input buffer.
+pub(super) const INPUT_BYTES: usize = 16 << 10;
+/// Size of the output at which it is sent. No further command starts until it has shrunk.
+pub(super) const OUTPUT_BYTES: usize = 64 << 10;
+/// A larger output buffer is charged, and freed once it is sent.
+const OUTPUT_BYTES_KEPT: usize = 4 << 10;
+
+/// A client's socket, with or without TLS.
+pub(super) type Stream = Either<TcpStream, SecureStream>;
+
+/// Input that has not been parsed. Requests are copied out of it, so nothing else keeps the buffer in memory.
+pub(super) struct Input {
+    pub(super) bytes: BytesMut,
+    /// Size of the buffer, including the part that has been consumed.
+    size: usize,
+    charge: Charge,
+}
+
+impl Input {
+    pub(super) fn new(account: &Arc<Account>) -> Self {
+        Self { bytes: BytesMut::with_capacity(INPUT_BYTES), size: INPUT_BYTES, charge: account.input() }
+    }
+
+    /// Moves the charge to another account.
+    pub(super) fn charge_to(&mut self, account: &Arc<Account>) {
+        let before = std::mem::replace(&mut self.charge, account.input());
+        self.charge.force(before.bytes());
+    }
+
+    /// Whether a read needs no further memory.
+    pub(super) fn has_space(&self) -> bool {
+        self.bytes.capacity() > self.bytes.len()
+    }
+
+    /// Makes space for the next read, in which an argument may lack `missing` bytes. `parsed` is the memory of
+    /// the parser. Returns false if the account has no room.
+    pub(super) fn make_space(&mut self, missing: usize, parsed: usize) -> bool {
+        let (length, wanted) = (self.bytes.len(), missing.max(INPUT_BYTES / 4));
+        let size = if length + wanted <= INPUT_BYTES {
+            INPUT_BYTES
+        } else if self.size / 4 < length + wanted
+            && (self.bytes.capacity() - length >= wanted || self.bytes.try_reclaim(wanted))
+        {
+            self.size
+        } else {
+            // Growing by a half copies a long pipeline only a few times.
+            length + (wanted + INPUT_BYTES).max(length / 2)
+        };
+        if !self.charge.try_set(size - INPUT_BYTES + parsed) {
+            return false;
+        }
+        if size != self.size || self.bytes.capacity() - length < wanted && !self.bytes.try_reclaim(wanted) {
+            let mut bytes = BytesMut::with_capacity(size);
+            bytes.extend_from_slice(&self.bytes);
+            (self.bytes, self.size) = (bytes, size);
+        }
+        true
+    }
+}
+
+/// Replies that have not been sent.
+pub(super) struct Output {
+    /// Full buffers, oldest first. Each carries its own charge, so it is freed as soon as it is sent.
+    full: VecDeque<Bytes>,
+    /// The buffer for further replies.
+    open: BytesMut,
+    charge: Charge,
+    /// Bytes in all buffers.
+    length: usize,
+    /// Whether the stream may still buffer data, as TLS does.
+    held: bool,
+    /// Bytes sent since the client's read rate was last checked.
+    pub(super) taken: usize,
+}
+
+impl Output {
+    pub(super) fn new(account: &Arc<Account>) -> Self {
+        let (full, open) = (VecDeque::new(), BytesMut::new());
+        Self { full, open, charge: account.results(), length: 0, held: false, taken: 0 }
+    }
+
+    /// Charges further replies to another account.
+    pub(super) fn charge_to(&mut self, account: &Arc<Account>) {
+        let before = std::mem::replace(&mut self.charge, account.results());
+        self.charge.force(before.bytes());
+    }
+
+    pub(super) fn len(&self) -> usize {
+        self.length
+    }
+
+    pub(super) fn is_empty(&self) -> bool {
+        self.length == 0 && !self.held
+    }
+
+    /// Whether the client must read some replies before the next command starts.
+    pub(super) fn is_full(&self) -> bool {
+        self.length >= OUTPUT_BYTES
+    }
+
+    /// Appends a reply. The charge is forced, because the copy takes the place of values that were charged.
+    pub(super) fn push(&mut self, reply: &Reply, version: Version) {
+        let (bytes, before) = (reply.byte_len(), self.open.len());
+        if bytes > OUTPUT_BYTES {
+            // Reserve once, because growing step by step would copy the buffer each time.
+            self.open.reserve(bytes);
+        }
+        reply.write(&mut self.open, version);
+        self.length += self.open.len() - before;
+        self.charge.account().work(bytes);
+        // Sending shortens the capacity, but frees nothing.
+        self.charge.force(self.charge.bytes().max(self.open.capacity().saturating_sub(OUTPUT_BYTES_KEPT)));
+        if self.open.len() >= OUTPUT_BYTES {
+            let next = self.charge.account().results();
+            let (charge, open) = (std::mem::replace(&mut self.charge, next), std::mem::take(&mut self.open));
+            let size = charge.bytes() + OUTPUT_BYTES_KEPT;
+            self.full.push_back(charge.attach(size, open.freeze()));
+        }
+    }
+
+    /// Sends as much as the stream accepts. Ready once at most `left` bytes remain.
+    pub(super) fn poll_send(
+        &mut self,
+        stream: &mut Stream,
+        context: &mut Context<'_>,
+        left: usize,
+    ) -> Poll<io::Result<()>> {
+        while self.length > 0 {
+            let next: &mut dyn Buf = match self.full.front_mut() {
+                Some(full) => full,
+                None => &mut self.open,
+            };
+            match Pin::new(&mut *stream).poll_write(context, next.chunk())? {
+                Poll::Ready(0) => return Poll::Ready(Err(io::ErrorKind::WriteZero.into())),
+                Poll::Ready(sent) => {
+                    next.advance(sent);
+                    (self.length, self.taken) = (self.length - sent, self.taken + sent);
+                }
+                Poll::Pending if self.length <= left => return Poll::Ready(Ok(())),
+                Poll::Pending => return Poll::Pending,
+            }
+            if self.full.front().is_some_and(Bytes::is_empty) {
+                self.full.pop_front();
+            }
+            self.held = true;
+        }
+        ready!(Pin::new(stream).poll_flush(context))?;
+        if self.charge.bytes() > 0 {
+            self.open = BytesMut::new();
+            self.charge.force(0);
+        }
+        self.held = false;
+        Poll::Ready(Ok(()))
+    }
+}
+
+/// Sends output until at most `left` bytes remain. If `reads` is set, also receives input meanwhile, because
+/// some clients send everything before they read. Returns the number of received bytes, or `None` once the
+/// output is sent.
+pub(super) async fn exchange(
+    stream: &mut Stream,
+    input: &mut Input,
+    output: &mut Output,
+    left: usize,
+    reads: bool,
+) -> io::Result<Option<usize>> {
+    let sends = !output.is_empty();
+    poll_fn(|context| {
+        if sends && output.poll_send(stream, context, left)?.is_ready() {
+            return Poll::Ready(Ok(None));
+        }
+        if !reads {
+            return Poll::Pending;
+        }
+        std::pin::pin!(stream.read_buf(&mut input.bytes)).poll(context).map_ok(Some)
+    })
+    .await
+}
