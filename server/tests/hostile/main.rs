@@ -1,0 +1,174 @@
+//! Attacks real nodes with random requests of a reader, on all three ports. A node may hold at most 64 MiB for
+//! it and pause others for at most 100 ms of CPU time. Others are served meanwhile, and nothing stays behind.
+//!
+//! The requests come from the tables of commands, routes and messages, so a new one is attacked at once.
+//! `RINGKEEP_SEED` selects other attacks, and `RINGKEEP_ROUNDS` sets the number of mixed ones.
+
+#![expect(
+    clippy::unwrap_used,
+    clippy::indexing_slicing,
+    reason = "a test that finds something else than it expects fails"
+)]
+#![expect(clippy::print_stdout, reason = "the harness shows the measurements of a failed test")]
+
+mod attack;
+mod node;
+mod requests;
+
+use std::path::Path;
+use std::process::Command;
+use std::time::Duration;
+
+use attack::Attack;
+use futures_util::future::join_all;
+use node::{Measured, NodeProcess};
+use requests::{Generator, LARGE_KEYS, MEDIUM_KEYS, Port};
+use ringkeep::{Client, Env};
+use ringkeep_base::settings::TlsSettings;
+use ringkeep_ring::{BucketSettings, Replicas};
+use ringkeep_store::remote::ConnectOptions;
+use ringkeep_wire::{Token, hash};
+
+#[global_allocator]
+static ALLOCATOR: peak_alloc::PeakAlloc = peak_alloc::PeakAlloc;
+
+const BYTES_MAX: usize = 64 << 20;
+const PAUSE_MAX: Duration = Duration::from_millis(100);
+/// Charges that may remain after an attack: cursors, and the connections of the honest client.
+const LEFT_BYTES_MAX: usize = 3 << 20;
+const PATIENCE: Duration = Duration::from_secs(120);
+
+fn variable(name: &str, default: u64) -> u64 {
+    std::env::var(name).map_or(default, |text| text.parse().unwrap())
+}
+
+/// Nodes with large values in a strong and an eventual bucket, and an honest client with another token.
+struct Target {
+    env: Env,
+    tls: TlsSettings,
+    nodes: Vec<NodeProcess>,
+    honest: Client,
+    /// The memory of each node before the first attack.
+    idle_bytes: Vec<usize>,
+    _directory: tempfile::TempDir,
+}
+
+fn write_secrets(directory: &Path) {
+    let made = Command::new(env!("CARGO_BIN_EXE_ringkeep")).arg("certs").arg(directory).output().unwrap();
+    assert!(made.status.success(), "{made:?}");
+    let entry =
+        |role| format!("[{role}]\nsha256 = \"{}\"\nrole = \"{role}\"\n", hash(&Token::new(role).unwrap()));
+    std::fs::write(directory.join("tokens"), entry("reader") + &entry("admin")).unwrap();
+}
+
+impl Target {
+    async fn start(size: usize) -> Self {
+        let (directory, env) =
+            (tempfile::tempdir().unwrap(), Env::system(tokio::runtime::Handle::current()).unwrap());
+        write_secrets(directory.path());
+        let mut nodes: Vec<NodeProcess> = Vec::new();
+        for number in 0..size {
+            nodes.push(NodeProcess::start(directory.path(), number, nodes.first()));
+        }
+        let tls = TlsSettings { ca: Some(directory.path().join("ca.pem")), ..TlsSettings::default() };
+        let uri = format!("ringkeep://{}?timeout=120s", nodes[0].address(Port::Wire));
+        let mut options = ConnectOptions::parse(&uri).unwrap();
+        (options.tls, options.token) = (tls.clone(), Some(Token::new("admin").unwrap()));
+        let honest = Client::connect_by(options, env.clone()).await.unwrap();
+        honest.create_bucket(BucketSettings::eventual("eventual", Replicas::Count(3))).await.unwrap();
+        for bucket in [honest.default_bucket(), honest.bucket("eventual")] {
+            for (keys, bytes) in [(&LARGE_KEYS[..], 8 << 20), (&MEDIUM_KEYS[..], 60_000)] {
+                for key in keys {
+                    bucket.put(*key, vec![b'7'; bytes]).await.unwrap();
+                }
+            }
+            let long = (0..300).map(|number| (format!("{{a}}{number:04000}"), "v"));
+            assert!(bucket.put_many(long).await.iter().all(Result::is_ok));
+            // A scan loads all shards.
+            bucket.count(Default::default()).await.unwrap();
+        }
+        let mut target = Self { env, tls, nodes, honest, idle_bytes: Vec::new(), _directory: directory };
+        // Flushes and compactions must not count as the reader's memory.
+        let mut quiet = 0;
+        while quiet < 5 {
+            target.env.sleep(Duration::from_millis(200)).await;
+            let measured = target.measure();
+            let is_quiet = measured.iter().all(|node| node.peak_bytes < node.bytes + (1 << 20));
+            quiet = if is_quiet { quiet + 1 } else { 0 };
+            target.idle_bytes = measured.iter().map(|node| node.bytes).collect();
+        }
+        target
+    }
+
+    fn measure(&mut self) -> Vec<Measured> {
+        self.nodes.iter_mut().map(NodeProcess::measure).collect()
+    }
+
+    /// Runs attacks at the same time. Returns the most memory and the longest pause of any node.
+    async fn survive(&mut self, attacks: &[Attack], node: usize) -> (usize, Duration) {
+        self.measure();
+        let (env, bucket) = (&self.env, self.honest.default_bucket());
+        let attacked = join_all(attacks.iter().map(|attack| attack.run(env, &self.tls, &self.nodes[node])));
+        // The connections stay open, so the reader still holds what it has.
+        let connections = attacked.await;
+        assert_eq!(bucket.get(MEDIUM_KEYS[0]).await.unwrap().unwrap().len(), 60_000);
+        drop(connections);
+        let (mut bytes, mut pause, deadline) = (0, Duration::ZERO, env.deadline(PATIENCE));
+        loop {
+            let measured = self.measure();
+            for (node, idle) in measured.iter().zip(&self.idle_bytes) {
+                (bytes, pause) = (bytes.max(node.peak_bytes.saturating_sub(*idle)), pause.max(node.pause));
+            }
+            if measured.iter().all(|node| node.charged_bytes <= LEFT_BYTES_MAX) {
+                return (bytes, pause);
+            }
+            assert!(!deadline.passed(), "requests outlive their client: {measured:?} after {attacks:#?}");
+            self.env.sleep(Duration::from_millis(5)).await;
+        }
+    }
+}
+
+/// Attacks with each entry of the tables alone if `each` is set, then with mixed requests on all ports at once.
+async fn attack(size: usize, each: bool) {
+    let mut target = Target::start(size).await;
+    let seed = variable("RINGKEEP_SEED", 1);
+    let words = attack::subcommands(&target.nodes[0]).await;
+    let generator = Generator::new(seed, target.honest.topology().unwrap(), words);
+    let mut rounds: Vec<_> = generator.known_attacks().into_iter().map(|attack| vec![attack]).collect();
+    if each {
+        rounds.extend(generator.attack_with_each().into_iter().map(|attack| vec![attack]));
+    }
+    for _ in 0..variable("RINGKEEP_ROUNDS", 4) {
+        rounds.push([Port::Wire, Port::Redis, Port::Http].map(|port| generator.mixed_attack(port)).into());
+    }
+    let (mut worst, mut failures) = ((0, Duration::ZERO), Vec::new());
+    for (attacks, round) in rounds.iter().zip(usize::try_from(seed).unwrap()..) {
+        let began = target.env.now();
+        let (mut bytes, mut pause) = target.survive(attacks, round % size).await;
+        // A virtual machine counts the time of its neighbours as CPU time. A fault causes the pause each time.
+        for _ in 0..2 {
+            if pause > PAUSE_MAX {
+                let again = target.survive(attacks, round % size).await;
+                (bytes, pause) = (bytes.max(again.0), again.1);
+            }
+        }
+        let result = format!("{} MiB and a pause of {pause:?} during {attacks:#?}", bytes >> 20);
+        if bytes > BYTES_MAX || pause > PAUSE_MAX {
+            failures.push(result.clone());
+        }
+        println!("{size} nodes, {:?}: {result}", target.env.now() - began);
+        worst = (bytes.max(worst.0), pause.max(worst.1));
+    }
+    println!("seed {seed}, {size} nodes: at most {} MiB and {:?}", worst.0 >> 20, worst.1);
+    assert!(failures.is_empty(), "{}", failures.join("\n"));
+}
+
+#[tokio::test]
+async fn a_reader_holds_at_most_64_mib_and_pauses_nobody_for_100_ms() {
+    attack(1, true).await;
+}
+
+#[tokio::test]
+async fn the_limits_of_a_reader_also_hold_on_the_nodes_that_work_for_it() {
+    attack(3, false).await;
+}

@@ -1,0 +1,299 @@
+//! Generates hostile requests from the tables: the commands of the Redis gateway, the routes of the admin port,
+//! and the golden vectors, which contain every message of the wire protocol.
+
+use std::collections::BTreeMap;
+use std::sync::Arc;
+use std::time::Duration;
+
+use bytes::{Bytes, BytesMut};
+use ringkeep::Env;
+use ringkeep_admin::ROUTES;
+use ringkeep_base::env::SystemClock;
+use ringkeep_base::hex;
+use ringkeep_base::ids::{BucketId, TraceId};
+use ringkeep_base::versions::VersionRange;
+use ringkeep_ring::Topology;
+use ringkeep_server::redis::command::{COMMANDS, Keys};
+use ringkeep_wire::control::{self, proto};
+use ringkeep_wire::strong::{Expected, RequestId, STEPS_MAX, Step};
+use ringkeep_wire::{FrameDecoder, Kind, Request, RequestedLevel, Route};
+
+use crate::attack::{Attack, Message};
+
+/// Keys with values of 8 MiB, and of 60 kB. The last of each has a partition of its own.
+pub(crate) const LARGE_KEYS: [&str; 4] = ["{a}1", "{a}2", "{a}3", "large"];
+pub(crate) const MEDIUM_KEYS: [&str; 2] = ["{a}m", "medium"];
+const WORDS: [&str; 12] =
+    ["0", "1", "-1", "3", "10000", "8000000", "*", "*0*0*0*1", "MATCH", "COUNT", "get", "all"];
+const VERSION: u8 = VersionRange::SUPPORTED.most;
+/// Most bytes that one connection sends.
+const SENT_BYTES_MAX: usize = 24 << 20;
+
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub(crate) enum Port {
+    Wire,
+    Redis,
+    Http,
+}
+
+pub(crate) struct Generator {
+    random: Env,
+    topology: Arc<Topology>,
+    subcommands: Vec<Vec<String>>,
+    /// One or more frames of each kind, and each control message.
+    frames: Vec<(Kind, Bytes)>,
+    filler: Bytes,
+}
+
+fn vectors(file: &str) -> impl Iterator<Item = Bytes> + use<> {
+    let path = format!("{}/../tests/vectors/{file}", env!("CARGO_MANIFEST_DIR"));
+    let all: BTreeMap<String, String> = serde_json::from_slice(&std::fs::read(path).unwrap()).unwrap();
+    all.into_values().map(|digits| hex::decode(&digits).unwrap().into())
+}
+
+fn command<T: AsRef<[u8]>>(arguments: &[T]) -> Message {
+    let mut bytes = format!("*{}\r\n", arguments.len()).into_bytes();
+    for argument in arguments.iter().map(AsRef::as_ref) {
+        bytes.extend_from_slice(format!("${}\r\n", argument.len()).as_bytes());
+        bytes.extend_from_slice(argument);
+        bytes.extend_from_slice(b"\r\n");
+    }
+    (None, bytes.into())
+}
+
+fn frame(request: &Request) -> Message {
+    let mut body = Vec::new();
+    let tail = request.encode(VERSION, &mut body);
+    body.extend_from_slice(tail);
+    (Some(request.kind()), body.into())
+}
+
+/// Repeats a message. Bytes are joined, so that many arrive in one read.
+fn repeated((kind, bytes): Message, times: usize) -> Vec<Message> {
+    let times = times.min(SENT_BYTES_MAX / bytes.len().max(1)).max(1);
+    if kind.is_some() { vec![(kind, bytes); times] } else { vec![(None, bytes.repeat(times).into())] }
+}
+
+fn transaction(commands: Vec<Message>) -> Vec<Message> {
+    [vec![command(&["MULTI"])], commands, vec![command(&["EXEC"])]].concat()
+}
+
+impl Generator {
+    pub(crate) fn new(seed: u64, topology: Arc<Topology>, subcommands: Vec<Vec<String>>) -> Self {
+        let random = Env::new(tokio::runtime::Handle::current(), Arc::new(SystemClock), seed, String::new());
+        let decode =
+            |bytes: Bytes| FrameDecoder::new(1 << 20).decode(&mut BytesMut::from(bytes)).unwrap().unwrap();
+        let frames =
+            vectors(&format!("wire-{VERSION}.json")).map(decode).map(|frame| (frame.kind, frame.body));
+        let frames = frames.chain(vectors("control.json").map(|body| (Kind::ControlRequest, body))).collect();
+        Self { random, topology, subcommands, frames, filler: vec![b'x'; 8 << 20].into() }
+    }
+
+    fn below(&self, bound: usize) -> usize {
+        usize::try_from(self.random.random_below(bound as u64)).unwrap()
+    }
+
+    fn pick<T: Clone>(&self, choices: &[T]) -> T {
+        choices[self.below(choices.len())].clone()
+    }
+
+    fn key(&self) -> Bytes {
+        match self.below(8) {
+            0 => MEDIUM_KEYS[0].into(),
+            1 => format!("{{a}}{:04000}", self.below(600)).into(),
+            _ => self.pick(&LARGE_KEYS[..3]).into(),
+        }
+    }
+
+    fn argument(&self) -> Bytes {
+        match self.below(6) {
+            0 => self.filler.slice(..self.pick(&[0, 1_000, 30_000, 1 << 20, 8 << 20])),
+            1 => self.key(),
+            _ => self.pick(&WORDS).into(),
+        }
+    }
+
+    fn redis(&self, index: usize) -> Vec<Message> {
+        let (entry, subcommands) = (&COMMANDS[index], &self.subcommands[index]);
+        let more = if entry.arity < 0 { self.pick(&[0, 0, 1, 2, 4, 1_000, 40_000]) } else { 0 };
+        let mut arguments = vec![Bytes::from(entry.name)];
+        if !subcommands.is_empty() {
+            arguments.push(self.pick(subcommands).into());
+        }
+        let (count, mut bytes) = (usize::try_from(entry.arity.abs()).unwrap() + more, 0);
+        let same = (more > 4).then(|| self.argument());
+        while arguments.len() < count && bytes < 9 << 20 {
+            let argument = match (entry.keys, arguments.len()) {
+                (Keys::All, _) | (Keys::First | Keys::Pairs, 1) => self.key(),
+                (Keys::Everything, 1) => "0".into(),
+                _ => same.clone().unwrap_or_else(|| self.argument()),
+            };
+            bytes += argument.len();
+            arguments.push(argument);
+        }
+        let commands = repeated(command(&arguments), self.pick(&[2, 100, 20_000]));
+        match self.below(4) {
+            0 => transaction(commands),
+            1 => [vec![command(&["MULTI"])], commands].concat(),
+            _ => commands,
+        }
+    }
+
+    fn http(&self, index: usize) -> Vec<Message> {
+        let (route, bucket) = (&ROUTES[index], self.pick(&["default", "eventual"]));
+        let (method, path, key) = (route.method, route.path, hex::encode(&self.key()));
+        let headers = "host: localhost\r\nauthorization: Bearer reader\r\ncontent-type: application/json";
+        let request = format!("{method} {path}?bucket={bucket}&key_hex={key} HTTP/1.1\r\n{headers}\r\n\r\n");
+        repeated((None, request.into()), self.pick(&[2, 1_000]))
+    }
+
+    fn bucket(&self, name: &str) -> BucketId {
+        self.topology.bucket_named(name).unwrap().id
+    }
+
+    fn route(&self, bucket: &str) -> Route {
+        let (bucket, epoch) = (self.bucket(bucket), self.topology.epoch);
+        let partition = self.topology.partition_of(bucket, b"{a}");
+        Route { bucket, partition, epoch, sloppy: false, trace: TraceId(1) }
+    }
+
+    fn transact(&self, steps: Vec<Step>, sloppy: bool) -> Request {
+        let (route, id) = (Route { sloppy, ..self.route("default") }, RequestId::default());
+        Request::Transact { route, id, again: false, seen: Default::default(), timeout_ms: 60_000, steps }
+    }
+
+    /// Aims a request from the vectors at the stored values, with the largest numbers.
+    fn aimed(&self, mut request: Request) -> Request {
+        let (name, latest) = (self.pick(&["default", "eventual"]), self.topology.epoch);
+        match &mut request {
+            Request::Transact { steps, .. } => {
+                let (step, count) = (self.pick(steps), self.pick(&[1, 1, 2, 4, STEPS_MAX]));
+                let steps = (0..count).map(|_| match (self.below(2), &step) {
+                    (0, _) => Step::Check { key: self.key(), expected: Expected::Present },
+                    (_, step) if step.writes() && name == "eventual" => step.clone(),
+                    _ => Step::Get { key: self.key() },
+                });
+                return self.transact(steps.collect(), self.below(4) == 0);
+            }
+            Request::Read { route, key, need, timeout_ms } => {
+                (*route, *key, *need, *timeout_ms) =
+                    (self.route("eventual"), self.key(), RequestedLevel::Default, 60_000);
+            }
+            Request::Write { change, .. } => *change = ringkeep_wire::Change::Value(self.argument()),
+            Request::Scan {
+                bucket, epoch, after, end, prefix, items_max, need, timeout_ms, sloppy, ..
+            } => {
+                (*bucket, *epoch, *need, *sloppy) =
+                    (self.bucket(name), latest, RequestedLevel::Default, false);
+                (*after, *end, *prefix) =
+                    (self.pick(&[Bytes::new(), self.key()]), Bytes::new(), Bytes::new());
+                (*items_max, *timeout_ms) = (self.pick(&[1, u32::MAX]), 60_000);
+            }
+            Request::Control(bytes) => match control::decode(bytes) {
+                Ok(control::Kind::Explain(explain)) => {
+                    let (bucket, key, epoch) = (self.bucket(name).0, self.key(), Some(latest.into()));
+                    let mut explain = proto::Explain { bucket, key, epoch, ..explain };
+                    explain.timeout_ms = 60_000;
+                    *bytes = control::encode(control::Kind::Explain(explain));
+                }
+                Ok(control::Kind::FetchEvents(fetch)) => {
+                    let (after, source) = (Some(self.pick(&[0, u64::MAX])), String::new());
+                    let fetch =
+                        proto::FetchEvents { after, source, max: u32::MAX, wait_ms: u32::MAX, ..fetch };
+                    *bytes = control::encode(control::Kind::FetchEvents(fetch));
+                }
+                _ => {}
+            },
+            _ => {}
+        }
+        request
+    }
+
+    fn wire(&self, index: usize) -> Vec<Message> {
+        let (kind, body) = self.frames[index].clone();
+        let message = match Request::decode(VERSION, kind, body.clone()) {
+            Ok(request) if kind.is_coordinated() || kind == Kind::ControlRequest => {
+                frame(&self.aimed(request))
+            }
+            _ => (Some(kind), self.pick(&[body, self.filler.clone()])),
+        };
+        repeated(message, self.pick(&[2, 60, 2_000]))
+    }
+
+    fn entries(&self, port: Port) -> usize {
+        [self.frames.len(), COMMANDS.len(), ROUTES.len()][port as usize]
+    }
+
+    fn messages(&self, port: Port, index: usize) -> Vec<Message> {
+        [Self::wire, Self::redis, Self::http][port as usize](self, index)
+    }
+
+    fn attack(&self, port: Port, messages: Vec<Message>, ms: u64) -> Attack {
+        let (connections, reads) = (self.pick(&[1, 4, 30, 30, 100]), self.below(2) == 0);
+        Attack { port, messages, connections, reads, duration: Duration::from_millis(ms) }
+    }
+
+    /// One attack for each entry of the tables.
+    pub(crate) fn attack_with_each(&self) -> Vec<Attack> {
+        let mut attacks = Vec::new();
+        for port in [Port::Wire, Port::Redis, Port::Http] {
+            for index in 0..self.entries(port) {
+                // A reader's other requests are only refused, so they need no long attack.
+                let reads = match port {
+                    Port::Wire => self.frames[index].0.is_coordinated(),
+                    Port::Redis => !COMMANDS[index].writes,
+                    Port::Http => ROUTES[index].right == ringkeep_admin::Right::Watch,
+                };
+                let attack = self.attack(port, self.messages(port, index), if reads { 100 } else { 10 });
+                attacks.push(Attack { connections: if reads { attack.connections } else { 4 }, ..attack });
+            }
+        }
+        attacks
+    }
+
+    /// An attack with several entries of a table.
+    pub(crate) fn mixed_attack(&self, port: Port) -> Attack {
+        let reads = |index: &usize| match port {
+            Port::Wire => self.frames[*index].0.is_coordinated() || self.below(8) == 0,
+            Port::Redis => !COMMANDS[*index].writes,
+            Port::Http => true,
+        };
+        let chosen = std::iter::repeat_with(|| self.below(self.entries(port))).filter(reads).take(4);
+        self.attack(port, chosen.flat_map(|index| self.messages(port, index)).collect(), 400)
+    }
+
+    /// Attacks that have worked before, or that need a sequence which chance rarely finds.
+    pub(crate) fn known_attacks(&self) -> Vec<Attack> {
+        let key = |number: usize| Bytes::from(LARGE_KEYS[number % 3]);
+        let gets = |count| {
+            frame(&self.transact((0..count).map(|number| Step::Get { key: key(number) }).collect(), false))
+        };
+        let checks =
+            (0..STEPS_MAX).map(|number| Step::Check { key: key(number), expected: Expected::Present });
+        let mut names = vec![command(&[&b"CLIENT"[..], b"SETNAME", &self.filler])];
+        names.extend(transaction(repeated(command(&["CLIENT", "GETNAME"]), 20_000)));
+        let mut watch = vec!["WATCH".to_owned()];
+        watch.extend((0..1_000).map(|number| format!("{{a}}{number:04000}")));
+        let attacks = [
+            (Port::Wire, repeated(gets(1), 60)),
+            (Port::Wire, repeated(gets(2), 60)),
+            (Port::Wire, repeated(frame(&self.transact(checks.collect(), false)), 10)),
+            (Port::Redis, names),
+            (Port::Redis, vec![command(&watch)]),
+            (Port::Redis, transaction(repeated(command(&["COMMAND", "DOCS"]), 20_000))),
+            (Port::Redis, transaction(repeated(command(&["GET", MEDIUM_KEYS[0]]), 250))),
+            (Port::Redis, repeated(command(&["MGET", LARGE_KEYS[0], LARGE_KEYS[1]]), 10)),
+            (
+                Port::Redis,
+                repeated(command(&["SCAN", "0", "COUNT", "10000", "MATCH", &"*0".repeat(500)]), 10),
+            ),
+        ];
+        let connections = |port| if port == Port::Wire { 2 } else { 30 };
+        attacks
+            .map(|(port, messages)| Attack {
+                connections: connections(port),
+                ..self.attack(port, messages, 300)
+            })
+            .into()
+    }
+}
