@@ -42,8 +42,11 @@ pub(crate) fn member(settings: &Settings, id: &str) -> Result<Member> {
     })
 }
 
-/// The cluster's founders, if this node is one of them.
+/// The cluster's founders, if this node is one of them. A replacement is none: its cluster exists already.
 pub(crate) fn founders(settings: &Settings) -> Option<Founders> {
+    if settings.replace.is_some() {
+        return None;
+    }
     let own = [&settings.listen, &settings.advertise].into_iter().flatten().map(String::as_str);
     Founders::of(&settings.seeds, &own.collect::<Vec<_>>())
 }
