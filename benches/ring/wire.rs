@@ -111,7 +111,15 @@ impl Workload {
             Operation::StrongGet => Step::Get { key },
             Operation::Incr => Step::Add { key, expires: Expiry::Bucket, by: 1 },
         };
-        Request::Transact { route, id, again: false, seen: Time(0), timeout_ms, steps: vec![step] }
+        Request::Transact {
+            route,
+            id,
+            again: false,
+            forward: false,
+            seen: Time(0),
+            timeout_ms,
+            steps: vec![step],
+        }
     }
 }
 
@@ -124,7 +132,7 @@ impl Caller {
         let (route, key) = self.targets.get(at % self.targets.len()).cloned().unwrap();
         let id = self.asked.operation.is_strong().then(|| {
             let slot = u32::try_from(next).unwrap();
-            let new = RequestId { client: self.client, slot, number: 0 };
+            let new = RequestId { token: 0, client: self.client, slot, number: 0 };
             let last = self.free.lock().pop().unwrap_or(new);
             RequestId { number: last.number + 1, ..last }
         });

@@ -34,6 +34,7 @@ export interface LimitSettings {
   writer_bytes?: number | undefined
   requests_in_flight?: number | undefined
   peer_bytes_in_flight?: number | undefined
+  outcome_bytes?: number | undefined
   frame_bytes?: number | undefined
   connections?: number | undefined
   connections_per_address?: number | undefined

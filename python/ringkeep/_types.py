@@ -122,6 +122,7 @@ class LimitSettings(TypedDict, total=False):
     writer_bytes: int
     requests_in_flight: int
     peer_bytes_in_flight: int
+    outcome_bytes: int
     frame_bytes: int
     connections: int
     connections_per_address: int

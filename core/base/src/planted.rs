@@ -74,11 +74,19 @@ pub enum Bug {
     ForgetsRefusals,
     /// A node sends or acknowledges writes before it has written them to its own log.
     SendsUnwritten,
+    /// A read with `consistency="one"` returns writes that are not committed.
+    StaleReadsUncommitted,
+    /// A client sends its first write without a time of the cluster, so no leader can rule out that it ran.
+    FirstWriteHasNoTime,
+    /// Owners choose a leader that reaches no majority.
+    CutOffOwnersLead,
+    /// A replica that may have lost batches asks for its vote back only if it is the first owner.
+    DoubtedReplicasWait,
 }
 
 impl Bug {
     /// All faults.
-    pub const ALL: [Self; 34] = [
+    pub const ALL: [Self; 38] = [
         Self::AckBeforeQuorum,
         Self::ForgetfulCopyCounts,
         Self::MergeDropsSibling,
@@ -113,6 +121,10 @@ impl Bug {
         Self::FormerOwnersVote,
         Self::ForgetsRefusals,
         Self::SendsUnwritten,
+        Self::StaleReadsUncommitted,
+        Self::FirstWriteHasNoTime,
+        Self::CutOffOwnersLead,
+        Self::DoubtedReplicasWait,
     ];
 }
 

@@ -13,6 +13,7 @@ mod request;
 mod retry;
 mod router;
 mod scans;
+mod session;
 mod source;
 mod transactions;
 

@@ -3,7 +3,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::fmt;
 use std::sync::atomic::{AtomicU64, Ordering};
-use std::sync::{Arc, OnceLock};
+use std::sync::{Arc, OnceLock, Weak};
 use std::time::Duration;
 
 use bytes::Bytes;
@@ -70,6 +70,8 @@ pub struct Peers {
     origin: tokio::time::Instant,
     down: RwLock<BTreeSet<NodeNumber>>,
     observer: Arc<OnceLock<Observer>>,
+    /// Connections that members have opened while this node could not reach them.
+    inbound: RwLock<BTreeMap<NodeNumber, Weak<Connection>>>,
 }
 
 /// Address and circuit breaker of one member.
@@ -102,6 +104,7 @@ impl Peers {
             origin,
             down: RwLock::default(),
             observer: Arc::default(),
+            inbound: RwLock::default(),
         }
     }
 
@@ -195,23 +198,40 @@ impl Peers {
     /// it is back.
     #[must_use]
     pub fn doubted(&self, node: NodeNumber) -> bool {
-        let probed = match self.members.read().get(&node) {
-            Some(Member { circuit, .. }) if circuit.is_doubted() => circuit.is_probed(self.nanos()),
-            Some(Member { circuit, .. }) => return circuit.loses_writes(self.nanos()),
-            None => return false,
-        };
-        if probed {
-            self.probe(node, PROBE);
-        }
-        true
+        let loses_writes = |member: &Member| member.circuit.loses_writes(self.nanos());
+        !self.reaches(node) || self.members.read().get(&node).is_some_and(loses_writes)
     }
 
-    /// Sends a small request. Its answer shows that the member runs.
-    fn probe(&self, node: NodeNumber, timeout: Duration) {
+    /// Whether a member has answered since the last request to it that failed or was abandoned. If not, this
+    /// probes it occasionally.
+    #[must_use]
+    pub fn reaches(&self, node: NodeNumber) -> bool {
+        let probed = match self.members.read().get(&node) {
+            Some(Member { circuit, .. }) if circuit.is_doubted() => circuit.is_probed(self.nanos()),
+            _ => return true,
+        };
+        if probed {
+            drop(self.probe(node, PROBE));
+        }
+        false
+    }
+
+    /// Finds out which of these members answer, so that `reaches` is up to date.
+    pub(super) async fn check(&self, nodes: impl Iterator<Item = NodeNumber>, deadline: Deadline) {
+        let probes: Vec<_> = nodes.map(|node| self.probe(node, PROBE.min(deadline.remaining()))).collect();
+        for probe in probes {
+            let _ended = probe.await;
+        }
+    }
+
+    /// Sends a small request. Its answer shows that the member runs. The receiver completes when it has ended.
+    fn probe(&self, node: NodeNumber, timeout: Duration) -> oneshot::Receiver<()> {
         let everything = Epoch { era: u32::MAX, number: u64::MAX };
         let probe = FetchTopology { cluster: Bytes::new(), have: Some(everything.into()) };
         let probe = Request::Control(control::encode(Kind::FetchTopology(probe)));
-        self.submit(node, probe, self.env.deadline(timeout), Box::new(drop));
+        let (sender, ended) = oneshot::channel();
+        self.submit(node, probe, self.env.deadline(timeout), Box::new(move |_| drop(sender)));
+        ended
     }
 
     /// How long to wait for these members before asking others too: the usual latency of the slowest one.
@@ -242,6 +262,30 @@ impl Peers {
         let (sender, reply) = oneshot::channel();
         self.submit(node, request, deadline, Box::new(move |result| drop(sender.send(result))));
         reply.await.unwrap_or_else(|_| Err(closed().maybe_applied_if(true)))
+    }
+
+    /// Remembers a connection that a member has opened, if this node cannot reach the member itself.
+    pub fn note_inbound(&self, node: NodeNumber, connection: &Arc<Connection>) {
+        if !self.reaches(node) {
+            self.inbound.write().insert(node, Arc::downgrade(connection));
+        }
+    }
+
+    /// Like `call`. But while this node cannot reach the member, it uses the connection from `note_inbound`.
+    ///
+    /// # Errors
+    /// The same as for `call`.
+    pub async fn call_either_way(
+        &self,
+        node: NodeNumber,
+        request: Request,
+        deadline: Deadline,
+    ) -> Result<Response> {
+        let inbound = self.inbound.read().get(&node).and_then(Weak::upgrade);
+        let Some(inbound) = inbound.filter(|inbound| inbound.is_open() && !self.reaches(node)) else {
+            return self.call(node, request, deadline).await;
+        };
+        inbound.call(&request, deadline).await.inspect_err(|_| drop(self.inbound.write().remove(&node)))
     }
 
     /// Sends a request to a member. `done` runs exactly once: with the reply, or with an error, which comes at
@@ -344,7 +388,7 @@ impl Peers {
             if circuit.has_answered_since(began) || !self.pool.is_open(&address) {
                 continue;
             }
-            self.probe(node, WRITE_LATE_MAX);
+            drop(self.probe(node, WRITE_LATE_MAX));
             self.env.sleep(WRITE_LATE_MAX).await;
             if !circuit.has_answered_since(began) {
                 return;

@@ -18,7 +18,7 @@ const PARTITION: u64 = 0xffff;
 /// Returns the name of a request: five hexadecimal numbers, at most 68 characters.
 pub(super) fn name(request: &TransactRequest, origin: &Origin) -> String {
     let Origin { id, seen, .. } = *origin;
-    let RequestId { client, slot, number } = id;
+    let RequestId { client, slot, number, .. } = id;
     format!("{client:x}-{slot:x}-{number:x}-{:x}-{:x}", seen.0, checksum(request, id, seen))
 }
 
@@ -39,7 +39,7 @@ pub(super) fn find(name: &str, request: &TransactRequest) -> Result<Origin> {
     if let Some([client, slot, number, seen, sum]) = numbers.as_deref()
         && let (Ok(slot), Ok(number)) = (u32::try_from(*slot), u32::try_from(*number))
     {
-        let (id, seen) = (RequestId { client: *client, slot, number }, Time(*seen));
+        let (id, seen) = (RequestId { token: 0, client: *client, slot, number }, Time(*seen));
         if checksum(request, id, seen) == *sum {
             let (again, seen) = (request.canceled.is_none(), request.canceled.unwrap_or(seen));
             return Ok(Origin { id, again, seen });
@@ -74,7 +74,7 @@ mod tests {
             let deadline = env.deadline(std::time::Duration::from_secs(1));
             TransactRequest::new(BucketId(bucket), steps, deadline, TraceId::default())
         };
-        let id = RequestId { client: u64::MAX, slot: u32::MAX, number: u32::MAX };
+        let id = RequestId { token: 0, client: u64::MAX, slot: u32::MAX, number: u32::MAX };
         let origin = Origin { id, again: false, seen: Time(u64::MAX >> 1) };
         let name = name(&add(1, 5), &origin);
         assert!(name.len() <= 68, "{name}");
@@ -95,7 +95,7 @@ mod tests {
             let new = TransactRequest::new(BucketId(bucket), steps, deadline, TraceId::default());
             TransactRequest { partition: Some(PartitionId(partition)), ..new }
         };
-        let id = RequestId { client: 1, slot: 2, number: 3 };
+        let id = RequestId { token: 0, client: 1, slot: 2, number: 3 };
         let name = name(&commit(1, 700, "a"), &Origin { id, again: true, seen: Time(4) });
         assert_eq!(partition(&name), PartitionId(700));
         let repeated = TransactRequest { canceled: Some(Time(9)), ..commit(1, 700, "b") };

@@ -1,11 +1,7 @@
 //! Sends transactions on strong buckets to the leader of their shard. A request is retried until
 //! its outcome is known. Its id prevents that it is executed twice.
 
-use std::collections::BTreeMap;
-use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
-
-use parking_lot::{Mutex, RwLock};
 
 use super::failures::Failures;
 use super::request::Caller;
@@ -16,6 +12,7 @@ use ringkeep_base::account;
 use ringkeep_base::env::{BoxFuture, Deadline};
 use ringkeep_base::error::{Error, ErrorKind, Result};
 use ringkeep_base::ids::{Actor, BucketId, Dot, Epoch, NodeNumber, PartitionId, Time, TraceId};
+use ringkeep_base::planted::{self, Bug};
 use ringkeep_causality::{Payload, Record, Sibling};
 use ringkeep_ring::Topology;
 use ringkeep_ring::preference::Nodes;
@@ -95,8 +92,7 @@ pub struct Origin {
     pub id: RequestId,
     /// Whether an earlier attempt may have been executed.
     pub again: bool,
-    /// The clock of the last answer that the client had received when it first sent the request, or 0
-    /// if that clock was wrong.
+    /// The cluster's time when the client first sent the request, or 0 if the client knew only a wrong one.
     pub seen: Time,
 }
 
@@ -115,54 +111,10 @@ pub struct Transacted {
 pub struct LocalReplica<'a> {
     /// Its number.
     pub number: NodeNumber,
+    /// Its clock, or 0 if that is wrong.
+    pub now: Time,
     /// Executes a request on this node.
     pub answer: &'a (dyn Fn(Request) -> BoxFuture<'a, Result<Response>> + Send + Sync),
-}
-
-/// Per-client state for strong buckets.
-#[derive(Debug)]
-pub(super) struct Session {
-    client: u64,
-    slots: Mutex<Slots>,
-    /// The clock of the last answer. Each answer replaces it, so that a wrong clock is not kept.
-    seen: AtomicU64,
-    /// The last known leader of each shard.
-    leaders: RwLock<BTreeMap<ShardId, NodeNumber>>,
-}
-
-/// The request slots: the last number used in each, and the free ones.
-#[derive(Debug, Default)]
-struct Slots {
-    numbers: Vec<u32>,
-    free: Vec<u32>,
-}
-
-impl Session {
-    pub(super) fn new(client: u64) -> Self {
-        Self { client, slots: Mutex::default(), seen: AtomicU64::new(0), leaders: RwLock::default() }
-    }
-
-    fn begin(&self) -> RequestId {
-        let mut slots = self.slots.lock();
-        let slot = slots.free.pop().unwrap_or_else(|| {
-            slots.numbers.push(0);
-            u32::try_from(slots.numbers.len() - 1).unwrap_or(u32::MAX)
-        });
-        let number = slots.numbers.get_mut(slot as usize).map_or(0, |number| {
-            *number += 1;
-            *number
-        });
-        RequestId { client: self.client, slot, number }
-    }
-
-    /// Frees the slot of a request whose outcome is known. Other slots are never reused, because the
-    /// caller may repeat the request.
-    fn end(&self, id: RequestId) {
-        // Numbers must increase, so retire a slot that has used them all.
-        if id.number < u32::MAX {
-            self.slots.lock().free.push(id.slot);
-        }
-    }
 }
 
 impl Router {
@@ -180,7 +132,17 @@ impl Router {
         request.check_steps()?;
         let repeated = request.retry.as_deref().map(|name| retry::find(name, request)).transpose()?;
         let given = request.origin.or(repeated);
-        let mut seen = Time(self.session.seen.load(Ordering::Acquire));
+        if let (Some(Origin { again: true, .. }), Some(_)) = (request.origin, local) {
+            // An owner has just failed the sender, and may fail this node, too.
+            let (_, _, owners) = self.leaders(request, &*current(self.source.as_ref())?)?;
+            Box::pin(self.check(&owners, local, request.deadline)).await;
+        }
+        let mut seen = match self.session.time(self.env.now()).or(local.map(|local| local.now)) {
+            _ if given.is_some() || !request.steps.iter().any(Step::writes) => Time(0),
+            Some(time) => time.max(self.floor(request)),
+            None if planted::is(Bug::FirstWriteHasNoTime) => Time(0),
+            None => Box::pin(self.ask_time(request)).await?.max(self.floor(request)),
+        };
         loop {
             let mut origin = given.unwrap_or_else(|| Origin { id: self.session.begin(), again: false, seen });
             let ended = self.ask_leader(request, &mut origin, local).await;
@@ -197,6 +159,9 @@ impl Router {
                 let name = maybe.then(|| retry::name(request, &origin));
                 error.maybe_applied_if(maybe).with_request(name)
             });
+            if let Some(done) = ended.as_ref().ok().filter(|done| done.outcome != Outcome::Unknown) {
+                self.session.heard(done.now, self.env.now());
+            }
             match &ended {
                 // Another node, or an earlier call, has begun this request.
                 _ if given.is_some() => {}
@@ -206,15 +171,41 @@ impl Router {
                         // Nothing was executed. The leader accepts a new request if that comes with
                         // the clock of this answer.
                         seen = done.now;
+                        self.session.floors.write().insert(self.shard(request)?, seen);
                         continue;
                     }
-                    self.session.seen.store(done.now.0, Ordering::Release);
                 }
                 Err(error) if error.maybe_applied() => {}
                 Err(_) => self.session.end(origin.id),
             }
             return ended;
         }
+    }
+
+    /// Asks any owner of the request's keys for the time.
+    async fn ask_time(&self, request: &TransactRequest) -> Result<Time> {
+        let partition = Some(self.shard(request)?.partition);
+        let empty = TransactRequest::new(request.bucket, Vec::new(), request.deadline, request.trace);
+        let mut origin = Origin { id: RequestId::default(), again: false, seen: Time(0) };
+        let request = TransactRequest { partition, stale: true, ..empty };
+        let answer = self.ask_leader(&request, &mut origin, None).await;
+        let now = answer.map_err(|error| error.maybe_applied_if(false))?.now;
+        self.session.heard(now, self.env.now());
+        Ok(now)
+    }
+
+    /// The time that the leader of the request's shard has demanded, or 0.
+    fn floor(&self, request: &TransactRequest) -> Time {
+        if self.session.floors.read().is_empty() {
+            return Time(0);
+        }
+        let floor = |shard| self.session.floors.read().get(&shard).copied();
+        self.shard(request).ok().and_then(floor).unwrap_or_default()
+    }
+
+    fn shard(&self, request: &TransactRequest) -> Result<ShardId> {
+        let topology = current(self.source.as_ref())?;
+        Ok(ShardId { partition: partition_of(request, &topology), bucket: request.bucket })
     }
 
     /// Asks the last known leader first, then each owner until one knows the leader. Starts over until a
@@ -229,7 +220,7 @@ impl Router {
         loop {
             let topology = current(self.source.as_ref())?;
             let (route, known, mut owners) = self.leaders(request, &topology)?;
-            let mut next = known;
+            let (mut next, mut forward) = (known, false);
             for _ in 0..HOPS {
                 let leader = next.take();
                 let Some(node) = leader.or_else(|| self.nearest(&topology, &owners, local)) else { break };
@@ -237,11 +228,9 @@ impl Router {
                 let attempt = self.attempt(request.deadline, true);
                 let (timeout_ms, steps) = (timeout_ms(attempt), request.steps.clone());
                 let Origin { id, again, seen } = *origin;
-                let message = Request::Transact { route, id, again, seen, timeout_ms, steps };
-                let answer = match local {
-                    Some(local) if local.number == node => (local.answer)(message).await,
-                    _ => self.peers.call(node, message, attempt).await,
-                };
+                let message = Request::Transact { route, id, again, forward, seen, timeout_ms, steps };
+                let answer = self.ask_owner(node, message, (attempt, request.deadline), &owners, local).await;
+                forward = false;
                 match answer {
                     Ok(Response::Transacted { outcome, leader, now }) => {
                         if !request.stale && known != Some(leader) {
@@ -249,7 +238,10 @@ impl Router {
                         }
                         return Ok(Transacted { outcome, leader, now });
                     }
-                    Ok(Response::NotLeader { leader }) => next = Some(leader),
+                    Ok(Response::NotLeader { leader }) => {
+                        forward = self.needs_detour(request, local, node, leader);
+                        next = Some(if forward { node } else { leader });
+                    }
                     Ok(Response::StaleEpoch { epoch } | Response::NotOwner { epoch }) => {
                         failures.leaves(node, behind(node, epoch), Some(epoch));
                     }
@@ -285,6 +277,53 @@ impl Router {
         }
     }
 
+    /// Sends one attempt of a request. If the owner stays silent, this checks the `others` at once: to wait as
+    /// long for a second one would use up the caller's time.
+    async fn ask_owner(
+        &self,
+        node: NodeNumber,
+        message: Request,
+        (attempt, deadline): (Deadline, Deadline),
+        others: &Nodes,
+        local: Option<&LocalReplica<'_>>,
+    ) -> Result<Response> {
+        if let Some(local) = local.filter(|local| local.number == node) {
+            return (local.answer)(message).await;
+        }
+        let answer = self.peers.call(node, message, attempt).await;
+        if answer.as_ref().is_err_and(|error| error.kind() == ErrorKind::Timeout) && !deadline.passed() {
+            Box::pin(self.check(others, local, deadline)).await;
+        }
+        answer
+    }
+
+    /// Finds out which of these owners answer.
+    async fn check(&self, owners: &Nodes, local: Option<&LocalReplica<'_>>, deadline: Deadline) {
+        let is_remote = |owner: &NodeNumber| local.is_none_or(|local| local.number != *owner);
+        // A member that has failed already is not worth the wait.
+        let unknown = owners.iter().copied().filter(is_remote).filter(|owner| self.peers.reaches(*owner));
+        self.peers.check(unknown, deadline).await;
+    }
+
+    /// Whether this member should let the owner that has named the leader forward the request. A request that
+    /// was forwarded already takes no detour, so that it cannot go round in circles.
+    fn needs_detour(
+        &self,
+        request: &TransactRequest,
+        local: Option<&LocalReplica<'_>>,
+        owner: NodeNumber,
+        leader: NodeNumber,
+    ) -> bool {
+        local.is_some_and(|local| ![owner, leader].contains(&local.number))
+            && request.origin.is_none()
+            && !self.answers(leader)
+    }
+
+    /// Whether a member has neither failed nor fallen silent.
+    fn answers(&self, node: NodeNumber) -> bool {
+        self.peers.reaches(node) && !self.peers.avoided(node)
+    }
+
     /// The route of a transaction, the last known leader of its shard, and the owners that may lead it.
     fn leaders(
         &self,
@@ -292,8 +331,7 @@ impl Router {
         topology: &Topology,
     ) -> Result<(Route, Option<NodeNumber>, Nodes)> {
         let bucket = topology.buckets.get(&request.bucket).ok_or_else(|| gone(request.bucket))?;
-        let of_key = |step: &Step| topology.partition_of(request.bucket, step.key());
-        let partition = request.partition.or_else(|| request.steps.first().map(of_key)).unwrap_or_default();
+        let partition = partition_of(request, topology);
         let route = Route {
             bucket: request.bucket,
             partition,
@@ -306,7 +344,7 @@ impl Router {
             return Ok((route, None, owners));
         }
         // Skip a leader that has not answered recently. If it is gone, the other owners elect a new one.
-        let leads = |leader: &NodeNumber| owners.contains(leader) && !self.peers.avoided(*leader);
+        let leads = |leader: &NodeNumber| owners.contains(leader) && self.answers(*leader);
         let known = self.session.leaders.read().get(&shard_of(route)).copied();
         Ok((route, known.filter(leads), owners))
     }
@@ -321,7 +359,8 @@ impl Router {
     ) -> Option<NodeNumber> {
         let home =
             local.and_then(|local| topology.data_centre_of(local.number)).or(self.data_centre.as_deref());
-        self.in_order(topology, owners.iter().copied(), home, true).first().copied()
+        let owners = self.in_order(topology, owners.iter().copied(), home, true);
+        owners.iter().find(|owner| self.peers.reaches(**owner)).or(owners.first()).copied()
     }
 
     /// Returns why an owner has not carried out a transaction.
@@ -381,6 +420,11 @@ impl Router {
         *pause = (*pause * 2).min(PAUSES.1);
         Ok(())
     }
+}
+
+fn partition_of(request: &TransactRequest, topology: &Topology) -> PartitionId {
+    let of_key = |step: &Step| topology.partition_of(request.bucket, step.key());
+    request.partition.or_else(|| request.steps.first().map(of_key)).unwrap_or_default()
 }
 
 fn shard_of(route: Route) -> ShardId {

@@ -37,6 +37,8 @@ pub enum Change {
     Remove(String),
     /// Ends the report of data that was lost with removed members.
     AcceptLoss,
+    /// Begins a restore of the backups that this number identifies. `None` ends it.
+    Restoring(Option<u64>),
     /// Changes the capacity or location of the member with this id.
     Alter(String, Option<f64>, Option<Location>),
     /// Records which protocol versions the member with this id supports.
@@ -112,6 +114,8 @@ impl Change {
             Self::Remove(id) => topology.with_removal(id).map(Some),
             Self::AcceptLoss if topology.lost.is_empty() => Ok(None),
             Self::AcceptLoss => Ok(Some(topology.with_loss_accepted())),
+            Self::Restoring(backups) if topology.restoring == *backups => Ok(None),
+            Self::Restoring(backups) => Ok(Some(topology.with_restoring(*backups))),
             Self::Alter(id, capacity, location) => {
                 let next = topology.with_altered(id, *capacity, location.clone())?;
                 let same = next.members == topology.members && next.relocating == topology.relocating;

@@ -126,6 +126,8 @@ pub struct Topology {
     /// Partitions whose owners were all removed as dead, so that their data was lost. Empty again once an
     /// operator has accepted the loss.
     pub lost: BTreeSet<PartitionId>,
+    /// Identifies the backups of a restore that has begun but not ended. Some of their keys may be missing.
+    pub restoring: Option<u64>,
     /// Whether preference lists have changed since data exists. Unlisted nodes may hold fallback copies then.
     pub moved: bool,
     /// The version in use, from 1. All members support it.
@@ -198,6 +200,7 @@ impl Topology {
             next_bucket: 1,
             sealed,
             lost: BTreeSet::new(),
+            restoring: None,
             moved: false,
             version: 1,
         }
@@ -216,6 +219,12 @@ impl Topology {
     #[must_use]
     pub fn with_loss_accepted(&self) -> Self {
         Self { lost: BTreeSet::new(), ..self.next() }
+    }
+
+    /// Returns the next epoch, in which a restore has begun or ended.
+    #[must_use]
+    pub fn with_restoring(&self, restoring: Option<u64>) -> Self {
+        Self { restoring, ..self.next() }
     }
 
     /// Returns the member with this id.

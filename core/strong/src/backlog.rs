@@ -2,19 +2,15 @@
 //! of the requests that they executed.
 //!
 //! Every replica stores them in a ring buffer of `STORED` entries next to its records. A leader uses
-//! them to work out which keys another replica lacks, and to recognise retried requests.
+//! them to work out which keys another replica lacks. `outcomes` keeps their outcomes for longer.
 
-use std::collections::VecDeque;
+use std::collections::{VecDeque, vec_deque};
 
 use bytes::Bytes;
-use hashbrown::HashMap;
-use rustc_hash::FxBuildHasher;
-use smallvec::SmallVec;
 
 use ringkeep_base::error::{Error, Result};
 use ringkeep_base::ids::Time;
-use ringkeep_base::planted::{self, Bug};
-use ringkeep_wire::strong::{BatchInfo, Position, RequestId};
+use ringkeep_wire::strong::{BatchInfo, Position};
 
 /// Batches that every replica keeps, in memory and on disk. Few, so that new ones replace others that are still
 /// in the memtable and in the CPU cache. With 1,024, a fifth of the CPU time of a put went into flushes.
@@ -23,13 +19,8 @@ pub(crate) const STORED: usize = 128;
 pub(crate) const KEPT: usize = 1_024;
 /// Batches that are kept in memory while another replica is being copied.
 pub(crate) const KEPT_COPYING: usize = 1 << 16;
-/// Outcomes to keep before old ones are removed.
-const ANSWERS: usize = 1 << 14;
 /// Counts for each record and batch in addition to its bytes. It limits their number as well.
 pub(crate) const RECORD_BYTES: usize = 128;
-/// The shortest time to keep an outcome, in milliseconds. Clients do not retry for longer than
-/// this.
-pub(crate) const ANSWERS_KEPT_MS: u64 = 120_000;
 
 /// The last batches of a shard, oldest first.
 #[derive(Clone, Debug, Default)]
@@ -40,55 +31,13 @@ pub(crate) struct Backlog {
     /// The sequence number of the next batch. Its entry on disk overwrites that of the batch `STORED`
     /// numbers earlier.
     next: u64,
-    answers: RecentAnswers,
-}
-
-/// The result of looking up a request that may be a retry.
-#[derive(Clone, PartialEq, Eq, Debug)]
-pub(crate) enum RequestState {
-    /// The request has not been executed.
-    New,
-    /// The batch with this version executed the request. The outcome is empty if it was too large
-    /// to keep.
-    Answered(Time, Bytes),
-    /// The client has received the answer and has sent newer requests since.
-    Over,
-    /// The request may have been executed, but so long ago that its outcome was removed.
-    Unknown,
-}
-
-/// An encoded outcome. That of a put needs no allocation.
-type KeptOutcome = SmallVec<[u8; 16]>;
-
-/// The latest request of each slot of each client, with its outcome.
-#[derive(Clone, Debug, Default)]
-struct RecentAnswers {
-    /// Only looked up by key: the order of this map is never used.
-    latest: HashMap<(u64, u32), (u32, Time, KeptOutcome), FxBuildHasher>,
-    /// Outcomes up to this version may have been removed.
-    forgotten: Time,
-    /// The number of outcomes at which the next cleanup runs.
-    crowded: usize,
-}
-
-impl RecentAnswers {
-    fn note(&mut self, version: Time, id: RequestId, outcome: &[u8]) {
-        self.latest.insert((id.client, id.slot), (id.number, version, SmallVec::from_slice(outcome)));
-        if self.latest.len() >= self.crowded.max(ANSWERS) {
-            let least = Time::from_unix_ms(version.unix_ms().saturating_sub(ANSWERS_KEPT_MS));
-            self.latest.retain(|_, (_, version, _)| *version > least);
-            self.forgotten = self.forgotten.max(least);
-            self.crowded = self.latest.len() * 2;
-        }
-    }
 }
 
 impl Backlog {
     /// Creates an empty backlog that continues after `base`. Number 0 is reserved for the very
     /// first batch of a shard, so a loaded backlog that contains it is complete.
     pub(crate) fn after(base: Position) -> Self {
-        let answers = RecentAnswers { forgotten: base.version, ..RecentAnswers::default() };
-        Self { base, answers, next: u64::from(base != Position::default()), ..Self::default() }
+        Self { base, next: u64::from(base != Position::default()), ..Self::default() }
     }
 
     /// Builds the backlog from the entries found on disk, which may be in any order.
@@ -123,6 +72,19 @@ impl Backlog {
         self.batches.back().map_or(self.base, BatchInfo::position)
     }
 
+    /// The position just before the oldest batch.
+    pub(crate) fn base(&self) -> Position {
+        self.base
+    }
+
+    /// The batches with a greater version, oldest first.
+    pub(crate) fn later_than(&self, version: Time) -> vec_deque::Iter<'_, BatchInfo> {
+        // Versions increase with each batch. Search from the end, because most callers need few batches, and
+        // the older ones are not in the CPU cache.
+        let later = self.batches.iter().rev().take_while(|batch| batch.position().version > version);
+        self.batches.range(self.batches.len() - later.count()..)
+    }
+
     /// The oldest position after which the batches take at most this many bytes.
     pub(crate) fn tail(&self, bytes_max: usize) -> Position {
         let mut bytes = 0;
@@ -138,13 +100,10 @@ impl Backlog {
     /// The batches after a position. `None` if the position is not in this replica's history, or is
     /// older than the backlog.
     pub(crate) fn since(&self, position: Position) -> Option<impl Iterator<Item = &BatchInfo> + Clone> {
-        // Versions increase with each batch. Search from the end, because most callers lack few batches, and
-        // the older ones are not in the CPU cache.
-        let later = self.batches.iter().rev().take_while(|batch| batch.position().version > position.version);
-        let index = self.batches.len() - later.count();
-        let before = index.checked_sub(1).and_then(|last| self.batches.get(last));
-        let is_known = before.map_or(self.base, BatchInfo::position) == position;
-        is_known.then(|| self.batches.range(index..))
+        let later = self.later_than(position.version);
+        let before =
+            (self.batches.len() - later.len()).checked_sub(1).and_then(|last| self.batches.get(last));
+        (before.map_or(self.base, BatchInfo::position) == position).then_some(later)
     }
 
     /// The last position of each term, the latest first.
@@ -179,9 +138,6 @@ impl Backlog {
 
     /// Appends a batch.
     pub(crate) fn push(&mut self, info: BatchInfo) {
-        if let Some((id, outcome)) = info.request() {
-            self.answers.note(info.position().version, id, outcome);
-        }
         self.batches.push_back(info);
         self.next += 1;
     }
@@ -198,41 +154,11 @@ impl Backlog {
         }
     }
 
-    /// Removes the batches after a position that `since` knows, and the outcomes of their requests.
-    pub(crate) fn truncate(&mut self, position: Position) {
-        while self.batches.back().is_some_and(|last| last.position() > position) {
-            let taken = self.batches.pop_back().and_then(|batch| Some(batch.request()?.0));
-            self.next -= 1;
-            if let Some(id) = taken {
-                // An earlier batch may have canceled the same request.
-                let canceled = self.batches.iter().rev().find_map(|batch| {
-                    let (earlier, outcome) = batch.request()?;
-                    (earlier == id).then(|| (id.number, batch.position().version, outcome.into()))
-                });
-                // A client reuses a slot only after it has the answer to the slot's previous
-                // request.
-                let before = (id.number.wrapping_sub(1), position.version, KeptOutcome::new());
-                self.answers.latest.insert((id.client, id.slot), canceled.unwrap_or(before));
-            }
-        }
-    }
-
-    /// Looks up a request. `seen` is the greatest version that the client had seen when it first
-    /// sent the request; the batch that executes the request always has a greater one. So an outcome up
-    /// to `seen` belongs to an earlier attempt, which was canceled.
-    pub(crate) fn recognise(&self, id: RequestId, seen: Time) -> RequestState {
-        if planted::is(Bug::RepeatsCountTwice) {
-            return RequestState::New;
-        }
-        match self.answers.latest.get(&(id.client, id.slot)) {
-            Some((number, version, outcome)) if *number == id.number && *version > seen => {
-                RequestState::Answered(*version, Bytes::copy_from_slice(outcome))
-            }
-            Some((number, ..)) if *number > id.number => RequestState::Over,
-            Some(_) => RequestState::New,
-            None if seen >= self.answers.forgotten => RequestState::New,
-            None => RequestState::Unknown,
-        }
+    /// Removes the batches after a position that `since` knows, and returns them.
+    pub(crate) fn truncate(&mut self, position: Position) -> VecDeque<BatchInfo> {
+        let taken = self.batches.split_off(self.batches.len() - self.later_than(position.version).len());
+        self.next -= taken.len() as u64;
+        taken
     }
 }
 
@@ -270,16 +196,8 @@ mod tests {
         Position { term: Term { round, ..Term::default() }, version: Time(version) }
     }
 
-    fn id(number: u32) -> RequestId {
-        RequestId { client: 1, slot: 2, number }
-    }
-
-    fn entry(round: u32, version: u64, request: (RequestId, &'static [u8])) -> BatchInfo {
-        BatchInfo::new(position(round, version), [Bytes::from(version.to_string())].iter(), Some(request))
-    }
-
     fn info(round: u32, version: u64) -> BatchInfo {
-        entry(round, version, (id(u32::try_from(version).unwrap()), b"done"))
+        BatchInfo::new(position(round, version), [Bytes::from(version.to_string())].iter(), None)
     }
 
     fn backlog(batches: &[(u32, u64)]) -> Backlog {
@@ -335,40 +253,9 @@ mod tests {
     }
 
     #[test]
-    fn a_repeated_request_is_recognised_or_refused() {
-        let mut backlog = backlog(&[(1, 1), (1, 5)]);
-        assert_eq!(
-            backlog.recognise(id(5), Time(0)),
-            RequestState::Answered(Time(5), Bytes::from_static(b"done"))
-        );
-        assert_eq!(backlog.recognise(id(4), Time(0)), RequestState::Over);
-        assert_eq!(backlog.recognise(id(6), Time(0)), RequestState::New);
-        let other = RequestId { client: 9, ..id(1) };
-        assert_eq!(
-            backlog.recognise(other, Time(0)),
-            RequestState::New,
-            "no entry was discarded, so an unknown request is new"
-        );
-        backlog.truncate(position(1, 1));
+    fn a_truncated_backlog_goes_on_after_its_last_batch() {
+        let mut backlog = backlog(&[(1, 1), (1, 5), (2, 6)]);
+        assert_eq!(backlog.truncate(position(1, 1)), [info(1, 5), info(2, 6)]);
         assert_eq!((backlog.position(), backlog.next()), (position(1, 1), 1));
-        assert_eq!(
-            backlog.recognise(id(5), Time(0)),
-            RequestState::New,
-            "the batch with this request was discarded"
-        );
-        assert_eq!(
-            backlog.recognise(id(3), Time(0)),
-            RequestState::Over,
-            "a late copy of an answered request"
-        );
-        backlog.push(entry(1, 6, (id(9), b"canceled")));
-        backlog.push(entry(1, 7, (id(9), b"canceled")));
-        backlog.truncate(position(1, 6));
-        let known = RequestState::Answered(Time(6), Bytes::from_static(b"canceled"));
-        assert_eq!(backlog.recognise(id(9), Time(5)), known, "a canceled attempt");
-        assert_eq!(backlog.recognise(id(9), Time(6)), RequestState::New, "an attempt after the cancellation");
-        let late = Backlog::after(position(1, 5));
-        assert_eq!(late.recognise(other, Time(4)), RequestState::Unknown);
-        assert_eq!(late.recognise(other, Time(5)), RequestState::New);
     }
 }

@@ -1,8 +1,8 @@
 //! Leader election. An owner searches for the leader, or starts an election, only when a request
 //! needs a leader. So idle shards send no messages.
 //!
-//! The owner first polls all other owners. If one of them leads, the request goes there. Otherwise
-//! the owner with the latest log position asks for votes in a new term. It needs so many that one
+//! The owner first polls all other owners. If one of them leads and reaches a majority, the request goes
+//! there. Otherwise the best candidate (see `poll`) asks for votes in a new term. It needs so many that one
 //! voter has each committed batch: two of three owners, but one of two. Replicas refuse a candidate
 //! whose log is behind their own, so every elected leader has all committed batches.
 
@@ -19,13 +19,13 @@ use super::backlog::Backlog;
 use super::execute::Changes;
 use super::keys::Notes;
 use super::leading::Leading;
+use super::poll::{Electorate, Poll};
 use super::shard::{Answer, Shard, has_space};
 use ringkeep_base::env::Deadline;
-use ringkeep_base::error::{Detail, Error, ErrorKind, Result};
+use ringkeep_base::error::{Error, ErrorKind, Result};
 use ringkeep_base::ids::{Epoch, NodeNumber, Time};
 use ringkeep_base::planted::{self, Bug};
 use ringkeep_client::{current, gone};
-use ringkeep_ring::preference::Nodes;
 use ringkeep_ring::{BucketSettings, Topology, majority};
 use ringkeep_storage::Batch;
 use ringkeep_wire::strong::{Ballot, Position, ReplicaState, ShardId, Term, Vote};
@@ -48,46 +48,12 @@ pub(crate) struct FoundLeader {
     at: tokio::time::Instant,
 }
 
-/// The owners that elect the leader of a shard.
-#[derive(Clone, PartialEq, Eq)]
-struct Electorate {
-    /// The epoch that last changed the owners.
-    epoch: Epoch,
-    /// The current owners, without members that were removed as dead.
-    owners: Nodes,
-    /// The number of owners that must vote for a candidate.
-    needed: usize,
-}
-
-impl Electorate {
-    fn of(id: ShardId, topology: &Topology, bucket: &BucketSettings) -> Self {
-        let all = topology.present(id.partition, bucket).len();
-        let owners = topology.leaders(id.partition, bucket);
-        // Both of two owners have each committed batch, so one of them can elect itself if the other's
-        // data is damaged.
-        let votes = if owners.len() == 2 { 1 } else { majority(owners.len()) };
-        // A majority of all owners, also of removed ones, has each committed batch. So among `complete`
-        // owners is one that has it. If fewer remain, they continue with the data they have.
-        let complete = all + 1 - majority(all);
-        let needed = votes.max(complete).min(owners.len());
-        let epoch = topology.changed_for(id.partition, bucket);
-        Self { epoch, needed, owners }
-    }
-}
-
 /// The state of a shard according to its owners.
 pub(crate) struct Survey {
     /// No batch was ever committed. A majority of the owners also knows the current topology then.
     pub(crate) is_unused: bool,
     /// An owner leads the shard in a term of the current owners.
     pub(crate) has_leader: bool,
-}
-
-/// The owners' answers to a ballot.
-struct Poll {
-    electorate: Electorate,
-    votes: BTreeMap<NodeNumber, Vote>,
-    failures: BTreeMap<String, String>,
 }
 
 impl Strong {
@@ -172,8 +138,14 @@ impl Strong {
         }
         let others = owners.iter().filter(|node| **node != self.deps.number);
         let limit = deadline.min(self.deps.env.deadline(PATIENCE));
+        // Other nodes may not reach a leader that this node finds over an inbound connection, so use those last.
+        let is_cut_off = !self.reaches_majority(shard.id, topology);
         let ask = |node: NodeNumber| async move {
-            (node, self.deps.peers.call(node, Request::Ballot(ballot), limit).await)
+            let (peers, ballot) = (&self.deps.peers, Request::Ballot(ballot));
+            match is_cut_off {
+                true => (node, peers.call_either_way(node, ballot, limit).await),
+                false => (node, peers.call(node, ballot, limit).await),
+            }
         };
         let mut asked: FuturesUnordered<_> = others.copied().map(ask).collect();
         while let Some((node, answer)) = asked.next().await {
@@ -189,6 +161,9 @@ impl Strong {
             if poll.votes.len() >= *needed && (rest_is_down || !trial && poll.elects()) {
                 break;
             }
+        }
+        if let Some(own) = poll.votes.get_mut(&self.deps.number) {
+            own.reaches_majority = self.reaches_majority(shard.id, topology);
         }
         Ok(poll)
     }
@@ -296,7 +271,7 @@ impl Strong {
             }
             self.engine().apply(batch)?;
             let version = self.deps.hlc.read(self.deps.env.unix_ms()).max(state.backlog.position().version);
-            state.backlog = Backlog::after(Position { term, version });
+            state.replace_log(Backlog::after(Position { term, version }));
         }
         let before = state.backlog.position();
         let first = match self.next_version(before.version) {
@@ -368,7 +343,34 @@ impl Strong {
         if let Some(synced) = synced {
             self.engine().synced(synced).await?;
         }
-        Ok(value)
+        Ok(Vote { reaches_majority: self.reaches_majority(ballot.shard, &topology), ..value })
+    }
+
+    /// Whether a majority of a shard's owners answers the requests of this node.
+    fn reaches_majority(&self, id: ShardId, topology: &Topology) -> bool {
+        let Some(bucket) = topology.buckets.get(&id.bucket) else { return true };
+        let owners = topology.leaders(id.partition, bucket);
+        let reached =
+            owners.iter().filter(|node| **node == self.deps.number || self.deps.peers.reaches(**node));
+        reached.count() >= majority(owners.len()) || planted::is(Bug::CutOffOwnersLead)
+    }
+
+    /// Called after a message with updates of these shards has failed. If requests wait in vain for a majority,
+    /// this node steps down in all shards in which it reaches none. Each would otherwise hold up its next
+    /// request for as long.
+    pub(crate) fn resign_if_cut_off<'a>(&self, mut shards: impl Iterator<Item = &'a Shard>) {
+        let Some(topology) = self.deps.source.current() else { return };
+        let (now, longest) = (self.deps.env.now(), self.limits.peer_timeout);
+        let is_stuck = |shard: &Shard| {
+            shard.state.lock().leading.as_ref().is_some_and(|leading| leading.is_stuck(now, longest))
+        };
+        if shards.any(|shard| is_stuck(shard) && !self.reaches_majority(shard.id, &topology)) {
+            let mut loaded: Vec<_> = self.shards.read().values().cloned().collect();
+            loaded.sort_unstable_by_key(|shard| shard.id);
+            for shard in loaded.iter().filter(|shard| !self.reaches_majority(shard.id, &topology)) {
+                shard.state.lock().leading = None;
+            }
+        }
     }
 
     /// The epoch that last changed the owners of a shard. Candidates of earlier terms are refused.
@@ -392,79 +394,4 @@ enum Begun {
     Deposed,
     /// The clock's lease must first be extended to this time.
     Lease(Time),
-}
-
-impl Poll {
-    /// Whether the candidate won. Replicas that may have lost batches count only if all owners
-    /// voted for it. Batches that existed only on removed members are lost.
-    fn elects(&self) -> bool {
-        let granted = || self.votes.values().filter(|vote| vote.granted);
-        let sound = granted().filter(|vote| vote.replica_state == ReplicaState::Whole).count();
-        let Electorate { owners, needed, .. } = &self.electorate;
-        sound >= *needed || granted().count() == owners.len()
-    }
-
-    /// The current leader. Without one, the owner that should be elected: the one with the latest
-    /// position, and among equals the first in the list.
-    ///
-    /// # Errors
-    /// `QuorumUnavailable` with the reason for each owner that did not count.
-    fn choose(&self, me: NodeNumber) -> Result<NodeNumber> {
-        let leaders = self.votes.iter().filter(|(node, vote)| vote.leads && **node != me);
-        if let Some((leader, _)) = leaders.max_by_key(|(_, vote)| vote.promised) {
-            return Ok(*leader);
-        }
-        let Electorate { owners, needed, .. } = &self.electorate;
-        let most = majority(owners.len());
-        if self.votes.len() < most {
-            // A leader could not commit anything.
-            return Err(self.unavailable(most, self.votes.len()));
-        }
-        // An only owner continues with what it has.
-        let readable = |vote: &&Vote| vote.replica_state != ReplicaState::Incomplete || owners.len() == 1;
-        let all = self.votes.values().filter(readable).count() == owners.len();
-        let counts = |vote: &&Vote| readable(vote) && (all || vote.replica_state == ReplicaState::Whole);
-        let counted = self.votes.values().filter(counts).count();
-        // Owners vote for a candidate whose log is at least as long as theirs. See `elects`.
-        let wins = |candidate: &&Vote| {
-            let votes =
-                || self.votes.values().filter(readable).filter(|vote| vote.position <= candidate.position);
-            let whole = votes().filter(|vote| vote.replica_state == ReplicaState::Whole).count();
-            readable(candidate) && (whole >= *needed || votes().count() == owners.len())
-        };
-        // If most disks are full, a full owner leads. It refuses writes at once, while reads and deletes
-        // continue to work. Another leader would accept writes that it cannot commit.
-        let has_space = self.votes.values().filter(|vote| vote.has_space).count() >= most;
-        let best = owners.iter().rev().filter_map(|node| Some((node, self.votes.get(node)?)));
-        let best = best
-            .filter(|(_, vote)| wins(vote))
-            // An owner with a wrong clock leads only if no other has all data. It brings them up to date.
-            .max_by_key(|(_, vote)| (vote.can_lead, vote.has_space == has_space, vote.position));
-        match best {
-            Some((node, _)) if counted >= *needed => Ok(*node),
-            _ => Err(self.unavailable(*needed, counted)),
-        }
-    }
-
-    fn unavailable(&self, needed: usize, received: usize) -> Error {
-        let mut replicas = self.failures.clone();
-        for (node, vote) in &self.votes {
-            let reason = match vote.replica_state {
-                ReplicaState::Doubted => "it lost power and waits for all other owners of the key",
-                ReplicaState::Incomplete => "its data is damaged",
-                ReplicaState::Whole if !vote.can_lead => "its clock is far ahead of the others",
-                ReplicaState::Whole if !vote.has_space => "its disk accepts no writes",
-                ReplicaState::Whole => continue,
-            };
-            replicas.insert(format!("n{node}"), reason.to_owned());
-        }
-        let reasons = ringkeep_base::error::reasons(&replicas);
-        let text = format!(
-            "{received} of the key's {} owners can elect a leader; {needed} are needed",
-            self.electorate.owners.len()
-        );
-        let count = |count: usize| u32::try_from(count).unwrap_or(u32::MAX);
-        let detail = Detail::Quorum { needed: count(needed), received: count(received), replicas };
-        Error::new(ErrorKind::QuorumUnavailable, text + &reasons).with_detail(detail)
-    }
 }

@@ -168,6 +168,7 @@ mod tests {
             since: if version == 1 { Position::default() } else { at(version - 1) },
             version: Time(version),
             latest: true,
+            committed: Time(0),
             scope: Scope::Whole,
             batches: vec![BatchInfo::new(at(version), [key.clone()].iter(), None)],
             records: vec![(key, Some(Bytes::from_static(b"record")))],

@@ -15,6 +15,7 @@ use ringkeep_wire::strong::{BatchInfo, ReplicaState, ShardId, Term};
 
 const BACKLOG: u8 = 0;
 const RECORDS: u8 = 1;
+const COMMITTED: u8 = 2;
 /// Bytes before the generation: space, partition and bucket.
 const SHARD_BYTES: usize = 1 + 2 + 4;
 /// Bytes before the user's key: those of the shard, the generation and the part.
@@ -89,6 +90,11 @@ pub(crate) fn batch(shard: ShardId, generation: u64, number: u64) -> Bytes {
 /// The key range of all batches in the backlog.
 pub(crate) fn batches(shard: ShardId, generation: u64) -> Bounds {
     key::prefix_bounds(&prefix(shard, generation, BACKLOG))
+}
+
+/// The engine key of the version up to which the batches are known to be committed.
+pub(crate) fn committed(shard: ShardId, generation: u64) -> Bytes {
+    Bytes::copy_from_slice(&prefix(shard, generation, COMMITTED))
 }
 
 /// The key range of one generation.

@@ -32,6 +32,10 @@ pub(crate) struct Leading {
     /// Whether the leader's disk was full at its election, as were most others. It then stays the leader
     /// although it refuses writes, until `replace_impaired_leaders` finds a better one.
     pub(crate) full: bool,
+    /// The committed version that updates tell the followers.
+    pub(crate) announced: Time,
+    /// Whether the shard waits for the next announcement of commits.
+    pub(crate) is_unannounced: bool,
     /// A majority of each set must agree. There are two sets while the owners change (joint
     /// consensus).
     sets: SmallVec<[Nodes; 1]>,
@@ -58,6 +62,8 @@ pub(crate) struct Follower {
     pub(crate) position: Position,
     /// The version up to which the follower has acknowledged batches in this term.
     stored: Time,
+    /// The committed version that the follower knows.
+    pub(crate) committed: Time,
     /// The last ticket that the follower has confirmed.
     ticket: u64,
     /// Whether an update to the follower is queued or in flight.
@@ -87,12 +93,13 @@ impl Follower {
         }
     }
 
-    /// Whether the follower lacks a batch, or a ticket that a read waits for.
-    pub(crate) fn lacks(&self, position: Position, ticket: u64) -> bool {
+    /// Whether the follower lacks a batch, a ticket that a read waits for, or the announced commits.
+    pub(crate) fn lacks(&self, position: Position, ticket: u64, announced: Time) -> bool {
         self.copied.is_some()
             || !self.diverged.is_empty()
             || self.position != position
             || self.ticket < ticket
+            || self.committed < announced
     }
 }
 
@@ -113,6 +120,7 @@ impl Leading {
                     node: *node,
                     position: before,
                     stored: Time(0),
+                    committed: Time(0),
                     ticket: 0,
                     busy: false,
                     diverged: Vec::new(),
@@ -125,6 +133,8 @@ impl Leading {
             first,
             began,
             full: false,
+            announced: Time(0),
+            is_unannounced: false,
             sets,
             stored: Time(0),
             committed: Time(0),
@@ -144,12 +154,15 @@ impl Leading {
         self.followers.iter_mut().find(|follower| follower.node == node)
     }
 
-    /// The number of followers that lack batches.
+    /// The number of followers that lack batches, or do not know yet that they are committed.
     pub(crate) fn behind(&self, position: Position) -> usize {
-        self.followers
-            .iter()
-            .filter(|follower| follower.position != position || follower.copied.is_some())
-            .count()
+        self.followers.iter().filter(|follower| follower.lacks(position, 0, position.version)).count()
+    }
+
+    /// The version up to which all batches are committed. Inherited batches count only with the first one
+    /// of this term: until then, a majority may have them and still elect a leader without them.
+    pub(crate) fn committed(&self) -> Time {
+        if self.committed >= self.first { self.committed } else { Time(0) }
     }
 
     /// The position of the follower that is furthest behind, and the most batches to keep for it.

@@ -8,12 +8,14 @@
 //!
 //! - `shard` is one replica: its log position, its vote, and how it follows a leader.
 //! - `execute` runs the steps of a transaction; `backlog` holds the recent batches. Both are pure.
+//! - `outcomes` recognises repeated requests, and `committed` tells which reads any replica may answer.
 //! - `maintain_leaders` elects leaders in the background after members have joined, left or failed.
 //! - `transact` serves requests at the leader, `elect` finds or elects the leader, `replicate` sends
 //!   changes to the other owners, and `follow` applies them there.
 
 mod backlog;
 mod channel;
+mod committed;
 mod elect;
 mod execute;
 mod follow;
@@ -21,6 +23,8 @@ mod keys;
 mod leading;
 mod list;
 mod maintain;
+mod outcomes;
+mod poll;
 mod record;
 mod replicate;
 mod shard;
@@ -38,8 +42,10 @@ use parking_lot::{Mutex, RwLock};
 use rustc_hash::FxBuildHasher;
 
 use channel::{Channel, Lane};
+use committed::Unannounced;
 use execute::reserve;
 use keys::Notes;
+use outcomes::Outcomes;
 use ringkeep_base::Env;
 use ringkeep_base::error::{Error, Result};
 use ringkeep_base::hlc::Hlc;
@@ -66,6 +72,8 @@ pub struct Strong {
     shards: RwLock<HashMap<ShardId, Arc<Shard>, FxBuildHasher>>,
     /// The send queues for each peer that follows a shard led by this node.
     channels: RwLock<BTreeMap<(NodeNumber, Lane), Arc<Channel>>>,
+    outcomes: Arc<Outcomes>,
+    unannounced: Unannounced,
     /// Shards without a working leader after the last background round.
     unsettled: AtomicUsize,
     agreed: Mutex<BTreeMap<PartitionId, Epoch>>,
@@ -128,7 +136,10 @@ impl Strong {
             update_bytes_max: (settings.limits.frame_bytes as usize / 2)
                 .min(UPDATE_PARTS_MAX * backlog::RECORD_BYTES),
         };
+        let outcome_bytes = usize::try_from(settings.limits.outcome_bytes).unwrap_or(usize::MAX);
         let strong = Self {
+            outcomes: Outcomes::new(outcome_bytes, (deps.env.random(), deps.env.random())),
+            unannounced: Unannounced::default(),
             deps,
             limits,
             shards: RwLock::default(),
@@ -248,7 +259,7 @@ impl Strong {
     }
 
     /// Reads keys from this node's replica, which may lack the latest writes. Returns `None` if the
-    /// replica is empty or incomplete, so that only the leader can answer.
+    /// replica is empty or incomplete, or cannot tell whether its values are committed. The leader answers then.
     ///
     /// # Errors
     /// `InvalidArgument` for steps other than reads and for results that are too large, and errors from the
@@ -269,7 +280,8 @@ impl Strong {
             results.push(found.filter(|found| found.expires.is_none_or(|at_ms| at_ms > expired_ms)));
         }
         let knows = state.notes.replica_state != ReplicaState::Incomplete
-            && state.backlog.position() != Position::default();
+            && state.backlog.position() != Position::default()
+            && state.is_committed(steps, &results);
         Ok(knows.then_some(results))
     }
 
@@ -284,7 +296,7 @@ impl Strong {
         if let Some(shard) = shards.get(&id) {
             return Ok(Arc::clone(shard));
         }
-        let shard = Arc::new(Shard::load(id, self.engine())?);
+        let shard = Arc::new(Shard::load(id, self.engine(), &self.outcomes)?);
         shards.insert(id, Arc::clone(&shard));
         Ok(shard)
     }
@@ -295,7 +307,7 @@ impl Strong {
         let shards = self.shards.read();
         // The lock prevents that another task loads and writes the replica meanwhile.
         if !shards.contains_key(&id) && self.engine().get(&keys::notes(id))?.is_none() {
-            return Ok(Arc::new(Shard::load(id, self.engine())?));
+            return Ok(Arc::new(Shard::load(id, self.engine(), &self.outcomes)?));
         }
         drop(shards);
         self.shard(id)

@@ -10,7 +10,7 @@ use std::time::Duration;
 use futures_util::{StreamExt, stream};
 
 use super::Strong;
-use super::backlog::ANSWERS_KEPT_MS;
+use super::outcomes::KEPT_SECONDS;
 use super::shard::Shard;
 use ringkeep_base::env::Deadline;
 use ringkeep_base::error::{Error, ErrorKind, Result};
@@ -30,7 +30,7 @@ const LOOK: Duration = Duration::from_millis(200);
 const PAGES: usize = 16;
 /// How often to unload idle replicas. A replica that is loaded again knows only the outcomes of its
 /// last batches, so this must not be shorter than the time for which clients retry.
-const UNLOAD: Duration = Duration::from_millis(ANSWERS_KEPT_MS);
+const UNLOAD: Duration = Duration::from_secs(KEPT_SECONDS as u64);
 /// How often leaders with a full disk look for a better one. Those whose disk hangs do so in each round.
 const REVIEW: Duration = Duration::from_secs(10);
 /// Shards to maintain concurrently.
@@ -65,6 +65,8 @@ fn behind() -> Error {
 impl Strong {
     /// Maintains the shards for as long as the node runs.
     pub async fn maintain_leaders(self: Arc<Self>, topologies: Arc<Watched<Option<Arc<Topology>>>>) {
+        self.deps.env.spawn(Arc::clone(&self.outcomes).expire(self.deps.env.clone()));
+        self.deps.env.spawn(Arc::clone(&self).announce_commits());
         let (mut seen, mut agreed, mut latest) =
             (ClusterView::default(), ClusterView::default(), Epoch::default());
         let (mut left, mut sweep) = (BTreeSet::new(), None);
@@ -155,15 +157,23 @@ impl Strong {
         if !topology.owners(id.partition, bucket).contains(&self.deps.number) {
             return self.drop_shard(id);
         }
-        let replica_state = self.replica_state(id)?;
-        if replica_state != ReplicaState::Whole {
+        let lacks_vote = || {
+            self.replica_state(id).map(|replica_state| match replica_state {
+                ReplicaState::Whole => false,
+                ReplicaState::Doubted => !planted::is(Bug::DoubtedReplicasWait),
+                ReplicaState::Incomplete => true,
+            })
+        };
+        let asks = lacks_vote()?;
+        if asks {
             self.incomplete.lock().insert(id);
         }
-        if replica_state == ReplicaState::Incomplete || self.turn(topology, id.partition, bucket) {
+        // The other owners may not have noticed that this node was gone, so it asks for its vote itself.
+        if asks || self.turn(topology, id.partition, bucket) {
             self.barrier(id, topology, self.deps.env.deadline(self.limits.peer_timeout)).await?;
         }
-        // The leader replaces a damaged replica by a full copy with its next update.
-        if self.replica_state(id)? == ReplicaState::Incomplete { Err(behind()) } else { Ok(()) }
+        // The leader brings the replica up to date with its next update, or replaces it by a full copy.
+        if lacks_vote()? { Err(behind()) } else { Ok(()) }
     }
 
     /// Whether this node is the first healthy owner of the partition.
@@ -207,7 +217,8 @@ impl Strong {
                 topology.required_epoch(self.owners_changed(shard, &*current(self.deps.source.as_ref())?));
             let route = Route { bucket, partition, epoch, sloppy: false, trace };
             let timeout_ms = u32::try_from(self.limits.peer_timeout.as_millis()).unwrap_or(u32::MAX);
-            let ask = Request::Transact { route, id, again: false, seen, timeout_ms, steps: Vec::new() };
+            let (again, forward, steps) = (false, false, Vec::new());
+            let ask = Request::Transact { route, id, again, forward, seen, timeout_ms, steps };
             match self.deps.peers.call(leader, ask, deadline).await?.into_result()? {
                 Response::Transacted { .. } => return Ok(()),
                 Response::NotLeader { leader: other } => leader = other,

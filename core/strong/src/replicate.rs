@@ -22,7 +22,7 @@ use super::keys;
 use super::leading::{Follower, Leading};
 use super::shard::{Shard, State};
 use ringkeep_base::error::Result;
-use ringkeep_base::ids::NodeNumber;
+use ringkeep_base::ids::{NodeNumber, Time};
 use ringkeep_base::planted::{self, Bug};
 use ringkeep_storage::Engine;
 use ringkeep_storage::key::after;
@@ -46,6 +46,8 @@ struct Sent {
     term: Term,
     /// The latest read ticket when the update was sent.
     ticket: u64,
+    /// The committed version that the follower knows after the update.
+    committed: Time,
     /// The position at which the update starts.
     since: Position,
     /// The follower's position after it has applied the update.
@@ -118,9 +120,13 @@ impl Strong {
         let epoch = topology.map_or(changed, |topology| topology.required_epoch(changed));
         let request = Request::Replicate { epoch, updates };
         let deadline = self.deps.env.deadline(self.limits.peer_timeout);
-        let answers = match self.deps.peers.call(node, request, deadline).await {
+        let answers = match self.deps.peers.call_either_way(node, request, deadline).await {
             Ok(Response::Replicated(answers)) => answers,
-            _ => Vec::new(),
+            Ok(_) => Vec::new(),
+            Err(_) => {
+                self.resign_if_cut_off(sent.iter().map(|one| &*one.shard));
+                Vec::new()
+            }
         };
         let mut sent = sent.into_iter();
         for (one, answer) in sent.by_ref().take(answers.len()).zip(answers) {
@@ -190,9 +196,9 @@ impl Strong {
         let mut guard = shard.state.lock();
         let State { notes, backlog, leading, .. } = &mut *guard;
         let Some(leading) = leading.as_mut().filter(|leading| leading.term == term) else { return Ok(None) };
-        let (ticket, awaited) = (leading.ticket(), leading.awaited_ticket());
+        let (ticket, awaited, announced) = (leading.ticket(), leading.awaited_ticket(), leading.announced);
         let Some(follower) = leading.follower(node) else { return Ok(None) };
-        follower.busy = follower.lacks(backlog.position(), awaited);
+        follower.busy = follower.lacks(backlog.position(), awaited, announced);
         if !follower.busy {
             return Ok(None);
         }
@@ -212,12 +218,15 @@ impl Strong {
         let position = batches.last().map_or(since, BatchInfo::position);
         let (version, latest) = (position.version, position == backlog.position());
         drop(guard);
-        let copied = match &scope {
-            Scope::Copy { to, .. } => to.clone(),
-            Scope::Whole => None,
+        let (copied, committed) = match &scope {
+            Scope::Copy { to, .. } => (to.clone(), Time(0)),
+            Scope::Whole => (None, announced.min(version)),
         };
-        let update = Update { shard: id, term, since, version, latest, scope, batches, records };
-        Ok(Some((Sent { shard: Arc::clone(shard), term, ticket, since, position, copied }, update)))
+        let update = Update { shard: id, term, since, version, latest, committed, scope, batches, records };
+        Ok(Some((
+            Sent { shard: Arc::clone(shard), term, ticket, committed, since, position, copied },
+            update,
+        )))
     }
 
     /// Processes a follower's answer. Returns where to queue the next update, if the follower needs one.
@@ -228,7 +237,7 @@ impl Strong {
         let follower = current.follower(node)?;
         match answer {
             Updated::Done | Updated::Doubted => {
-                follower.copied = sent.copied.clone();
+                (follower.copied, follower.committed) = (sent.copied.clone(), sent.committed);
                 if follower.copied.is_none() {
                     follower.diverged.clear();
                 }
@@ -254,9 +263,9 @@ impl Strong {
                 }
             }
         }
-        let awaited = current.awaited_ticket();
+        let (awaited, announced) = (current.awaited_ticket(), current.announced);
         let follower = current.follower(node)?;
-        follower.busy = follower.lacks(backlog.position(), awaited);
+        follower.busy = follower.lacks(backlog.position(), awaited, announced);
         follower.busy.then(|| follower.lane())
     }
 }

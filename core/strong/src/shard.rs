@@ -2,18 +2,21 @@
 //! applies a leader's updates. Calls hold the shard's lock and never await; the caller waits for
 //! the disk.
 
+use std::sync::Arc;
 use std::sync::atomic::AtomicBool;
 
 use bytes::Bytes;
 use parking_lot::{Mutex, MutexGuard};
 
 use super::backlog::{self, Backlog};
+use super::committed;
 use super::elect::FoundLeader;
 use super::keys::{self, Notes};
 use super::leading::Leading;
+use super::outcomes::{Outcomes, ShardOutcomes};
 use super::record::Record;
 use ringkeep_base::error::{Error, ErrorKind, Result};
-use ringkeep_base::ids::Epoch;
+use ringkeep_base::ids::{Epoch, Time};
 use ringkeep_base::planted::{self, Bug};
 use ringkeep_base::settings::Durability;
 use ringkeep_storage::engine::{Batch, Engine, Lsn};
@@ -40,6 +43,9 @@ pub(crate) struct Shard {
 pub(crate) struct State {
     pub(crate) notes: Notes,
     pub(crate) backlog: Backlog,
+    pub(crate) outcomes: ShardOutcomes,
+    /// The batches up to this version are committed. Later ones may be, too.
+    pub(crate) committed: Time,
     /// Set while this node leads the shard.
     pub(crate) leading: Option<Leading>,
     /// Set while the replica receives a full copy from the leader.
@@ -88,31 +94,17 @@ impl Shard {
     ///
     /// # Errors
     /// `Corruption`, and errors from the storage engine.
-    pub(crate) fn load(id: ShardId, engine: &dyn Engine) -> Result<Self> {
+    pub(crate) fn load(id: ShardId, engine: &dyn Engine, outcomes: &Arc<Outcomes>) -> Result<Self> {
         let mut notes = Notes::load(id, engine)?;
         if planted::is(Bug::PromisesAreForgotten) {
             notes.promised = Term::default();
         }
-        let backlog = match notes.replica_state {
-            ReplicaState::Incomplete => Backlog::default(),
-            _ => {
-                let bounds = keys::batches(id, notes.generation);
-                let mut entries = Vec::new();
-                let mut from = bounds.from;
-                loop {
-                    let page = engine.scan(&from, &bounds.to, backlog::STORED, 8 << 20)?;
-                    let last = page.items.last().map(|(key, _)| after(key));
-                    entries.extend(page.items.into_iter().map(|(_, entry)| entry));
-                    match last {
-                        Some(last) if page.more => from = last,
-                        _ => break,
-                    }
-                }
-                Backlog::load(entries.into_iter())?
-            }
-        };
+        let backlog = load_backlog(id, &notes, engine)?;
+        let is_empty = backlog.position() == Position::default();
         let state = State {
             notes,
+            outcomes: outcomes.of(&backlog),
+            committed: if is_empty { Time(0) } else { committed::load(id, notes.generation, engine)? },
             backlog,
             leading: None,
             copying: None,
@@ -204,6 +196,7 @@ impl Shard {
             },
             has_space: has_space(engine),
             can_lead: true,
+            reaches_majority: true,
             promised: state.notes.promised,
             position,
         });
@@ -238,7 +231,13 @@ impl Shard {
         }
         state.promise(self.id, update.term, engine)?;
         let value = match &update.scope {
-            Scope::Whole => state.follow(self.id, update, engine)?,
+            Scope::Whole => {
+                let value = state.follow(self.id, update, engine)?;
+                if value == Updated::Done {
+                    state.commit(self.id, update.committed.min(update.version), engine);
+                }
+                value
+            }
             Scope::Copy { from, to } => {
                 let value = state.copy(self.id, update, from, to.as_ref(), engine)?;
                 // All of the copy must be on disk before it replaces the present data. Each page waits for
@@ -269,7 +268,8 @@ impl Shard {
         let mut batch = Batch::new();
         batch.put(keys::notes(self.id), notes.encode());
         let lsn = engine.apply(batch)?;
-        (state.notes, state.backlog, state.written) = (notes, backlog, Some(lsn));
+        (state.notes, state.written) = (notes, Some(lsn));
+        state.replace_log(backlog);
         keys::drop_generations(self.id, None, generation, engine)?;
         Ok(Answer { value: Updated::Done, stored: Some(lsn), synced: None })
     }
@@ -338,9 +338,16 @@ impl State {
         let has_followers = self.leading.as_mut().is_some_and(|leading| !leading.followers().is_empty());
         let is_buffered = has_followers || engine.durability() == Durability::Sync;
         let lsn = engine.apply(if is_buffered { batch.buffered() } else { batch })?;
+        self.outcomes.note(&info);
         self.backlog.push(info);
         self.backlog.trim(self.leading.as_ref().and_then(Leading::backlog_needed));
         Ok(lsn)
+    }
+
+    /// Continues with a log that does not extend the present one.
+    pub(crate) fn replace_log(&mut self, backlog: Backlog) {
+        self.outcomes.replace(&backlog);
+        (self.backlog, self.committed) = (backlog, Time(0));
     }
 
     /// When the next value expires, in Unix milliseconds. 0 if unknown, `u64::MAX` if none does.
@@ -361,6 +368,27 @@ impl State {
     pub(crate) fn read(&self, id: ShardId, key: &[u8], engine: &dyn Engine) -> Result<Option<Record>> {
         let found = engine.get(&keys::record(id, self.notes.generation, key))?;
         found.as_ref().map(Record::decode).transpose()
+    }
+}
+
+/// Reads the backlog of a replica. A damaged replica has none.
+///
+/// # Errors
+/// `Corruption`, and errors from the storage engine.
+pub(crate) fn load_backlog(id: ShardId, notes: &Notes, engine: &dyn Engine) -> Result<Backlog> {
+    if notes.replica_state == ReplicaState::Incomplete {
+        return Ok(Backlog::default());
+    }
+    let bounds = keys::batches(id, notes.generation);
+    let (mut entries, mut from) = (Vec::new(), bounds.from);
+    loop {
+        let page = engine.scan(&from, &bounds.to, backlog::STORED, 8 << 20)?;
+        let last = page.items.last().map(|(key, _)| after(key));
+        entries.extend(page.items.into_iter().map(|(_, entry)| entry));
+        match last {
+            Some(last) if page.more => from = last,
+            _ => return Backlog::load(entries.into_iter()),
+        }
     }
 }
 

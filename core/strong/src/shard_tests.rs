@@ -19,11 +19,15 @@ fn at(version: u64) -> Position {
     Position { term: term(1), version: Time(version) }
 }
 
+fn load(id: ShardId, engine: &dyn Engine) -> Shard {
+    Shard::load(id, engine, &Outcomes::new(1 << 20, (1, 2))).unwrap()
+}
+
 /// An empty replica, and its engine.
 fn empty() -> (Shard, MemoryEngine) {
     let engine = MemoryEngine::open(&MemoryDisk::new(), Durability::Sync).unwrap();
     let id = ShardId { partition: PartitionId(1), bucket: BucketId(1) };
-    (Shard::load(id, &engine).unwrap(), engine)
+    (load(id, &engine), engine)
 }
 
 /// An update from the leader of term 1 with one batch of this version.
@@ -35,6 +39,7 @@ fn update(shard: &Shard, since: Position, version: u64, scope: Scope) -> Update 
         since,
         version: Time(version),
         latest: true,
+        committed: Time(0),
         scope,
         batches: vec![info],
         records: vec![(Bytes::from_static(b"k"), None)],
@@ -62,7 +67,7 @@ fn a_replica_on_disk_can_be_copied_and_deleted_again_and_again() {
     let directory = tempfile::tempdir().unwrap();
     let engine = DiskEngine::open(directory.path(), DiskSettings::new(&Settings::default(), "")).unwrap();
     let id = ShardId { partition: PartitionId(1), bucket: BucketId(1) };
-    let shard = Shard::load(id, &engine).unwrap();
+    let shard = load(id, &engine);
     for version in [5, 7] {
         // The first copy ends after one page. The leader begins again.
         for to in [Some(Bytes::from_static(b"m")), None] {
@@ -73,10 +78,10 @@ fn a_replica_on_disk_can_be_copied_and_deleted_again_and_again() {
         let next = update(&shard, at(version + 1), version + 2, Scope::Whole);
         assert_eq!(shard.update(&next, first_epoch, &engine).unwrap().value, Updated::Done);
     }
-    assert_eq!(Shard::load(id, &engine).unwrap().state.lock().backlog.position(), at(9));
+    assert_eq!(load(id, &engine).state.lock().backlog.position(), at(9));
     for _ in 0..2 {
         Shard::delete(id, &engine).unwrap();
-        let shard = Shard::load(id, &engine).unwrap();
+        let shard = load(id, &engine);
         assert_eq!(shard.state.lock().backlog.position(), Position::default());
         let first = update(&shard, Position::default(), 5, Scope::Whole);
         assert_eq!(shard.update(&first, first_epoch, &engine).unwrap().value, Updated::Done);

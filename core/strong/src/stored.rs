@@ -2,9 +2,9 @@
 
 use bytes::Bytes;
 
-use super::keys;
+use super::keys::{self, Notes};
 use super::record::Record;
-use super::shard::Shard;
+use super::shard::load_backlog;
 use ringkeep_base::error::Result;
 use ringkeep_storage::Engine;
 use ringkeep_storage::key::after;
@@ -31,9 +31,12 @@ impl StoredShard {
     /// `Corruption`, and errors from the storage engine.
     pub fn list(engine: &dyn Engine) -> Result<Vec<Self>> {
         let load = |id| {
-            let shard = Shard::load(id, engine)?;
-            let state = shard.state.lock();
-            Ok(Self { id, position: state.backlog.position(), generation: state.notes.generation })
+            let notes = Notes::load(id, engine)?;
+            Ok(Self {
+                id,
+                position: load_backlog(id, &notes, engine)?.position(),
+                generation: notes.generation,
+            })
         };
         keys::stored(engine)?.into_iter().map(load).collect()
     }

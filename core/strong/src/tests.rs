@@ -86,7 +86,7 @@ async fn run(strong: &Arc<Strong>, shard: ShardId, steps: Vec<Step>) -> Result<A
 /// Runs an attempt of one request in shard 1, which the client first sent after it had seen a version. Returns
 /// the version of the outcome, and whether a check failed.
 async fn attempt(strong: &Arc<Strong>, seen: Option<Time>, steps: Vec<Step>) -> (Option<Time>, bool) {
-    let (shard, id) = (shard(1), RequestId { client: 1, slot: 0, number: 1 });
+    let (shard, id) = (shard(1), RequestId { token: 0, client: 1, slot: 0, number: 1 });
     let (seen, deadline) = (seen.unwrap_or_default(), strong.deps.env.deadline(Duration::from_secs(20)));
     let request = Transaction { shard, id, again: true, seen, steps: &steps, deadline };
     match strong.transact(&request).await.unwrap() {

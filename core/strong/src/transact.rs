@@ -9,9 +9,10 @@ use tokio::sync::oneshot;
 use tokio::time::Instant;
 
 use super::Strong;
-use super::backlog::{RECORD_BYTES, RequestState};
+use super::backlog::RECORD_BYTES;
 use super::execute::{Changes, Draft, Effect, Rules, execute};
 use super::leading::Leading;
+use super::outcomes::RequestState;
 use super::record::{ExpiryPolicy, Record};
 use super::shard::{Shard, State};
 use ringkeep_base::env::Deadline;
@@ -230,7 +231,7 @@ impl Strong {
 
     /// The outcome of an earlier attempt of this request, if there was one.
     fn recognise(state: &State, request: &Transaction<'_>) -> Result<Option<Outcome>> {
-        match state.backlog.recognise(request.id, request.seen) {
+        match state.outcomes.recognise(request.id, request.seen, request.again) {
             RequestState::New => Ok(None),
             RequestState::Answered(_, outcome) if request.cancels() => {
                 let executed =
@@ -242,6 +243,9 @@ impl Strong {
             }
             RequestState::Answered(_, outcome) => Outcome::decode(outcome).map(Some),
             RequestState::Unknown => Ok(Some(Outcome::Unknown)),
+            RequestState::Foreign => {
+                Err(Error::invalid("the request belongs to another token: repeat it with that token"))
+            }
             RequestState::Over => {
                 Err(Error::invalid("the client has already received the answer to this request"))
             }
@@ -268,10 +272,11 @@ impl Strong {
         }
         match stored {
             Ok(lsn) => {
-                if let (Some(leading), Durability::Interval) =
-                    (&mut state.leading, self.engine().durability())
-                {
-                    leading.stored(version);
+                if let Some(leading) = &mut state.leading {
+                    self.unannounced.add(id, leading);
+                    if self.engine().durability() == Durability::Interval {
+                        leading.stored(version);
+                    }
                 }
                 Ok((lsn, position))
             }
@@ -322,7 +327,7 @@ impl Strong {
             Ok(Ok(())) => Ok(()),
             Ok(Err(_)) => Err(Error::new(
                 ErrorKind::QuorumUnavailable,
-                "another owner of the key has become its leader",
+                "the key's leader has stepped down: no majority of the owners follows it",
             )),
             Err(_) => {
                 let mut state = shard.state.lock();

@@ -179,6 +179,12 @@ impl Connection {
         }
     }
 
+    /// The name of the token from which the peer has its rights.
+    #[must_use]
+    pub fn token_name(&self) -> Option<&str> {
+        self.grant.as_ref()?.token.as_deref()
+    }
+
     /// Whether the peer's token is now limited to some buckets, or revoked.
     #[must_use]
     pub fn sees_some_buckets(&self) -> bool {

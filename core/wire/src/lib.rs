@@ -8,6 +8,7 @@ mod codec;
 mod connection;
 mod connection_limit;
 pub mod control;
+mod election;
 mod failure;
 mod frame;
 mod grant;

@@ -70,6 +70,8 @@ struct State {
     usual: LinkQuality,
     links: BTreeMap<(String, String), LinkQuality>,
     cut: BTreeSet<(String, String)>,
+    /// Hosts, each with one to which it cannot open connections.
+    blocked: BTreeSet<(String, String)>,
     ports: BTreeMap<String, Arc<Port>>,
     port_next: u16,
     log: Option<Vec<Delivery>>,
@@ -100,6 +102,7 @@ impl MemoryNetwork {
             usual: LinkQuality::default(),
             links: BTreeMap::new(),
             cut: BTreeSet::new(),
+            blocked: BTreeSet::new(),
             ports: BTreeMap::new(),
             port_next: 1_024,
             log: None,
@@ -139,6 +142,12 @@ impl MemoryNetwork {
         self.cut(other, one);
     }
 
+    /// Drops everything that a host sends to another on connections that it opens or has opened, as a firewall
+    /// may. Connections that the other host opens still work in both directions.
+    pub fn block_dials(&self, from: &str, to: &str) {
+        self.0.state.lock().blocked.insert(link(from, to));
+    }
+
     /// Heals one direction.
     pub fn heal(&self, from: &str, to: &str) {
         self.0.state.lock().cut.remove(&link(from, to));
@@ -152,13 +161,23 @@ impl MemoryNetwork {
 
     /// Heals all links. Their qualities do not change.
     pub fn heal_all(&self) {
-        self.0.state.lock().cut.clear();
+        let mut state = self.0.state.lock();
+        state.cut.clear();
+        state.blocked.clear();
     }
 
     /// Whether a direction is cut.
     #[must_use]
     pub fn is_cut(&self, from: &str, to: &str) -> bool {
         self.0.is_cut(host_of(from), host_of(to))
+    }
+
+    /// Whether a host can open a connection to another, and get answers.
+    #[must_use]
+    pub fn reaches(&self, from: &str, to: &str) -> bool {
+        !self.is_cut(from, to)
+            && !self.is_cut(to, from)
+            && !self.0.state.lock().blocked.contains(&link(from, to))
     }
 
     /// Starts a new log of deliveries.
@@ -178,11 +197,11 @@ impl Net {
         self.state.lock().cut.contains(&link(from, to))
     }
 
-    /// Decides the fate of a frame between two hosts.
-    fn fate(&self, from: &str, to: &str) -> Fate {
+    /// Decides the fate of a frame between two hosts. `dialed` says whether the sender opens the connection.
+    fn fate(&self, from: &str, to: &str, dialed: bool) -> Fate {
         let mut state = self.state.lock();
         let link = link(from, to);
-        if state.cut.contains(&link) {
+        if state.cut.contains(&link) || dialed && state.blocked.contains(&link) {
             return Fate::Lost;
         }
         let quality = state.links.get(&link).copied().unwrap_or(state.usual);
@@ -230,7 +249,7 @@ impl fmt::Debug for MemoryTransport {
 
 impl MemoryTransport {
     async fn cross(&self, from: &str, to: &str) {
-        match self.net.fate(from, to) {
+        match self.net.fate(from, to, from == self.host) {
             // Nobody answers. The caller's deadline ends the attempt.
             Fate::Lost => std::future::pending().await,
             Fate::Arrives { after, .. } if after.is_zero() => {}

@@ -156,7 +156,10 @@ pub enum Request {
         id: RequestId,
         /// Whether an earlier attempt may have been executed.
         again: bool,
-        /// The clock of the last answer that the client had received when it first sent the request.
+        /// Whether the sender is a member that cannot reach the leader. The receiver then forwards the
+        /// request like that of a client, instead of naming the leader.
+        forward: bool,
+        /// The cluster's time when the client first sent the request, as far as the client knew it.
         seen: Time,
         /// Timeout of the leader in milliseconds.
         timeout_ms: u32,

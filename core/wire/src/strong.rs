@@ -9,9 +9,11 @@ use super::codec::{Reader, flag, put_epoch, put_length, put_long_bytes, put_shor
 use super::merkle::{put_count, read_list};
 use super::message::{EMPTY, KEY_BYTES_MAX};
 use super::scratch::with_scratch;
+use super::transaction::FLAG_TOKEN;
 use ringkeep_base::error::{Error, Result};
 use ringkeep_base::ids::{BucketId, Epoch, NodeNumber, PartitionId, Time};
 
+pub use super::election::{Ballot, ReplicaState, Vote};
 pub use super::transaction::{Expected, FoundValue, Outcome, RequestId, STEPS_MAX, Step};
 
 /// Maximum number of updates in a message, and of batches, records and keys in an update.
@@ -21,8 +23,8 @@ pub const UPDATE_PARTS_MAX: usize = 1 << 16;
 const INFO_BYTES_MIN: usize = 33;
 /// Bytes of a log entry before its keys: the position and their number.
 const INFO_HEAD_BYTES: usize = 32;
-/// Bytes of a request in a log entry before its outcome: a flag, the id and a length.
-const REQUEST_HEAD_BYTES: usize = 21;
+/// Bytes of a request in a log entry between its token and its outcome: the id and a length.
+const REQUEST_HEAD_BYTES: usize = 20;
 
 /// Identifies a shard: the part of a strong bucket in one partition. Each of its owners has one
 /// replica.
@@ -94,6 +96,8 @@ pub struct Update {
     pub version: Time,
     /// Whether that is the leader's latest position.
     pub latest: bool,
+    /// The leader's batches up to this version are committed.
+    pub committed: Time,
     /// Whether this is an incremental update or part of a full copy.
     pub scope: Scope,
     /// The batches between the two positions.
@@ -126,53 +130,6 @@ pub enum Updated {
         /// The keys to send.
         keys: Vec<Bytes>,
     },
-}
-
-/// Asks an owner of a shard to vote for the sender.
-#[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub struct Ballot {
-    /// The sender's epoch.
-    pub epoch: Epoch,
-    /// The shard.
-    pub shard: ShardId,
-    /// The term that the sender wants to lead.
-    pub term: Term,
-    /// The position of the sender's replica.
-    pub position: Position,
-    /// Whether to only report the state, without a vote.
-    pub trial: bool,
-}
-
-/// Whether a replica's data is complete.
-#[derive(Clone, Copy, PartialEq, Eq, Debug)]
-#[repr(u8)]
-pub enum ReplicaState {
-    /// The replica has everything that it acknowledged.
-    Whole = 0,
-    /// The machine lost power, so the replica may lack the last batches that it acknowledged. Its
-    /// vote counts only if all other owners vote, too.
-    Doubted = 1,
-    /// Any data may be missing. The replica has no vote until it has been copied from the leader.
-    Incomplete = 2,
-}
-
-/// An owner's answer to a ballot.
-#[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub struct Vote {
-    /// Whether the owner voted for the sender. In a trial: whether it would.
-    pub granted: bool,
-    /// Whether the owner leads the shard now.
-    pub leads: bool,
-    /// Whether the owner's data is complete.
-    pub replica_state: ReplicaState,
-    /// Whether the owner's disk accepts writes.
-    pub has_space: bool,
-    /// Whether the owner's clock allows it to lead.
-    pub can_lead: bool,
-    /// The greatest term that the owner has seen.
-    pub promised: Term,
-    /// The log position of the owner's replica.
-    pub position: Position,
 }
 
 const FLAG_SAME_TERM: u8 = 1;
@@ -226,7 +183,7 @@ impl BatchInfo {
             position.put(out);
             put_count(out, keys.len());
             keys.for_each(|key| put_short_bytes(out, key));
-            out.put_u8(u8::from(request.is_some()));
+            request.map(|(id, _)| id).unwrap_or_default().put_token(u8::from(request.is_some()), out);
             if let Some((id, outcome)) = request {
                 id.put(out);
                 put_long_bytes(out, outcome);
@@ -258,9 +215,11 @@ impl BatchInfo {
     #[must_use]
     pub fn request(&self) -> Option<(RequestId, &[u8])> {
         let start = INFO_HEAD_BYTES + self.keys().map(|key| 2 + key.len()).sum::<usize>();
-        let (head, outcome) = self.encoded.get(start..)?.split_at_checked(REQUEST_HEAD_BYTES)?;
-        let mut id = head.get(1..)?;
-        Some((RequestId { client: id.get_u64_le(), slot: id.get_u32_le(), number: id.get_u32_le() }, outcome))
+        let (flags, mut rest) = self.encoded.get(start..)?.split_first()?;
+        let token = if flags & FLAG_TOKEN == 0 { 0 } else { rest.try_get_u64_le().ok()? };
+        let (mut id, outcome) = rest.split_at_checked(REQUEST_HEAD_BYTES)?;
+        let (client, slot, number) = (id.get_u64_le(), id.get_u32_le(), id.get_u32_le());
+        Some((RequestId { token, client, slot, number }, outcome))
     }
 
     /// The encoded entry. Messages and the disk use the same layout.
@@ -289,7 +248,7 @@ impl BatchInfo {
     fn check(reader: &mut Reader) -> Result<Position> {
         let position = Position::read(reader)?;
         read_list(reader, UPDATE_PARTS_MAX, 2, |reader| reader.short_bytes(KEY_BYTES_MAX).map(drop))?;
-        if reader.bool()? {
+        if RequestId::read_token(reader, 1)?.0 != 0 {
             RequestId::read(reader)?;
             reader.long_bytes(usize::MAX)?;
         }
@@ -313,6 +272,7 @@ impl Update {
         }
         out.put_u64_le(self.since.version.0);
         out.put_u64_le(self.version.0);
+        out.put_u64_le(self.committed.0);
         if let Scope::Copy { from, to } = &self.scope {
             put_short_bytes(out, from);
             to.iter().for_each(|to| put_short_bytes(out, to));
@@ -336,7 +296,7 @@ impl Update {
         let (shard, term) = (ShardId::read(reader)?, Term::read(reader)?);
         let since_term = if flags & FLAG_SAME_TERM == 0 { Term::read(reader)? } else { term };
         let since = Position { term: since_term, version: reader.time()? };
-        let version = reader.time()?;
+        let (version, committed) = (reader.time()?, reader.time()?);
         let scope = if flags & FLAG_COPY == 0 {
             Scope::Whole
         } else {
@@ -351,6 +311,7 @@ impl Update {
             since,
             version,
             latest: flags & FLAG_LATEST != 0,
+            committed,
             scope,
             batches: read_list(reader, UPDATE_PARTS_MAX, INFO_BYTES_MIN, BatchInfo::read)?,
             records: read_list(reader, UPDATE_PARTS_MAX, 3, read_record)?,
@@ -383,7 +344,7 @@ pub(super) fn put_updates<'a>(head: &mut Vec<u8>, updates: &'a [Update]) -> &'a 
 }
 
 pub(super) fn read_updates(reader: &mut Reader) -> Result<Vec<Update>> {
-    read_list(reader, UPDATE_PARTS_MAX, 51, Update::read)
+    read_list(reader, UPDATE_PARTS_MAX, 59, Update::read)
 }
 
 impl Updated {
@@ -429,63 +390,4 @@ pub(super) fn put_updated(head: &mut Vec<u8>, answers: &[Updated]) {
 
 pub(super) fn read_updated(reader: &mut Reader) -> Result<Vec<Updated>> {
     read_list(reader, UPDATE_PARTS_MAX, 1, Updated::read)
-}
-
-impl Ballot {
-    pub(super) fn put(&self, out: &mut Vec<u8>) {
-        put_epoch(out, self.epoch);
-        self.shard.put(out);
-        self.term.put(out);
-        self.position.put(out);
-        out.put_u8(u8::from(self.trial));
-    }
-
-    pub(super) fn read(reader: &mut Reader) -> Result<Self> {
-        Ok(Self {
-            epoch: reader.epoch()?,
-            shard: ShardId::read(reader)?,
-            term: Term::read(reader)?,
-            position: Position::read(reader)?,
-            trial: reader.bool()?,
-        })
-    }
-}
-
-impl ReplicaState {
-    /// Decodes `replica_state as u8`.
-    ///
-    /// # Errors
-    /// `Corruption` for another number.
-    pub fn decode(byte: u8) -> Result<Self> {
-        let known = [Self::Whole, Self::Doubted, Self::Incomplete];
-        let found = known.into_iter().find(|replica_state| *replica_state as u8 == byte);
-        found.ok_or_else(|| Error::corrupt(format!("a replica has the unknown state {byte}")))
-    }
-}
-
-impl Vote {
-    pub(super) fn put(&self, out: &mut Vec<u8>) {
-        let flags = [
-            u8::from(self.granted),
-            u8::from(self.leads),
-            self.replica_state as u8,
-            u8::from(self.has_space),
-            u8::from(self.can_lead),
-        ];
-        out.put_slice(&flags);
-        self.promised.put(out);
-        self.position.put(out);
-    }
-
-    pub(super) fn read(reader: &mut Reader) -> Result<Self> {
-        Ok(Self {
-            granted: reader.bool()?,
-            leads: reader.bool()?,
-            replica_state: ReplicaState::decode(reader.u8()?)?,
-            has_space: reader.bool()?,
-            can_lead: reader.bool()?,
-            promised: Term::read(reader)?,
-            position: Position::read(reader)?,
-        })
-    }
 }

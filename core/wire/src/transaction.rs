@@ -1,8 +1,9 @@
 //! A transaction on keys of one shard, and its outcome.
 
 use bytes::{BufMut, Bytes};
+use xxhash_rust::xxh3::xxh3_64;
 
-use super::codec::{Reader, put_length, put_short_bytes};
+use super::codec::{Reader, flag, put_length, put_short_bytes, read_flags};
 use super::merkle::{put_count, read_list};
 use super::message::{EMPTY, Expiry, KEY_BYTES_MAX, VALUE_BYTES_MAX};
 use ringkeep_base::error::{Error, Result};
@@ -11,10 +12,16 @@ use ringkeep_base::ids::Time;
 /// Maximum number of steps in a transaction.
 pub const STEPS_MAX: usize = 1_024;
 
+/// Says that the token of a request id follows the flags.
+pub(super) const FLAG_TOKEN: u8 = 2;
+
 /// Identifies a client's request, so that retries are recognised. A client reuses a slot with the
 /// next number as soon as it has the answer.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Default, Debug)]
 pub struct RequestId {
+    /// The hash of the name of the client's token, or 0 without one. The first node that receives the request
+    /// sets it, so that no client can use the ids of another token.
+    pub token: u64,
     /// The client's random id.
     pub client: u64,
     /// The slot: one of the client's requests in flight.
@@ -135,6 +142,17 @@ pub enum Outcome {
 }
 
 impl RequestId {
+    /// This id for a client with this token. Requests without an id stay without one.
+    #[must_use]
+    pub fn with_token(self, name: Option<&str>) -> Self {
+        let plain = Self { token: 0, ..self };
+        match name {
+            Some(name) if plain != Self::default() => Self { token: xxh3_64(name.as_bytes()), ..self },
+            _ => plain,
+        }
+    }
+
+    /// Encodes everything except the token, which most requests lack.
     pub(super) fn put(self, out: &mut Vec<u8>) {
         out.put_u64_le(self.client);
         out.put_u32_le(self.slot);
@@ -142,7 +160,24 @@ impl RequestId {
     }
 
     pub(super) fn read(reader: &mut Reader) -> Result<Self> {
-        Ok(Self { client: reader.u64()?, slot: reader.u32()?, number: reader.u32()? })
+        Ok(Self { token: 0, client: reader.u64()?, slot: reader.u32()?, number: reader.u32()? })
+    }
+
+    /// Encodes a byte with these flags, then the token if there is one.
+    pub(super) fn put_token(self, flags: u8, out: &mut Vec<u8>) {
+        out.put_u8(flags | flag(self.token != 0, FLAG_TOKEN));
+        if self.token != 0 {
+            out.put_u64_le(self.token);
+        }
+    }
+
+    /// Decodes the output of `put_token`: the flags, of which only `known` ones may be set, and the token.
+    pub(super) fn read_token(reader: &mut Reader, known: u8) -> Result<(u8, u64)> {
+        let flags = read_flags(reader, known | FLAG_TOKEN)?;
+        match if flags & FLAG_TOKEN == 0 { None } else { Some(reader.u64()?) } {
+            Some(0) => Err(Error::corrupt("a request has the token 0")),
+            token => Ok((flags, token.unwrap_or(0))),
+        }
     }
 }
 

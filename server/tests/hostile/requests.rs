@@ -159,7 +159,15 @@ impl Generator {
 
     fn transact(&self, steps: Vec<Step>, sloppy: bool) -> Request {
         let (route, id) = (Route { sloppy, ..self.route("default") }, RequestId::default());
-        Request::Transact { route, id, again: false, seen: Default::default(), timeout_ms: 60_000, steps }
+        Request::Transact {
+            route,
+            id,
+            again: false,
+            forward: false,
+            seen: Default::default(),
+            timeout_ms: 60_000,
+            steps,
+        }
     }
 
     /// Aims a request from the vectors at the stored values, with the largest numbers.

@@ -28,6 +28,13 @@ pub enum Fault {
         /// The receiver.
         to: u32,
     },
+    /// Blocks the connections that one node opens to another. Those that the other one opens still work.
+    BlockDials {
+        /// The node that opens them.
+        from: u32,
+        /// The node that would accept them.
+        to: u32,
+    },
     /// Cuts all links of a node.
     Isolate {
         /// The node.

@@ -61,6 +61,7 @@ impl Cluster {
                 network.set_link(&host(*from), &host(*to), quality);
             }
             Fault::Cut { from, to } => network.cut(&host(*from), &host(*to)),
+            Fault::BlockDials { from, to } => network.block_dials(&host(*from), &host(*to)),
             Fault::Isolate { node } => {
                 others(*node).for_each(|other| network.cut_both(&host(*node), &host(other)));
             }

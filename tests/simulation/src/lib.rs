@@ -14,6 +14,7 @@ pub mod faults;
 mod founding;
 mod harm;
 pub mod history;
+pub mod liveness;
 pub mod observed;
 mod operator;
 mod plan;

@@ -23,6 +23,7 @@ use crate::client::Recorder;
 use crate::clock::Stopwatch;
 use crate::cluster::{ClientHost, Cluster, Plan};
 use crate::faults::{Extent, Jump, Timed, schedule};
+use crate::liveness::votes_return;
 use crate::run::settle;
 
 const BUCKET: &str = "strong";
@@ -123,6 +124,7 @@ async fn simulate(world: &World, faults: &[Timed]) -> Report {
         disturb(plan, env, cluster, &book, faults).await;
         book.recorder.note("heal");
         violations.extend(settle(world).await);
+        violations.extend(votes_return(world).await);
         let host = cluster.inside(0);
         for group in 0..count {
             // This final read shows whether unanswered writes took effect.

@@ -56,6 +56,9 @@ define_settings! {
         /// Maximum number of bytes in flight to another node. Beyond it, requests fail as `Overloaded`. A
         /// higher limit costs memory while a node is slow.
         peer_bytes_in_flight: u64 = 64 << 20, 1 << 20..=1 << 40;
+        /// Maximum memory for the outcomes of recent writes, by which a node recognises repeated ones. Each
+        /// takes about 160 bytes. Beyond it, the token with the most outcomes loses its oldest ones early.
+        outcome_bytes: u64 = 8 << 20, 1 << 20..=1 << 30;
         /// Maximum size of a message between nodes. Checked before memory is allocated for it.
         frame_bytes: u32 = 16 << 20, 1 << 20..=16 << 20;
         /// Maximum number of connections that a node accepts. Each needs a file descriptor and some memory.

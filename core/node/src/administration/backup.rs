@@ -60,7 +60,7 @@ impl Node {
     /// - `InvalidArgument` if this cluster holds data, if a partition is missing, or if the backups are from
     ///   several clusters or from this one.
     /// - `ClockSkew` if the clock of a backup is not safely behind this node's clock.
-    /// - `QuorumUnavailable` if an owner is unreachable. Create a new cluster before you try again.
+    /// - `QuorumUnavailable` if an owner is unreachable. Repeat the restore with the same backups.
     pub async fn restore(&self, directories: &[PathBuf], on_progress: OnProgress<'_>) -> Result<Restored> {
         let action = Some(format!("restore {directories:?}"));
         let doing = restore::restore(&self.core, directories, on_progress);

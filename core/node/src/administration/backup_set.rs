@@ -3,6 +3,8 @@
 use std::collections::BTreeSet;
 use std::path::PathBuf;
 
+use xxhash_rust::xxh3::xxh3_64;
+
 use ringkeep_base::error::{Error, Result};
 use ringkeep_base::ids::{NodeNumber, PartitionId};
 use ringkeep_ring::{BucketSettings, Topology};
@@ -38,6 +40,14 @@ fn owners(
     let owners = there.present(partition, bucket);
     let had = |backup: &&Backup| owners.contains(&backup.node()) && backup.has(partition, bucket);
     (owners.len(), backups.iter().filter(had).count())
+}
+
+/// Identifies a set of backups, whatever their order and directories.
+pub(super) fn fingerprint(backups: &[Backup]) -> u64 {
+    let one = |Backup { manifest, .. }: &Backup| {
+        xxh3_64(format!("{} {} {}", manifest.cluster, manifest.node, manifest.clock).as_bytes())
+    };
+    backups.iter().map(one).fold(0, u64::wrapping_add)
 }
 
 /// Checks that the backups form a complete set that can be loaded into this cluster.

@@ -10,7 +10,7 @@ use bytes::Bytes;
 use futures_util::future::{join_all, try_join_all};
 
 use super::backup::{OnProgress, Restored, verify_backup};
-use super::backup_set::{Backup, check_buckets, check_set, notes};
+use super::backup_set::{Backup, check_buckets, check_set, fingerprint, notes};
 use super::restore_strong::load_strong;
 use crate::NodeCore;
 use crate::lifecycle::Serving;
@@ -59,12 +59,17 @@ pub(super) async fn restore(
     check_set(&backups, &newest.topology, &here)?;
     check_buckets(&newest.topology, &here)?;
     check_clock_of(core, &backups)?;
-    check_empty(core, &here).await?;
+    // An interrupted restore may be repeated: loading a key twice does no harm.
+    let restoring = Some(fingerprint(&backups));
+    if here.restoring != restoring {
+        check_empty(core, &here).await?;
+    }
     // Open all backups before anything is created here. Unreadable data or a full disk then
     // fails the restore early.
     let opened = backups.iter().map(|backup| open_backup(core, backup)).collect::<Result<Vec<_>>>()?;
     let notes = notes(&backups, &newest.topology, core.settings.limits.record_age_ms);
     let mut restored = Restored { notes, ..Restored::default() };
+    core.agreement.propose(&Change::Restoring(restoring), core.env.deadline(core.settings.timeout())).await?;
     let buckets = make_buckets(core, &newest.topology, &mut restored).await?;
     let deadline = core.env.deadline(core.settings.timeout());
     if !core.topology.sealed() {
@@ -77,6 +82,7 @@ pub(super) async fn restore(
     let engine = &core.engine;
     let barrier = engine.apply(Batch::new())?;
     engine.synced(barrier).await?;
+    core.agreement.propose(&Change::Restoring(None), core.env.deadline(core.settings.timeout())).await?;
     Ok(restored)
 }
 
@@ -115,9 +121,12 @@ async fn check_empty(core: &Arc<NodeCore>, here: &Topology) -> Result<()> {
             Kind::Eventual => core.serving()?.coordinator.scan(&request).await?,
         };
         if let Some((key, _)) = page.items.first() {
+            let remedy = match here.restoring {
+                Some(_) => "Repeat the unfinished restore with the same backups",
+                None => "Use import to add data to this one",
+            };
             let text = format!(
-                "bucket {:?} already has data (key {key:?}): restore needs a new cluster. Use import to \
-                add data to this one",
+                "bucket {:?} already has data (key {key:?}): restore needs a new cluster. {remedy}",
                 bucket_settings.name
             );
             return Err(Error::invalid(text));

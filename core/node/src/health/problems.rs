@@ -39,6 +39,8 @@ pub(crate) enum ProblemKind {
     ReplicasMissing,
     /// Some partitions lost all replicas when members were removed.
     DataLost,
+    /// A restore runs or was interrupted, so keys may be missing.
+    RestoreUnfinished,
     /// The process is close to its limit of file descriptors.
     DescriptorsLow,
     /// The certificate expires soon.
@@ -51,13 +53,14 @@ pub(crate) enum ProblemKind {
 
 impl ProblemKind {
     /// All kinds.
-    pub(super) const ALL: [Self; 10] = [
+    pub(super) const ALL: [Self; 11] = [
         Self::DiskFull,
         Self::DiskFailing,
         Self::DiskHanging,
         Self::ClockWrong,
         Self::ReplicasMissing,
         Self::DataLost,
+        Self::RestoreUnfinished,
         Self::DescriptorsLow,
         Self::CertificateExpires,
         Self::DiskDamaged,
@@ -73,6 +76,7 @@ impl ProblemKind {
             Self::ClockWrong => "clock_wrong",
             Self::ReplicasMissing => "replicas_missing",
             Self::DataLost => "data_lost",
+            Self::RestoreUnfinished => "restore_unfinished",
             Self::DescriptorsLow => "descriptors_low",
             Self::CertificateExpires => "certificate_expires",
             Self::DiskDamaged => "disk_damaged",
@@ -87,7 +91,7 @@ impl ProblemKind {
 
     /// Whether it is a problem of the whole cluster. Each member detects it, so none reports it for others.
     pub(super) fn is_common(self) -> bool {
-        matches!(self, Self::ReplicasMissing | Self::DataLost)
+        matches!(self, Self::ReplicasMissing | Self::DataLost | Self::RestoreUnfinished)
     }
 }
 
@@ -146,22 +150,7 @@ impl ProblemMonitor {
             found.insert(ProblemKind::ClockWrong, text);
         }
         if let Some(topology) = self.topology.current() {
-            let recovering = self.serving.get().map_or(0, |serving| serving.recovering().len());
-            let short = partitions_short(&topology).max(recovering);
-            if short > 0 {
-                let text = format!(
-                    "{short} partitions lack a complete replica: do not stop a node until they are repaired"
-                );
-                found.insert(ProblemKind::ReplicasMissing, text);
-            }
-            if !topology.lost.is_empty() {
-                let text = format!(
-                    "{} partitions lost all replicas when members were removed: import the lost data if you \
-                    have an export of it, then run \"ringkeep repair\"",
-                    topology.lost.len()
-                );
-                found.insert(ProblemKind::DataLost, text);
-            }
+            self.add_common(&topology, &mut found);
         }
         if self.peers.pool().lacks_descriptors() {
             let text = "the process has few file descriptors left and refuses connections: raise its limit (ulimit -n)";
@@ -186,6 +175,36 @@ impl ProblemMonitor {
             found.insert(ProblemKind::TwoClusters, text);
         }
         found
+    }
+
+    /// Adds the problems of the whole cluster.
+    fn add_common(&self, topology: &Topology, found: &mut Problems) {
+        let mut recovering = self.serving.get().map(Serving::recovering).unwrap_or_default();
+        let down = self.peers.down();
+        self.topology.with_members(|members| {
+            let others = members.states().filter(|state| !down.contains(&state.number));
+            recovering.extend(others.flat_map(|state| &state.recovering));
+        });
+        let short = partitions_short(topology).max(recovering.len());
+        if short > 0 {
+            let text = format!(
+                "{short} partitions lack a complete replica: do not stop a node until they are repaired"
+            );
+            found.insert(ProblemKind::ReplicasMissing, text);
+        }
+        if !topology.lost.is_empty() {
+            let text = format!(
+                "{} partitions lost all replicas when members were removed: import the lost data if you \
+                have an export of it, then run \"ringkeep repair\"",
+                topology.lost.len()
+            );
+            found.insert(ProblemKind::DataLost, text);
+        }
+        if topology.restoring.is_some() {
+            let text = "a restore has not finished, so keys may be missing: wait for it. If it was \
+                interrupted, run \"ringkeep restore\" again with the same backups";
+            found.insert(ProblemKind::RestoreUnfinished, text.to_owned());
+        }
     }
 
     /// Records that a node of another cluster answered at a member's address.

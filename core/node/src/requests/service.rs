@@ -41,8 +41,11 @@ impl Handler for Service {
         if let Request::Write { .. } = request {
             return core.take_write(request, &peer, span);
         }
-        if let Request::Transact { .. } = request {
+        if let Request::Transact { id, .. } = &mut request {
             let from_member = peer.hello().role != Role::Client;
+            if !from_member {
+                *id = id.with_token(peer.token_name());
+            }
             let answer = async move {
                 core.answer_transaction(&request, from_member).await.unwrap_or_else(Response::Failed)
             };
@@ -117,7 +120,7 @@ pub(super) fn closed() -> Error {
 }
 
 impl NodeCore {
-    async fn answer(self: &Arc<Self>, request: Request, peer: &Connection) -> Result<Response> {
+    async fn answer(self: &Arc<Self>, request: Request, peer: &Arc<Connection>) -> Result<Response> {
         // A node that connected before it joined keeps the role of a joining node on that connection.
         let (hello, from_member) = (peer.hello(), peer.hello().role != Role::Client);
         if self.gate.is_closed() {

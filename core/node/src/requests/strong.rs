@@ -59,7 +59,8 @@ impl NodeCore {
                 Ok(self.transact_here(&message, &deadline).await.unwrap_or_else(Response::Failed))
             })
         };
-        self.router.transact(request, Some(&LocalReplica { number, answer: &answer })).await
+        let now = self.clock.trusted(replica.now());
+        self.router.transact(request, Some(&LocalReplica { number, now, answer: &answer })).await
     }
 
     /// The shard of a transaction, if only this node owns it. `None` for writes that wait for the disk: they
@@ -172,7 +173,7 @@ impl NodeCore {
     pub(crate) async fn answer_strong(
         self: &Arc<Self>,
         request: Request,
-        peer: &Connection,
+        peer: &Arc<Connection>,
     ) -> Result<Response> {
         let hello = peer.hello();
         let from_member = hello.role != Role::Client;
@@ -185,6 +186,10 @@ impl NodeCore {
             Request::Ballot(ballot) => {
                 self.topology.catch_up_or_refuse(ballot.epoch).await?;
                 self.handshakes.check_sender(from_member, self.handshakes.speaker(hello))?;
+                if let Some(sender) = self.handshakes.speaker(hello) {
+                    // If only this node has the latest batches, it must lead even if it cannot open connections.
+                    self.peers.note_inbound(sender, peer);
+                }
                 let mut vote = Box::pin(self.serving()?.strong.vote(&ballot)).await?;
                 if self.clock.check().is_err() {
                     // This node refuses transactions, so another owner has to lead.
@@ -212,19 +217,29 @@ impl NodeCore {
         from_member: bool,
     ) -> Result<Response> {
         let _guard = self.gate.enter()?;
-        let Request::Transact { route, timeout_ms, steps, .. } = request else {
+        let Request::Transact { route, forward, timeout_ms, steps, .. } = request else {
             return Err(Error::invalid("not a transaction"));
         };
         let deadline = self.limit(*timeout_ms);
         // The bucket may have been created a moment ago.
         self.topology.catch_up_or_refuse(route.epoch).await?;
-        if from_member {
+        if route.sloppy && steps.is_empty() {
+            // A client asks for the time.
+            let replica = &self.serving()?.replica;
+            let (outcome, now) = (Outcome::Done { version: None, results: Vec::new() }, replica.now());
+            return Ok(Response::Transacted {
+                outcome,
+                leader: replica.number(),
+                now: self.clock.trusted(now),
+            });
+        }
+        if from_member && !forward {
             return account::attempt(deadline, || self.transact_here(request, &deadline)).await;
         }
         let shard = ShardId { partition: route.partition, bucket: route.bucket };
         let ended = account::attempt(deadline, || self.lead_or_forward(request, shard, deadline)).await;
-        if steps.is_empty() {
-            // An empty transaction only finds the leader, so it is not measured.
+        if steps.is_empty() || from_member {
+            // An empty transaction only finds the leader, and a member measures its own requests.
             return ended;
         }
         let served =

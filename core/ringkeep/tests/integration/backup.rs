@@ -70,12 +70,20 @@ async fn back_up(cluster: &Cluster, size: usize, to: &Path) -> Vec<PathBuf> {
     directories
 }
 
-/// Restores backups. Retries until the clock is safely ahead of theirs.
 async fn restore(node: &Node, backups: &[PathBuf]) -> Result<Restored> {
+    restore_with(node, backups, QUIET).await
+}
+
+/// Restores backups. Retries until the clock is safely ahead of theirs.
+async fn restore_with(
+    node: &Node,
+    backups: &[PathBuf],
+    on_progress: &(dyn Fn(u64, u64) + Send + Sync),
+) -> Result<Restored> {
     let env = Env::system(tokio::runtime::Handle::current())?;
     let deadline = env.deadline(crate::PATIENCE);
     loop {
-        match node.restore(backups, QUIET).await {
+        match node.restore(backups, on_progress).await {
             Err(error) if error.kind() == ErrorKind::ClockSkew && !deadline.passed() => {
                 env.sleep(Duration::from_millis(20)).await;
             }
@@ -115,6 +123,42 @@ async fn a_cluster_of_three_comes_back_as_one_of_two_with_new_actors() {
     // The cluster has data now, so another restore is rejected.
     let refused = restore(&node, &backups).await.unwrap_err();
     assert!(refused.message().contains("already has data"), "{refused}");
+    new.close().await.unwrap();
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn an_interrupted_restore_is_reported_and_can_be_repeated() {
+    let directory = tempfile::tempdir().unwrap();
+    let old = cluster(1, &directory.path().join("old")).await;
+    fill(&old).await;
+    let before = contents(&old.node(0).unwrap(), "default").await;
+    let other = back_up(&old, 1, &directory.path().join("old")).await;
+    old.node(0).unwrap().default_bucket().delete("key:0").await.unwrap();
+    let backups = back_up(&old, 1, directory.path()).await;
+    old.close().await.unwrap();
+
+    let new = cluster(2, &directory.path().join("new")).await;
+    let (node, loaded) = (new.node(1).unwrap(), tokio::sync::Notify::new());
+    let on_progress = |_, _| loaded.notify_one();
+    tokio::select! {
+        biased;
+        () = loaded.notified() => {}
+        ended = restore_with(&node, &backups, &on_progress) => panic!("{ended:?}"),
+    }
+    new.kill(1).await.unwrap();
+    new.restart(1).await.unwrap();
+    new.settle(crate::PATIENCE).await.unwrap();
+    let node = new.node(1).unwrap();
+    let is_reported = async || {
+        let status = node.status().await.unwrap();
+        status.health != "healthy"
+            && status.notes.iter().any(|note| note.contains("restore has not finished"))
+    };
+    assert!(is_reported().await && contents(&node, "default").await.len() < before.len());
+    let refused = restore(&node, &other).await.unwrap_err();
+    assert!(refused.message().contains("with the same backups"), "{refused}");
+    restore(&node, &backups).await.unwrap();
+    assert!(!is_reported().await && contents(&node, "default").await == before);
     new.close().await.unwrap();
 }
 

@@ -30,7 +30,7 @@ fn route(node: &Node, bucket: &str) -> Route {
 
 fn transact(route: Route, step: Step) -> Request {
     let (id, steps) = (RequestId::default(), vec![step]);
-    Request::Transact { route, id, again: false, seen: Time(0), timeout_ms: 600_000, steps }
+    Request::Transact { route, id, again: false, forward: false, seen: Time(0), timeout_ms: 600_000, steps }
 }
 
 #[tokio::test]

@@ -325,6 +325,37 @@ async fn a_token_replaces_a_certificate_and_can_be_limited_to_buckets() {
     node.close(None).await.unwrap();
 }
 
+#[tokio::test(flavor = "multi_thread")]
+async fn a_token_cannot_use_the_request_ids_of_another() {
+    use ringkeep_client::{Origin, TransactRequest};
+    use ringkeep_wire::strong::{RequestId, Step};
+    let authority = Authority::new();
+    let tokens = authority.directory.path().join("tokens.toml");
+    fs::write(&tokens, entry("shop", "writer", "") + &entry("other", "writer", "")).unwrap();
+    let node =
+        member(&TlsSettings { tokens: Some(tokens), ..authority.sign("node", MEMBER, 2200) }, None).await;
+    node.create_bucket(BucketSettings::named("jobs", Replicas::Count(1))).await.unwrap();
+    let bucket = node.topology().unwrap().bucket_named("jobs").unwrap().id;
+    let add = async |token, number, again| {
+        let open = TlsSettings { ca: Some(authority.ca()), ..TlsSettings::default() };
+        let client = connect(&node, open, Some(token)).await.unwrap();
+        // The client claims the token of the other one, too.
+        let id = RequestId { token: 0, client: 77, slot: 0, number }.with_token(Some("shop"));
+        let origin = Some(Origin { id, again, seen: ringkeep_base::ids::Time(0) });
+        let steps = vec![Step::Add { key: "n".into(), expires: ringkeep_wire::Expiry::Never, by: 1 }];
+        let new = TransactRequest::new(bucket, steps, env().deadline(PATIENCE), env().trace());
+        Arc::clone(client.store().backend()).transact(TransactRequest { origin, ..new }).await
+    };
+    add("shop", 1, false).await.unwrap();
+    let refused = add("other", 1, true).await.unwrap_err();
+    assert!(refused.message().contains("another token"), "{refused}");
+    for (token, again) in [("other", false), ("shop", false), ("shop", true)] {
+        add(token, 2, again).await.unwrap();
+    }
+    assert_eq!(node.bucket("jobs").get("n").await.unwrap().as_deref(), Some(&b"3"[..]));
+    node.close(None).await.unwrap();
+}
+
 async fn ask_for_status(connection: &Connection) -> Result<Response> {
     let status = Request::Control(control::encode(Kind::Status(proto::Status {})));
     connection.call(&status, env().deadline(PATIENCE)).await.and_then(Response::into_result)

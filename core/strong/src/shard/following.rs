@@ -68,7 +68,9 @@ impl State {
         put_update(id, generation, first, update, &mut batch);
         let frees = update.records.iter().all(|(_, record)| record.is_none());
         let lsn = engine.apply(if frees { batch.freeing_space() } else { batch })?;
-        self.backlog.truncate(update.since);
+        for taken in self.backlog.truncate(update.since) {
+            self.outcomes.take_back(&taken, &self.backlog);
+        }
         self.extended(update, lsn);
         Ok(())
     }
@@ -86,6 +88,7 @@ impl State {
             && update.term == self.notes.promised
             && position != Position::default()
             && update.since == position
+            && update.committed <= self.committed
             && if update.batches.is_empty() { confirms } else { extends }
     }
 
@@ -99,7 +102,10 @@ impl State {
         self.written = Some(lsn);
         // The next leader sweeps the shard to find out when these values expire.
         self.due_ms = 0;
-        update.batches.iter().for_each(|info| self.backlog.push(info.clone()));
+        for info in &update.batches {
+            self.outcomes.note(info);
+            self.backlog.push(info.clone());
+        }
         self.backlog.trim(None);
     }
 
@@ -131,7 +137,8 @@ impl State {
         put_update(id, copying.generation, copying.backlog.next(), update, &mut batch);
         self.written = Some(engine.apply(batch)?);
         update.batches.iter().for_each(|info| copying.backlog.push(info.clone()));
-        copying.backlog.trim(None);
+        // The replica gets its outcomes from these batches.
+        copying.backlog.trim(Some((Position::default(), backlog::KEPT)));
         copying.to = to.cloned();
         Ok(Updated::Done)
     }

@@ -32,6 +32,7 @@ impl From<&Topology> for proto::Topology {
             next_bucket: topology.next_bucket,
             sealed: topology.sealed,
             lost: topology.lost.iter().map(|partition| partition.0.into()).collect(),
+            restoring: topology.restoring,
             moved: topology.moved,
             version: version_code(topology.version),
             rebuilt_from: (topology.rebuilt_from != Epoch::default()).then(|| topology.rebuilt_from.into()),
@@ -118,6 +119,7 @@ impl TryFrom<proto::Topology> for Topology {
                 .filter_map(|number| u16::try_from(number).ok())
                 .map(PartitionId)
                 .collect(),
+            restoring: message.restoring,
             moved: message.moved,
             version: version_of(message.version)?,
         };

@@ -22,6 +22,8 @@ struct Pipe {
     net: Arc<Net>,
     from: String,
     to: String,
+    /// Whether the sender has opened the connection.
+    dialed: bool,
     state: Mutex<Flow>,
     wake: Notify,
 }
@@ -38,12 +40,12 @@ struct Flow {
 
 /// Creates both ends of a connection, first that of the dialing host.
 pub(super) fn duplexes(net: &Arc<Net>, dialer: &str, listener: &str) -> (Duplex, Duplex) {
-    let there = pipe(net, dialer, listener);
-    let back = pipe(net, listener, dialer);
+    let there = pipe(net, dialer, listener, true);
+    let back = pipe(net, listener, dialer, false);
     (duplex(&there, &back), duplex(&back, &there))
 }
 
-fn pipe(net: &Arc<Net>, from: &str, to: &str) -> Arc<Pipe> {
+fn pipe(net: &Arc<Net>, from: &str, to: &str, dialed: bool) -> Arc<Pipe> {
     let flow = Flow {
         queue: BTreeMap::new(),
         sequence: 0,
@@ -53,7 +55,7 @@ fn pipe(net: &Arc<Net>, from: &str, to: &str) -> Arc<Pipe> {
         receiver_gone: false,
     };
     let (from, to) = (from.to_owned(), to.to_owned());
-    Arc::new(Pipe { net: Arc::clone(net), from, to, state: Mutex::new(flow), wake: Notify::new() })
+    Arc::new(Pipe { net: Arc::clone(net), from, to, dialed, state: Mutex::new(flow), wake: Notify::new() })
 }
 
 fn duplex(out: &Arc<Pipe>, into: &Arc<Pipe>) -> Duplex {
@@ -68,7 +70,9 @@ fn duplex(out: &Arc<Pipe>, into: &Arc<Pipe>) -> Duplex {
 impl Pipe {
     /// Queues a frame, or the end of the stream. Returns false if it is lost.
     fn put(&self, flow: &mut Flow, item: Option<Frame>) -> bool {
-        let Fate::Arrives { after, reorder } = self.net.fate(&self.from, &self.to) else { return false };
+        let Fate::Arrives { after, reorder } = self.net.fate(&self.from, &self.to, self.dialed) else {
+            return false;
+        };
         let mut at = self.net.env.now() + after;
         if !reorder || item.is_none() {
             at = at.max(flow.latest);

@@ -23,6 +23,8 @@ const FLAG_BUCKET: u8 = 8;
 const FLAG_SLOPPY: u8 = 16;
 const FLAG_CONFIRMED: u8 = 1;
 const FLAG_ORDER: u8 = 2;
+const FLAG_AGAIN: u8 = 1;
+const FLAG_FORWARD: u8 = 4;
 const FLAG_COUNTS: u8 = 32;
 
 impl Request {
@@ -57,10 +59,10 @@ impl Request {
             }
             Self::Ingest(ingest) => ingest.put(version, head),
             Self::Control(bytes) => return bytes,
-            Self::Transact { route, id, again, seen, timeout_ms, steps } => {
+            Self::Transact { route, id, again, forward, seen, timeout_ms, steps } => {
                 route.put(version, head);
                 id.put(head);
-                head.put_u8(u8::from(*again));
+                id.put_token(flag(*again, FLAG_AGAIN) | flag(*forward, FLAG_FORWARD), head);
                 head.put_u64_le(seen.0);
                 head.put_u32_le(*timeout_ms);
                 return put_steps(head, steps);
@@ -211,14 +213,7 @@ impl Request {
             Kind::Ship => Self::Ship(Shipment { raw_bytes: reader.u32()?, packed: reader.rest(usize::MAX)? }),
             Kind::Ingest => Self::Ingest(Ingest::read(version, &mut reader)?),
             Kind::ControlRequest => Self::Control(reader.rest(usize::MAX)?),
-            Kind::Transact => Self::Transact {
-                route: Route::read(version, &mut reader)?,
-                id: RequestId::read(&mut reader)?,
-                again: reader.bool()?,
-                seen: reader.time()?,
-                timeout_ms: reader.u32()?,
-                steps: read_steps(&mut reader)?,
-            },
+            Kind::Transact => read_transact(version, &mut reader)?,
             Kind::Replicate => {
                 Self::Replicate { epoch: reader.epoch()?, updates: read_updates(&mut reader)? }
             }
@@ -300,4 +295,18 @@ impl Request {
             prefix: reader.short_bytes(KEY_BYTES_MAX)?,
         })
     }
+}
+
+fn read_transact(version: u8, reader: &mut Reader) -> Result<Request> {
+    let (route, id) = (Route::read(version, reader)?, RequestId::read(reader)?);
+    let (flags, token) = RequestId::read_token(reader, FLAG_AGAIN | FLAG_FORWARD)?;
+    Ok(Request::Transact {
+        route,
+        id: RequestId { token, ..id },
+        again: flags & FLAG_AGAIN != 0,
+        forward: flags & FLAG_FORWARD != 0,
+        seen: reader.time()?,
+        timeout_ms: reader.u32()?,
+        steps: read_steps(reader)?,
+    })
 }

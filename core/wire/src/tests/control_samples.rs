@@ -136,6 +136,7 @@ pub(super) fn topology() -> proto::Topology {
         relocating: Vec::new(),
         departed: vec![0x0123_4567_89ab_cdef],
         lost: vec![3, 7],
+        restoring: None,
         moved: true,
         version: 2,
         rebuilt_from: Some(EARLIER),
@@ -184,6 +185,9 @@ fn topologies() -> Vec<(&'static str, Kind)> {
     let relocating = vec![proto::Relocating { number: 3, location: "aws/eu/c".to_owned() }];
     let relocated = topology.clone().map(|topology| proto::Topology { relocating, ..topology });
     let relocating = proto::TopologyReply { epoch, topology: relocated, peers: peers() };
+    let restored =
+        topology.clone().map(|topology| proto::Topology { restoring: Some(0x1122_3344), ..topology });
+    let restoring = proto::TopologyReply { epoch, topology: restored, peers: peers() };
     let joined = proto::JoinReply { number: 5, topology: topology.clone(), peers: peers() };
     vec![
         (
@@ -201,6 +205,7 @@ fn topologies() -> Vec<(&'static str, Kind)> {
         ("join", Kind::Join(join)),
         ("join_reply", Kind::JoinReply(joined)),
         ("topology_reply: relocating", Kind::TopologyReply(relocating)),
+        ("topology_reply: restoring", Kind::TopologyReply(restoring)),
     ]
 }
 

@@ -14,7 +14,7 @@ use ringkeep_base::ids::{BucketId, Epoch, NodeNumber, PartitionId, Time};
 
 const SHARD: ShardId = ShardId { partition: PartitionId(258), bucket: BucketId(7) };
 const TERM: Term = Term { epoch: Epoch { era: 1, number: 515 }, round: 3, leader: NodeNumber(2) };
-const ID: RequestId = RequestId { client: 0x0102_0304_0506_0708, slot: 9, number: 10 };
+const ID: RequestId = RequestId { token: 11, client: 0x0102_0304_0506_0708, slot: 9, number: 10 };
 
 fn bytes(text: &'static str) -> Bytes {
     Bytes::from_static(text.as_bytes())
@@ -47,13 +47,15 @@ fn batch(version: u64) -> BatchInfo {
 fn update(since: Position, scope: Scope) -> Update {
     let records = vec![(bytes("user:1"), Some(bytes("record"))), (bytes("user:2"), None)];
     let (batches, latest) = (vec![batch(78)], scope == Scope::Whole);
-    Update { shard: SHARD, term: TERM, since, version: Time(78), latest, scope, batches, records }
+    let (version, committed) = (Time(78), Time(76));
+    Update { shard: SHARD, term: TERM, since, version, latest, committed, scope, batches, records }
 }
 
 /// Returns one request of every kind.
 pub(super) fn requests(route: Route) -> Vec<(&'static str, Request)> {
+    let (again, forward, seen) = (true, true, Time(77));
     let transact =
-        Request::Transact { route, id: ID, again: true, seen: Time(77), timeout_ms: 5_000, steps: steps() };
+        Request::Transact { route, id: ID, again, forward, seen, timeout_ms: 5_000, steps: steps() };
     let copy = Scope::Copy { from: bytes("user:0"), to: Some(bytes("user:9")) };
     let last = Scope::Copy { from: bytes("user:9"), to: None };
     let updates = vec![update(at(77), Scope::Whole), update(Position::default(), copy), update(at(77), last)];
@@ -97,6 +99,7 @@ pub(super) fn responses() -> Vec<(&'static str, Response)> {
         replica_state: ReplicaState::Doubted,
         has_space: true,
         can_lead: true,
+        reaches_majority: true,
         promised: TERM,
         position: at(77),
     };
@@ -118,8 +121,8 @@ pub(super) fn any_request(route: Route, seed: u64) -> Request {
     let mut requests: Vec<_> = requests(route).into_iter().map(|(_, request)| request).collect();
     let mut request = requests.swap_remove(random.random_range(0..requests.len()));
     match &mut request {
-        Request::Transact { steps, again, .. } => {
-            *again = random.random();
+        Request::Transact { steps, id, again, forward, .. } => {
+            (*again, *forward, id.token) = (random.random(), random.random(), random.random_range(0..2));
             shuffle(steps, &mut random);
             for step in steps.iter_mut() {
                 if let Step::Put { value, .. } | Step::Append { value, .. } = step {

@@ -13,6 +13,7 @@ pub(super) fn faults(seed: u64, extent: Extent) -> Vec<Timed> {
         relocations(seed, extent),
         failing_disks(seed, extent),
         power_failures(seed, extent),
+        blocked_dials(seed, extent),
     ]
     .concat()
 }
@@ -83,4 +84,18 @@ fn relocations(seed: u64, extent: Extent) -> Vec<Timed> {
         Timed { at_ms: below(extent.duration_ms), fault: Fault::Relocate { node, region } }
     };
     (0..count).map(|_| one()).collect()
+}
+
+/// For every third seed, a few nodes cannot open connections until the next `Heal`, but still accept them.
+fn blocked_dials(seed: u64, extent: Extent) -> Vec<Timed> {
+    let mut random = SmallRng::seed_from_u64(seed ^ 0x0b10_c4ed_0000_d1a1);
+    let mut below = |bound: u64| random.next_u64() % bound.max(1);
+    let mut faults = Vec::new();
+    for _ in 0..if seed.is_multiple_of(3) { 4 } else { 0 } {
+        let (at_ms, from) =
+            (below(extent.duration_ms), u32::try_from(below(extent.nodes.into())).unwrap_or(0));
+        let others = (0..extent.nodes).filter(|to| *to != from);
+        faults.extend(others.map(|to| Timed { at_ms, fault: Fault::BlockDials { from, to } }));
+    }
+    faults
 }

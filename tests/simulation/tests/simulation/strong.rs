@@ -372,6 +372,8 @@ fn a_counter_counts_each_call_once_although_answers_are_lost() {
         let jobs = create(&client, "jobs", 3).await;
         let mut carried_out = 0;
         for sum in 1..=9_u32 {
+            // A client sends no write before it has had an answer.
+            jobs.get("n").await.unwrap();
             cluster.numbers().for_each(|machine| cluster.network().cut(&format!("m{machine}"), "c7"));
             let error = jobs.incr("n", 1).timeout(Duration::from_secs(1)).await.unwrap_err();
             cluster.apply(&Fault::Heal);

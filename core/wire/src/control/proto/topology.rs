@@ -74,6 +74,9 @@ pub struct Topology {
     /// Partitions that lost all owners, and with them their data.
     #[prost(uint32, repeated, tag = "31")]
     pub lost: Vec<u32>,
+    /// Identifies the backups of a restore that has begun but not ended.
+    #[prost(fixed64, optional, tag = "32")]
+    pub restoring: Option<u64>,
     /// The version in use, which every member supports. 0 means 1.
     #[prost(uint32, tag = "30")]
     pub version: u32,

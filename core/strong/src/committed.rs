@@ -1,0 +1,104 @@
+//! Tells replicas which of their batches are committed, as Raft's commit index does. A read with
+//! `consistency="one"` needs this, because a later leader may take back the other batches.
+//!
+//! The leader announces its committed version a few times a second while the shard changes. Replicas store it,
+//! but never wait for the disk: with an older version, they only answer fewer reads.
+
+use std::collections::BTreeSet;
+use std::sync::Arc;
+use std::time::Duration;
+
+use bytes::Bytes;
+use parking_lot::Mutex;
+use tokio::sync::Notify;
+
+use super::Strong;
+use super::keys;
+use super::leading::Leading;
+use super::shard::State;
+use ringkeep_base::error::Result;
+use ringkeep_base::ids::Time;
+use ringkeep_base::planted::{self, Bug};
+use ringkeep_storage::{Batch, Engine};
+use ringkeep_wire::strong::{BatchInfo, FoundValue, ShardId, Step};
+
+/// How often a leader announces commits. All its shards share one message to each follower.
+const INTERVAL: Duration = Duration::from_millis(200);
+
+/// The shards whose leader has written batches since its last announcement.
+#[derive(Debug, Default)]
+pub(crate) struct Unannounced {
+    shards: Mutex<BTreeSet<ShardId>>,
+    added: Notify,
+}
+
+impl Unannounced {
+    pub(crate) fn add(&self, id: ShardId, leading: &mut Leading) {
+        if !leading.followers().is_empty() && !std::mem::replace(&mut leading.is_unannounced, true) {
+            self.shards.lock().insert(id);
+            self.added.notify_one();
+        }
+    }
+}
+
+impl Strong {
+    /// Announces commits for as long as the node runs.
+    pub(crate) async fn announce_commits(self: Arc<Self>) {
+        loop {
+            self.unannounced.added.notified().await;
+            self.deps.env.sleep(INTERVAL).await;
+            let ids = std::mem::take(&mut *self.unannounced.shards.lock());
+            for id in ids {
+                let Some(shard) = self.shards.read().get(&id).cloned() else { continue };
+                let mut guard = shard.state.lock();
+                let state = &mut *guard;
+                let Some(committed) = state.leading.as_ref().map(Leading::committed) else { continue };
+                state.commit(id, committed, self.engine());
+                let Some(leading) = &mut state.leading else { continue };
+                (leading.announced, leading.is_unannounced) = (committed, false);
+                self.notify(&shard, leading);
+                if committed < state.backlog.position().version {
+                    self.unannounced.add(id, leading);
+                }
+            }
+        }
+    }
+}
+
+impl State {
+    /// Records that the batches of this replica up to a version are committed.
+    pub(crate) fn commit(&mut self, id: ShardId, version: Time, engine: &dyn Engine) {
+        if version > self.committed {
+            self.committed = version;
+            let mut batch = Batch::new();
+            batch.put(
+                keys::committed(id, self.notes.generation),
+                Bytes::from(version.0.to_le_bytes().to_vec()),
+            );
+            // A full disk must not stop the update that brought the version.
+            let _stored = engine.apply(batch.buffered());
+        }
+    }
+
+    /// Whether no later leader can take back what these reads have found.
+    pub(crate) fn is_committed(&self, steps: &[Step], found: &[Option<FoundValue>]) -> bool {
+        let committed = self.committed.max(self.leading.as_ref().map_or(Time(0), Leading::committed));
+        if committed >= self.backlog.position().version || planted::is(Bug::StaleReadsUncommitted) {
+            return true;
+        }
+        // An absent key has no version. A batch that has left the backlog may have deleted it.
+        let knows_all = self.backlog.base().version <= committed;
+        let keys: BTreeSet<&[u8]> = steps.iter().map(|step| &**step.key()).collect();
+        found.iter().all(|found| found.as_ref().map_or(knows_all, |found| found.version <= committed))
+            && !self.backlog.later_than(committed).flat_map(BatchInfo::keys).any(|key| keys.contains(key))
+    }
+}
+
+/// Reads the version that `State::commit` has stored.
+///
+/// # Errors
+/// Errors from the storage engine.
+pub(crate) fn load(id: ShardId, generation: u64, engine: &dyn Engine) -> Result<Time> {
+    let stored = engine.get(&keys::committed(id, generation))?;
+    Ok(Time(stored.and_then(|bytes| bytes.first_chunk().copied()).map_or(0, u64::from_le_bytes)))
+}

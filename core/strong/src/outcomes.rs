@@ -1,0 +1,290 @@
+//! The outcomes of recent requests, by which a leader recognises a repeated one. All shards of a node share one
+//! table and one budget. An outcome ends after two minutes, or when its client reuses the slot. If the budget is
+//! used up, the token with the most outcomes loses its oldest ones.
+//!
+//! A missing outcome never leads to a second execution. The batch that executes a request has a greater version
+//! than the request's `seen`, and each shard knows up to which version outcomes may be missing.
+
+use std::collections::{BTreeMap, VecDeque};
+use std::hash::BuildHasher;
+use std::sync::Arc;
+use std::time::Duration;
+
+use bytes::Bytes;
+use hashbrown::HashMap;
+use parking_lot::Mutex;
+use siphasher::sip::SipHasher13;
+use smallvec::SmallVec;
+
+use super::backlog::Backlog;
+use ringkeep_base::Env;
+use ringkeep_base::ids::Time;
+use ringkeep_base::planted::{self, Bug};
+use ringkeep_wire::strong::{BatchInfo, RequestId};
+
+/// How long an outcome is kept. Callers must repeat a request within this time.
+pub(crate) const KEPT_SECONDS: u32 = 120;
+/// The memory of an outcome without its bytes, in a hash table that is half empty.
+const ENTRY_BYTES: usize = 160;
+
+/// The result of looking up a request that may be a retry.
+#[derive(Clone, PartialEq, Eq, Debug)]
+pub(crate) enum RequestState {
+    /// The request has not been executed.
+    New,
+    /// The batch with this version executed the request. The outcome is empty if it was too large
+    /// to keep.
+    Answered(Time, Bytes),
+    /// The client has received the answer and has sent newer requests since.
+    Over,
+    /// The request may have been executed, but so long ago that its outcome was removed.
+    Unknown,
+    /// The request repeats one that was executed with another token.
+    Foreign,
+}
+
+/// The outcomes of all shards of a node.
+#[derive(Debug)]
+pub(crate) struct Outcomes(Mutex<Table>);
+
+#[derive(Debug)]
+struct Table {
+    seed: Seed,
+    bytes_max: usize,
+    bytes: usize,
+    /// Elapsed seconds since the node started. Versions cannot measure age: a wrong clock may have issued them.
+    second: u32,
+    /// The number of the last `ShardOutcomes`.
+    logs: u64,
+    /// By `RequestId::token`.
+    tokens: BTreeMap<u64, TokenOutcomes>,
+}
+
+/// Clients choose their ids. Without a secret seed, they could choose ids with the same hash.
+#[derive(Clone, Copy, Debug)]
+struct Seed(u64, u64);
+
+/// The outcomes of all clients that use one token.
+#[derive(Debug)]
+struct TokenOutcomes {
+    /// The latest request of each slot of each client. The order of this map is never used.
+    latest: HashMap<(u64, u32), Entry, Seed>,
+    bytes: usize,
+    /// No outcome is older than this second.
+    oldest: u32,
+    /// Outcomes from before this second were removed early, to stay within the budget.
+    kept_since: u32,
+}
+
+#[derive(Debug)]
+struct Entry {
+    number: u32,
+    second: u32,
+    /// The `ShardOutcomes` whose log has the batch. 0 if the batch was taken back.
+    log: u64,
+    version: Time,
+    /// The encoded outcome. That of a put needs no allocation.
+    outcome: SmallVec<[u8; 16]>,
+}
+
+/// The outcomes of the batches in the log of one replica.
+#[derive(Debug)]
+pub(crate) struct ShardOutcomes {
+    all: Arc<Outcomes>,
+    /// Tells this log from those of other shards, and from earlier ones of this shard.
+    log: u64,
+    /// Outcomes up to this version may be missing for all tokens.
+    forgotten: Time,
+    /// The greatest version in each later second with an outcome, oldest first.
+    seconds: VecDeque<(u32, Time)>,
+}
+
+impl BuildHasher for Seed {
+    type Hasher = SipHasher13;
+
+    fn build_hasher(&self) -> SipHasher13 {
+        SipHasher13::new_with_keys(self.0, self.1)
+    }
+}
+
+impl Entry {
+    fn bytes(&self) -> usize {
+        ENTRY_BYTES + if self.outcome.spilled() { self.outcome.len() } else { 0 }
+    }
+}
+
+impl TokenOutcomes {
+    fn remove_before(&mut self, second: u32) {
+        self.latest.retain(|_, entry| entry.second >= second);
+        // A new table frees the memory of the removed entries.
+        let mut kept = HashMap::with_capacity_and_hasher(self.latest.len(), *self.latest.hasher());
+        kept.extend(self.latest.drain());
+        self.latest = kept;
+        self.bytes = self.latest.values().map(Entry::bytes).sum();
+        self.oldest = self.latest.values().map(|entry| entry.second).min().unwrap_or(second);
+    }
+
+    /// Removes at least an eighth, oldest first, so that this scan is rare.
+    fn remove_oldest(&mut self) {
+        let mut seconds: Vec<u32> = self.latest.values().map(|entry| entry.second).collect();
+        let eighth = seconds.len() / 8;
+        self.kept_since = self.kept_since.max(*seconds.select_nth_unstable(eighth).1 + 1);
+        self.remove_before(self.kept_since);
+    }
+}
+
+impl Table {
+    /// Outcomes from before this second have ended.
+    fn kept_since(&self) -> u32 {
+        self.second.saturating_sub(KEPT_SECONDS)
+    }
+
+    fn insert(&mut self, id: RequestId, entry: Entry) {
+        let token = self.tokens.entry(id.token).or_insert_with(|| TokenOutcomes {
+            latest: HashMap::with_hasher(self.seed),
+            bytes: 0,
+            oldest: self.second,
+            kept_since: 0,
+        });
+        let added = entry.bytes();
+        let removed = match token.latest.entry((id.client, id.slot)) {
+            // Batches of different shards arrive in any order. The later request now also stands for this one.
+            hashbrown::hash_map::Entry::Occupied(mut later) if later.get().number > entry.number => {
+                later.get_mut().second = entry.second;
+                return;
+            }
+            hashbrown::hash_map::Entry::Occupied(mut earlier) => earlier.insert(entry).bytes(),
+            hashbrown::hash_map::Entry::Vacant(free) => {
+                free.insert(entry);
+                0
+            }
+        };
+        token.bytes = token.bytes + added - removed;
+        self.bytes = self.bytes + added - removed;
+        while self.bytes > self.bytes_max
+            && let Some(largest) = self.tokens.values_mut().max_by_key(|token| token.bytes)
+        {
+            self.bytes -= largest.bytes;
+            largest.remove_oldest();
+            self.bytes += largest.bytes;
+        }
+    }
+}
+
+impl Outcomes {
+    pub(crate) fn new(bytes_max: usize, seed: (u64, u64)) -> Arc<Self> {
+        let (seed, tokens) = (Seed(seed.0, seed.1), BTreeMap::new());
+        Arc::new(Self(Mutex::new(Table { seed, bytes_max, bytes: 0, second: 0, logs: 0, tokens })))
+    }
+
+    /// Removes outcomes when their time is over, for as long as the node runs.
+    pub(crate) async fn expire(self: Arc<Self>, env: Env) {
+        let began = env.now();
+        loop {
+            env.sleep(Duration::from_secs(1)).await;
+            let elapsed = env.now().saturating_duration_since(began);
+            self.advance(u32::try_from(elapsed.as_secs()).unwrap_or(u32::MAX));
+        }
+    }
+
+    fn advance(&self, second: u32) {
+        let mut table = self.0.lock();
+        table.second = second;
+        let since = table.kept_since();
+        table.tokens.retain(|_, token| {
+            if token.oldest < since {
+                token.remove_before(since);
+            }
+            !token.latest.is_empty() || token.kept_since > since
+        });
+        table.bytes = table.tokens.values().map(|token| token.bytes).sum();
+    }
+
+    /// The outcomes of a replica that was just loaded or copied: those of its backlog.
+    pub(crate) fn of(self: &Arc<Self>, backlog: &Backlog) -> ShardOutcomes {
+        let log = {
+            let mut table = self.0.lock();
+            table.logs += 1;
+            table.logs
+        };
+        let (all, forgotten) = (Arc::clone(self), backlog.base().version);
+        let mut outcomes = ShardOutcomes { all, log, forgotten, seconds: VecDeque::new() };
+        backlog.later_than(Time(0)).for_each(|info| outcomes.note(info));
+        outcomes
+    }
+}
+
+impl ShardOutcomes {
+    /// Starts again with another log of the same shard.
+    pub(crate) fn replace(&mut self, backlog: &Backlog) {
+        *self = self.all.of(backlog);
+    }
+
+    /// Keeps the outcome of a batch that was appended to the log.
+    pub(crate) fn note(&mut self, info: &BatchInfo) {
+        let Some((id, outcome)) = info.request() else { return };
+        let (version, outcome) = (info.position().version, SmallVec::from_slice(outcome));
+        let mut table = self.all.0.lock();
+        let (second, since) = (table.second, table.kept_since());
+        table.insert(id, Entry { number: id.number, second, log: self.log, version, outcome });
+        drop(table);
+        match self.seconds.back_mut() {
+            Some((last, greatest)) if *last == second => *greatest = version.max(*greatest),
+            _ => self.seconds.push_back((second, version)),
+        }
+        while let Some(&(_, version)) = self.seconds.front().filter(|(second, _)| *second < since) {
+            self.forgotten = self.forgotten.max(version);
+            self.seconds.pop_front();
+        }
+    }
+
+    /// Removes the outcome of a batch that was never committed. `backlog` has the batches that remain.
+    pub(crate) fn take_back(&mut self, info: &BatchInfo, backlog: &Backlog) {
+        let Some((id, _)) = info.request() else { return };
+        // The number stays, because it shows that the earlier requests of the slot are over.
+        if let Some(token) = self.all.0.lock().tokens.get_mut(&id.token)
+            && let Some(entry) = token.latest.get_mut(&(id.client, id.slot))
+            && (entry.number, entry.log) == (id.number, self.log)
+        {
+            entry.log = 0;
+        }
+        // An earlier batch may have canceled the same request.
+        let is_same = |earlier: &&BatchInfo| earlier.request().is_some_and(|(other, _)| other == id);
+        if let Some(canceled) = backlog.later_than(Time(0)).rfind(is_same) {
+            self.note(canceled);
+        }
+    }
+
+    /// Looks up a request. `seen` is a time from before the client first sent it; the batch that executes the
+    /// request always has a greater version. So an outcome up to `seen` belongs to an earlier attempt, which was
+    /// canceled. `again` says whether an earlier attempt may have been executed.
+    pub(crate) fn recognise(&self, id: RequestId, seen: Time, again: bool) -> RequestState {
+        if planted::is(Bug::RepeatsCountTwice) {
+            return RequestState::New;
+        }
+        let table = self.all.0.lock();
+        let (own, slot) = (table.tokens.get(&id.token), (id.client, id.slot));
+        let is_it = |entry: &Entry| (entry.number, entry.log) == (id.number, self.log);
+        let has_it = |token: &TokenOutcomes| token.latest.get(&slot).is_some_and(is_it);
+        match own.and_then(|token| token.latest.get(&slot)) {
+            Some(entry) if entry.number > id.number => return RequestState::Over,
+            Some(entry) if is_it(entry) && entry.version > seen => {
+                return RequestState::Answered(entry.version, Bytes::copy_from_slice(&entry.outcome));
+            }
+            Some(entry) if is_it(entry) => return RequestState::New,
+            None if again && table.tokens.values().any(has_it) => return RequestState::Foreign,
+            _ => {}
+        }
+        let since = table.kept_since().max(own.map_or(0, |token| token.kept_since));
+        let mut missing = self.seconds.iter().take_while(|(second, _)| *second < since);
+        if seen < self.forgotten || missing.any(|(_, version)| seen < *version) {
+            RequestState::Unknown
+        } else {
+            RequestState::New
+        }
+    }
+}
+
+#[cfg(test)]
+#[path = "outcomes_tests.rs"]
+mod tests;

@@ -1,0 +1,127 @@
+//! Counts the answers of a shard's owners to a ballot: who leads or should lead, and whether a candidate has won.
+//! Pure. Only `elects` matters for safety. `choose` avoids elections that would fail or lead nowhere.
+
+use std::collections::BTreeMap;
+
+use ringkeep_base::error::{Detail, Error, ErrorKind, Result};
+use ringkeep_base::ids::{Epoch, NodeNumber};
+use ringkeep_ring::preference::Nodes;
+use ringkeep_ring::{BucketSettings, Topology, majority};
+use ringkeep_wire::strong::{ReplicaState, ShardId, Vote};
+
+/// The owners that elect the leader of a shard.
+#[derive(Clone, PartialEq, Eq)]
+pub(crate) struct Electorate {
+    /// The epoch that last changed the owners.
+    pub(crate) epoch: Epoch,
+    /// The current owners, without members that were removed as dead.
+    pub(crate) owners: Nodes,
+    /// The number of owners that must vote for a candidate.
+    pub(crate) needed: usize,
+}
+
+impl Electorate {
+    pub(crate) fn of(id: ShardId, topology: &Topology, bucket: &BucketSettings) -> Self {
+        let all = topology.present(id.partition, bucket).len();
+        let owners = topology.leaders(id.partition, bucket);
+        // Both of two owners have each committed batch, so one of them can elect itself if the other's
+        // data is damaged.
+        let votes = if owners.len() == 2 { 1 } else { majority(owners.len()) };
+        // A majority of all owners, also of removed ones, has each committed batch. So among `complete`
+        // owners is one that has it. If fewer remain, they continue with the data they have.
+        let complete = all + 1 - majority(all);
+        let needed = votes.max(complete).min(owners.len());
+        let epoch = topology.changed_for(id.partition, bucket);
+        Self { epoch, needed, owners }
+    }
+}
+
+/// The owners' answers to a ballot.
+pub(crate) struct Poll {
+    pub(crate) electorate: Electorate,
+    pub(crate) votes: BTreeMap<NodeNumber, Vote>,
+    pub(crate) failures: BTreeMap<String, String>,
+}
+
+impl Poll {
+    /// Whether the candidate won. Replicas that may have lost batches count only if all owners
+    /// voted for it. Batches that existed only on removed members are lost.
+    pub(crate) fn elects(&self) -> bool {
+        let granted = || self.votes.values().filter(|vote| vote.granted);
+        let sound = granted().filter(|vote| vote.replica_state == ReplicaState::Whole).count();
+        let Electorate { owners, needed, .. } = &self.electorate;
+        sound >= *needed || granted().count() == owners.len()
+    }
+
+    /// The current leader. Without one that reaches a majority, the owner that should be elected: the one
+    /// with the latest position, and among equals the first in the list.
+    ///
+    /// # Errors
+    /// `QuorumUnavailable` with the reason for each owner that did not count.
+    pub(crate) fn choose(&self, me: NodeNumber) -> Result<NodeNumber> {
+        let leaders = self.votes.iter().filter(|(node, vote)| vote.leads && **node != me);
+        match leaders.max_by_key(|(_, vote)| (vote.reaches_majority, vote.promised)) {
+            Some((leader, vote)) if vote.reaches_majority => Ok(*leader),
+            // The leader may not have noticed yet that the others are back.
+            Some((leader, _)) => Ok(self.candidate().unwrap_or(*leader)),
+            None => self.candidate(),
+        }
+    }
+
+    fn candidate(&self) -> Result<NodeNumber> {
+        let Electorate { owners, needed, .. } = &self.electorate;
+        let most = majority(owners.len());
+        if self.votes.len() < most {
+            // A leader could not commit anything.
+            return Err(self.unavailable(most, self.votes.len()));
+        }
+        // An only owner continues with what it has.
+        let readable = |vote: &&Vote| vote.replica_state != ReplicaState::Incomplete || owners.len() == 1;
+        let all = self.votes.values().filter(readable).count() == owners.len();
+        let counts = |vote: &&Vote| readable(vote) && (all || vote.replica_state == ReplicaState::Whole);
+        let counted = self.votes.values().filter(counts).count();
+        // Owners vote for a candidate whose log is at least as long as theirs. See `elects`.
+        let wins = |candidate: &&Vote| {
+            let votes =
+                || self.votes.values().filter(readable).filter(|vote| vote.position <= candidate.position);
+            let whole = votes().filter(|vote| vote.replica_state == ReplicaState::Whole).count();
+            readable(candidate) && (whole >= *needed || votes().count() == owners.len())
+        };
+        // If most disks are full, a full owner leads. It refuses writes at once, while reads and deletes
+        // continue to work. Another leader would accept writes that it cannot commit.
+        let has_space = self.votes.values().filter(|vote| vote.has_space).count() >= most;
+        let best = owners.iter().rev().filter_map(|node| Some((node, self.votes.get(node)?)));
+        let best = best
+            .filter(|(_, vote)| wins(vote))
+            // An owner with a wrong clock leads only if no other has all data. It brings them up to date.
+            .max_by_key(|(_, vote)| {
+                (vote.reaches_majority, vote.can_lead, vote.has_space == has_space, vote.position)
+            });
+        match best {
+            Some((node, _)) if counted >= *needed => Ok(*node),
+            _ => Err(self.unavailable(*needed, counted)),
+        }
+    }
+
+    fn unavailable(&self, needed: usize, received: usize) -> Error {
+        let mut replicas = self.failures.clone();
+        for (node, vote) in &self.votes {
+            let reason = match vote.replica_state {
+                ReplicaState::Doubted => "it lost power and waits for all other owners of the key",
+                ReplicaState::Incomplete => "its data is damaged",
+                ReplicaState::Whole if !vote.can_lead => "its clock is far ahead of the others",
+                ReplicaState::Whole if !vote.has_space => "its disk accepts no writes",
+                ReplicaState::Whole => continue,
+            };
+            replicas.insert(format!("n{node}"), reason.to_owned());
+        }
+        let reasons = ringkeep_base::error::reasons(&replicas);
+        let text = format!(
+            "{received} of the key's {} owners can elect a leader; {needed} are needed",
+            self.electorate.owners.len()
+        );
+        let count = |count: usize| u32::try_from(count).unwrap_or(u32::MAX);
+        let detail = Detail::Quorum { needed: count(needed), received: count(received), replicas };
+        Error::new(ErrorKind::QuorumUnavailable, text + &reasons).with_detail(detail)
+    }
+}
