@@ -148,8 +148,8 @@ class Transaction {
  public:
   std::optional<std::string> get(std::string_view key) {
     rk_entry *raw = nullptr;
-    detail::check(
-        [&](rk_error *error) { return rk_transaction_get(transaction_.get(), detail::bytes(key), &raw, error); });
+    auto get = [&](rk_error *error) { return rk_transaction_get(transaction_.get(), detail::bytes(key), &raw, error); };
+    if (detail::check(get) == RK_CONFLICT) conflicted_ = true, throw Restart();
     Entry entry(raw);
     return entry.empty() ? std::nullopt : std::optional<std::string>(entry[0]);
   }
@@ -167,11 +167,21 @@ class Transaction {
  private:
   friend class Bucket;
   explicit Transaction(rk_transaction *transaction) noexcept : transaction_(transaction) {}
-  // False after a conflict: the steps have to run again.
-  bool commit() {
+  // Ends a run whose next read would break its snapshot.
+  struct Restart {};
+  // Runs the steps once and commits. False after a conflict: they have to run again.
+  template <typename Steps>
+  bool run(Steps &&steps) {
+    conflicted_ = false;
+    try {
+      steps();
+    } catch (...) {
+      if (!conflicted_) throw;
+    }
     return detail::check([&](rk_error *error) { return rk_transaction_commit(transaction_.get(), error); }) == RK_OK;
   }
   detail::Owned<rk_transaction, rk_transaction_free> transaction_;
+  bool conflicted_ = false;
 };
 
 // A lock in a strong bucket, which one holder has at a time. It is released at the end of its scope.
@@ -285,13 +295,11 @@ class Bucket {
     if (detail::check(begin) == RK_END) return Result();
     Transaction transaction(raw);
     if constexpr (std::is_void_v<Result>) {
-      do steps(transaction);
-      while (!transaction.commit());
+      while (!transaction.run([&] { steps(transaction); })) {}
     } else {
-      for (;;) {
-        auto result = steps(transaction);
-        if (transaction.commit()) return result;
-      }
+      std::optional<Result> result;
+      while (!transaction.run([&] { result.emplace(steps(transaction)); })) {}
+      return std::move(*result);
     }
   }
   // Takes a lock. ttl: how long it lives after its holder has died, 10 s unless given. wait: how long to wait for another

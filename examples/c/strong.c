@@ -33,7 +33,7 @@ static rk_status transfer(rk_bucket *bucket, rk_bytes from, rk_bytes to, long am
     if ((status = balance(t, from, &has, error)) < 0 || (status = balance(t, to, &gets, error)) < 0) break;
     if ((status = set_balance(t, from, has - amount, error)) < 0) break;
     if ((status = set_balance(t, to, gets + amount, error)) < 0) break;
-    /* After a conflict with another writer, the steps run again. */
+    /* After a conflict with another writer, also in a read, nothing is written and the steps run again. */
     status = rk_transaction_commit(t, error);
     if (status != RK_CONFLICT) break;
   }

@@ -65,7 +65,7 @@ pub unsafe extern "C" fn rk_lock_check(l: *const rk_lock_handle, err: *mut rk_er
 }
 
 /// Releases a lock to the next one that waits. No effect if it was released before. RK_CONDITION_FAILED: it
-/// was lost before. After any other failure, it may still be held: call this again, or free it.
+/// was lost before. After any other failure, the release is repeated in the background.
 #[unsafe(no_mangle)]
 pub unsafe extern "C" fn rk_lock_release(l: *mut rk_lock_handle, err: *mut rk_error) -> rk_status {
     let body = || {

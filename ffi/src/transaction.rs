@@ -1,6 +1,6 @@
 //! Transactions: several reads and writes in a strong bucket that take effect at one moment.
 
-use ringkeep_surface::{Error, TransactionHandle, errors};
+use ringkeep_surface::{Error, ErrorKind, TransactionHandle, errors};
 
 use crate::bucket::rk_bucket;
 use crate::entry::rk_entry;
@@ -35,7 +35,7 @@ pub unsafe extern "C" fn rk_begin(
         // SAFETY: as above.
         let options = unsafe { input::unconditional_options(o)? };
         input::check_atomic(&options)?;
-        let transaction = bucket.handle.begin(options.timeout)?;
+        let transaction = bucket.handle.begin("transaction", options.timeout)?;
         if let Some(request) = options.retry
             && !wait(transaction.retry(request))?
         {
@@ -49,6 +49,8 @@ pub unsafe extern "C" fn rk_begin(
 }
 
 /// Reads a key. The commit conflicts if another writer changes the key before it. RK_NOT_FOUND: *out is NULL.
+/// All reads come from one snapshot. RK_CONFLICT: another writer has changed a key that was read before; *out is
+/// NULL. Skip the remaining steps and call rk_transaction_commit, which writes nothing and returns RK_CONFLICT.
 /// A value that the transaction has written itself has neither version nor expiry before the commit.
 #[unsafe(no_mangle)]
 pub unsafe extern "C" fn rk_transaction_get(
@@ -65,7 +67,10 @@ pub unsafe extern "C" fn rk_transaction_get(
         let transaction = unsafe { input::handle(t, "the transaction")? };
         // SAFETY: as above.
         let key = unsafe { input::bytes(key, "the key")? };
-        let entry = rk_entry::all(&wait(transaction.0.read(key))?);
+        let entry = match wait(transaction.0.read(key)) {
+            Err(error) if error.kind() == ErrorKind::ConditionFailed => return Ok(errors::CONFLICT),
+            read => rk_entry::all(&read?),
+        };
         if entry.is_empty() {
             return Ok(errors::NOT_FOUND);
         }
@@ -76,7 +81,8 @@ pub unsafe extern "C" fn rk_transaction_get(
     unsafe { guard(err, || body().map_err(named)) }
 }
 
-/// Stores a value when the transaction is committed. Options: ttl_ms.
+/// Stores a value when the transaction is committed. Options: ttl_ms. Without it, a key that the transaction has
+/// read keeps its expiry.
 #[unsafe(no_mangle)]
 pub unsafe extern "C" fn rk_transaction_put(
     t: *mut rk_transaction,

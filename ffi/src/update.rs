@@ -55,7 +55,7 @@ pub unsafe extern "C" fn rk_merge(
             Change::Abort(status) => return aborted(status),
         };
         let (context, timeout) = (Some(entry.context().clone()), limit.left()?);
-        let options = WriteOptions { context, timeout, ..options };
+        let options = WriteOptions { context, timeout, ttl: options.ttl.or(entry.kept_ttl()), ..options };
         let written = match &value {
             Some(value) => wait(bucket.handle.put(key, value.clone(), options)),
             None => wait(bucket.handle.delete(key, options)),
@@ -88,7 +88,7 @@ pub unsafe extern "C" fn rk_update(
         // SAFETY: as above.
         let (bucket, key, options) = unsafe { changing(b, key, r#fn, o)? };
         input::check_atomic(&options)?;
-        let transaction = bucket.handle.begin(options.timeout)?;
+        let transaction = bucket.handle.begin("update", options.timeout)?;
         if let Some(request) = options.retry
             && !wait(transaction.retry(request))?
         {

@@ -56,8 +56,7 @@ class Bucket {
     return attempt(() => this.#put(checkKey(key), this.#view.codec.encode(value), o, options.contextOf(o)))
   }
 
-  #put(key, encoded, o, context) {
-    const json = options.writeOptions(o)
+  #put(key, encoded, o, context, json = options.writeOptions(o)) {
     return run((id) => native.bucketPut(this.#native, id, key, encoded, json, context), signalOf(o), this.#view.codec)
   }
 
@@ -84,7 +83,7 @@ class Bucket {
       return undefined
     }
     const encoded = this.#view.codec.encode(value)
-    await this.#put(checked, encoded, rest, context)
+    await this.#put(checked, encoded, rest, context, options.mergeOptions(rest, before.expires))
     return this.#view.codec.stored(value)
   }
 
@@ -119,20 +118,20 @@ class Bucket {
       transaction.put(checked, value, { ttl })
       return this.#view.codec.stored(value)
     }
-    return this.#transact(change, o, (transaction) => transaction.get(checked))
+    return this.#transact(true, change, o, (transaction) => transaction.get(checked))
   }
 
   async transaction(fn, o = {}) {
     checkFunction('transaction takes a function of the transaction', fn)
     options.checkNames(o, ['timeout', 'retry', 'signal'])
-    return this.#transact(fn, o, () => undefined)
+    return this.#transact(false, fn, o, () => undefined)
   }
 
   /** Runs a transaction. If it repeats a call that has taken effect, only `present` runs. */
-  async #transact(fn, o, present) {
+  async #transact(isUpdate, fn, o, present) {
     const [timeout, retry, signal] = [options.milliseconds('timeout', o.timeout), options.retryOf(o), signalOf(o)]
     const take = (_, id) => loop.takeTransaction(id)
-    const begun = await run((id) => native.bucketBegin(this.#native, id, timeout), signal, undefined, take)
+    const begun = await run((id) => native.bucketBegin(this.#native, id, isUpdate, timeout), signal, undefined, take)
     return Transaction.run(begun, this.#view.codec, signal, retry, fn, present)
   }
 

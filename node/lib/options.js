@@ -130,6 +130,14 @@ const atomicOptions = (options) => encode(options, ATOMIC, ['signal'])
 const connectOptions = (options) => encode(options, CONNECT, ['signal'])
 const bucketSettings = (options) => encode(options, BUCKET, []) ?? '{}'
 
+/** Returns the options of a merge's write. Without a ttl, the value keeps the latest expiry of its siblings. */
+function mergeOptions(options, expires) {
+  const json = writeOptions(options)
+  if (options?.ttl !== undefined || expires.length === 0) return json
+  const kept = expires.includes(undefined) ? { ttl_ms: 0 } : { expires_ms: Math.max(...expires) }
+  return JSON.stringify({ ...JSON.parse(json ?? '{}'), ...kept })
+}
+
 /** Returns the bytes of the context in a write's options. */
 function contextOf(options) {
   return options?.context === undefined ? undefined : Context.token(options.context)
@@ -165,6 +173,7 @@ module.exports = {
   checkObject,
   readOptions,
   writeOptions,
+  mergeOptions,
   atomicOptions,
   connectOptions,
   bucketSettings,

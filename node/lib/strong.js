@@ -32,6 +32,9 @@ class Transaction {
       let result
       try {
         result = finished(await fn(transaction))
+      } catch (error) {
+        // After a conflict, an error only ends this run: the commit returns false.
+        if (!native.conflicted()) throw error
       } finally {
         transaction.#ended = true
       }

@@ -143,3 +143,15 @@ describe('locks', () => {
     await assert.rejects(db.lock('m', {}, () => db.delete('m')), ConditionFailedError)
   })
 })
+
+test('a_run_that_would_see_two_states_is_repeated_whatever_it_does_with_the_error', async () => {
+  for (const react of [(error) => Promise.reject(error), () => Promise.reject(new TypeError('own')), () => 'ignored']) {
+    await db.put('{s}a', 'old')
+    const result = await db.transaction(async (t) => {
+      const first = String(await t.get('{s}a'))
+      if (first === 'old') await db.put('{s}a', 'new')
+      return [first, await t.get('{s}b').catch(react)]
+    })
+    assert.deepEqual(result, ['new', undefined])
+  }
+})

@@ -36,7 +36,7 @@ class Transaction(Generic[T]):
         return await end(outcome) if isinstance(outcome, Pending) else outcome
 
     def put(self, key: Key, value: T | str, /, *, ttl: Seconds | None = None) -> None:
-        """Stores a value at the end of the transaction."""
+        """Stores a value at the end of the transaction. Without `ttl`, a key that was read keeps its expiry."""
         self._check()
         self._native.put(key, value, ttl=ttl)
 
@@ -77,7 +77,12 @@ async def commit(
 ) -> R:
     """Calls `fn` until its changes take effect. Returns the result of the last run."""
     while True:
-        result = await Transaction(native)._run(fn)
+        try:
+            result = await Transaction(native)._run(fn)
+        except Exception:
+            # After a conflict, an exception only ends this run: the commit returns False.
+            if not native.conflicted():
+                raise
         done = native.commit()
         if await end(done) if isinstance(done, Pending) else done:
             return result

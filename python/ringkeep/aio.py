@@ -154,6 +154,7 @@ class Bucket(Generic[T]):
 
         `fn` may be async. It gets None if the key is absent, and returns None to delete it. If another writer
         changes the key meanwhile, `fn` is called again with the new value. If it raises, nothing changes.
+        Without `ttl`, the value keeps its expiry.
 
         `retry` repeats a failed call. If that has taken effect after all, this returns the present value.
         """
@@ -170,7 +171,7 @@ class Bucket(Generic[T]):
             # A transaction reads its own writes.
             return await transaction.get(key)
 
-        native = self._native.begin(timeout)
+        native = self._native.begin(timeout, True)
         if not await is_left(native, retry):
             return await Transaction(native).get(key)
         return await commit(native, steps)
@@ -200,7 +201,7 @@ class Bucket(Generic[T]):
         `retry` repeats a failed call. If that has taken effect after all, `fn` is not called, and this returns
         None.
         """
-        native = self._native.begin(timeout)
+        native = self._native.begin(timeout, False)
         return await commit(native, fn) if await is_left(native, retry) else None
 
     def lock(self, key: Key, /, *, ttl: Seconds = 10, wait: Seconds | None = None) -> Opening[Lock]:

@@ -86,6 +86,56 @@ def test_an_exception_in_a_transaction_changes_nothing(db: ringkeep.Node) -> Non
     assert "k" not in db
 
 
+@pytest.mark.parametrize("reaction", ["passes", "replaces", "ignores"])
+def test_a_run_that_would_see_two_states_is_repeated(db: ringkeep.Node, reaction: str) -> None:
+    db.put_many({"{t}a": "old", "{t}b": "old"})
+    seen = []
+
+    def steps(t: ringkeep.Transaction[bytes]) -> None:
+        first = t["{t}a"]
+        if first == b"old":
+            db.put_many({"{t}a": "new", "{t}b": "new"})
+        try:
+            seen.append((first, t["{t}b"]))
+        except errors.ConditionFailed:
+            if reaction == "passes":
+                raise
+            if reaction == "replaces":
+                raise KeyError("b") from None
+        t["{t}copy"] = first
+
+    db.transaction(steps)
+    assert (seen, db["{t}copy"]) == ([(b"new", b"new")], b"new")
+
+
+def test_aio_repeats_a_run_that_would_see_two_states() -> None:
+    async def main() -> None:
+        async with aio.open() as db:
+
+            async def steps(t: aio.Transaction[bytes]) -> tuple[bytes | None, bytes | None]:
+                first = await t.get("{t}a")
+                if first is None:
+                    await db.put_many({"{t}a": "new", "{t}b": "new"})
+                return first, await t.get("{t}b")
+
+            assert await db.transaction(steps) == (b"new", b"new")
+
+    asyncio.run(main())
+
+
+def test_a_timeout_of_update_names_the_call_and_the_conflicts(db: ringkeep.Node) -> None:
+    with pytest.raises(errors.Timeout, match="^update: (other writers|the deadline passed: the caller's own)"):
+        db.update("k", lambda _: str(db.incr("k")), timeout=0.2)
+
+
+def test_a_repeated_call_on_a_closed_store_keeps_its_request() -> None:
+    db = ringkeep.open()
+    db.close()
+    with pytest.raises(errors.Closed) as failed:
+        db.incr("k", retry="1-2-3-4-5")
+    assert (failed.value.maybe_applied, failed.value.request) == (True, "1-2-3-4-5")
+
+
 def test_a_transaction_can_be_used_like_a_dict(db: ringkeep.Node) -> None:
     def pay(t: ringkeep.Transaction[bytes]) -> None:
         t["{bank}:ada"] = str(int(t["{bank}:ada"]) - 10)

@@ -3,6 +3,7 @@
 #include <ringkeep.hpp>
 #include <ringkeep_testing.hpp>
 
+#include <cstdlib>
 #include <iostream>
 
 // Whether the call fails with this kind of error.
@@ -39,6 +40,9 @@ static bool transactions(ringkeep::Bucket &db) {
     int seen = std::stoi(steps.get("{bank}:ada").value());
     // Another writer changes the key after the first read, so the steps run again.
     if (++runs == 1) db.put("{bank}:ada", "50");
+    // This read would break the snapshot of the first run, so it ends that run.
+    steps.get("{bank}:bob");
+    if (runs == 1) std::abort();
     steps.put("{bank}:ada", std::to_string(seen - 10));
     steps.put("{bank}:bob", "10");
     return seen;

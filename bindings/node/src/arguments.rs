@@ -33,6 +33,8 @@ struct Call {
     sloppy: Option<bool>,
     timeout_ms: Option<f64>,
     ttl_ms: Option<f64>,
+    /// The expiry that a merged value keeps, in Unix milliseconds.
+    expires_ms: Option<u64>,
     #[serde(default)]
     if_absent: bool,
     #[serde(default)]
@@ -76,7 +78,8 @@ pub(crate) fn read(json: Option<&str>) -> Result<ReadOptions> {
 pub(crate) fn write(json: Option<&str>, context: Option<&BufferSlice<'_>>) -> Result<WriteOptions> {
     let call = Call::parse(json)?;
     let context = context.map(|token| Context::from_bytes(Bytes::copy_from_slice(token)));
-    CallOptions { context, ..call.options()? }.write()
+    let options = CallOptions { context, ..call.options()? }.write()?;
+    Ok(WriteOptions { ttl: options.ttl.or(call.expires_ms.map(Ttl::At)), ..options })
 }
 
 /// The bounds of a scan, count or clear.

@@ -116,10 +116,16 @@ pub(crate) fn bucket_append(
     bucket.local.start(id, append, |length| length)
 }
 
-/// Begins a transaction. Fetch it with `takeTransaction`.
+/// Begins a transaction, or one for an `update`. Fetch it with `takeTransaction`.
 #[napi]
-pub(crate) fn bucket_begin(bucket: &External<Bucket>, id: u32, timeout_ms: Option<f64>) -> i64 {
-    let begun = guard(|| bucket.bucket.begin(arguments::timeout(timeout_ms)?));
+pub(crate) fn bucket_begin(
+    bucket: &External<Bucket>,
+    id: u32,
+    is_update: bool,
+    timeout_ms: Option<f64>,
+) -> i64 {
+    let operation = if is_update { "update" } else { "transaction" };
+    let begun = guard(|| bucket.bucket.begin(operation, arguments::timeout(timeout_ms)?));
     bucket.local.reply(id, begun)
 }
 

@@ -37,6 +37,12 @@ impl Transaction {
         self.local.start(id, || Ok(self.transaction.get(key)), |value| value)
     }
 
+    /// Whether a read has failed because another writer changed a key that was read before.
+    #[napi]
+    pub fn conflicted(&self) -> bool {
+        self.transaction.conflicted()
+    }
+
     /// Writes a value at the commit.
     #[napi]
     pub fn put(&self, key: Octets<'_>, value: Octets<'_>, ttl_ms: Option<f64>) -> i64 {

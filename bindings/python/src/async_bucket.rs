@@ -118,10 +118,19 @@ impl AsyncBucket {
         self.keyspace.append(key, value, ttl, timeout, retry)?.start(key.py(), &self.loops)
     }
 
-    /// Begins a transaction.
-    #[pyo3(signature = (timeout=None, /))]
-    fn begin(&self, py: Python<'_>, timeout: Option<&Object<'_>>) -> PyResult<AsyncTransaction> {
-        Ok(AsyncTransaction { steps: self.keyspace.begin(py, timeout)?, loops: Arc::clone(&self.loops) })
+    /// Begins a transaction, or one for an `update`.
+    #[pyo3(signature = (timeout, is_update, /))]
+    fn begin(
+        &self,
+        py: Python<'_>,
+        timeout: Option<&Object<'_>>,
+        is_update: bool,
+    ) -> PyResult<AsyncTransaction> {
+        let operation = if is_update { "update" } else { "transaction" };
+        Ok(AsyncTransaction {
+            steps: self.keyspace.begin(py, operation, timeout)?,
+            loops: Arc::clone(&self.loops),
+        })
     }
 
     #[pyo3(signature = (key, /, *, ttl=None, wait=None))]

@@ -1,5 +1,6 @@
 //! The sync bucket: operations that run on the caller's thread, and the dict protocol.
 
+use pyo3::exceptions::PyException;
 use pyo3::exceptions::PyTypeError;
 use pyo3::prelude::*;
 use pyo3::types::{PyBool, PyDict};
@@ -130,6 +131,7 @@ impl Bucket {
     ///
     /// `fn` gets None if the key is absent, and returns None to delete it. If another writer changes the key
     /// meanwhile, `fn` is called again with the new value. If it raises an exception, nothing changes.
+    /// Without `ttl`, the value keeps its expiry.
     ///
     /// `retry` repeats a failed call. If that has taken effect after all, this returns the present value.
     #[pyo3(signature = (key, r#fn, /, *, ttl=None, timeout=None, retry=None))]
@@ -142,7 +144,7 @@ impl Bucket {
         retry: Option<&Object<'_>>,
     ) -> PyResult<Py<PyAny>> {
         let (py, key) = (key.py(), &frozen_key(key)?);
-        let steps = self.0.begin(py, timeout)?;
+        let steps = self.0.begin(py, "update", timeout)?;
         if let Some(request) = retry
             && !call::wait(py, steps.retry(request)?)?
         {
@@ -180,16 +182,19 @@ impl Bucket {
         retry: Option<&Object<'_>>,
     ) -> PyResult<Py<PyAny>> {
         let py = r#fn.py();
-        let steps = self.0.begin(py, timeout)?;
+        let steps = self.0.begin(py, "transaction", timeout)?;
         if let Some(request) = retry
             && !call::wait(py, steps.retry(request)?)?
         {
             return Ok(py.None());
         }
         loop {
-            let result = Transaction::run(&steps, r#fn)?;
-            if call::wait(py, steps.transaction.commit())? {
-                return Ok(result.unbind());
+            let result = Transaction::run(&steps, r#fn);
+            // After a conflict, an exception only ends this run. Ctrl-C still ends the call.
+            let ends =
+                |error: &PyErr| !steps.transaction.conflicted() || !error.is_instance_of::<PyException>(py);
+            if result.as_ref().is_err_and(ends) || call::wait(py, steps.transaction.commit())? {
+                return result.map(Bound::unbind);
             }
         }
     }

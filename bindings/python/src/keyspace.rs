@@ -160,6 +160,7 @@ impl Keyspace {
         let mut options = write_options(options, None)?;
         let read = entry.get();
         options.context = Some(read.entry.context().clone());
+        options.ttl = options.ttl.or(read.entry.kept_ttl());
         if let Some(limit) = read.limit {
             options.timeout = limit.left().map_err(|error| raise(key.py(), &error.during("merge")))?;
         }
@@ -202,8 +203,13 @@ impl Keyspace {
         Ok(Call::new(self.handle.append(key, value, step_options(ttl, timeout, retry)?), to_int))
     }
 
-    pub(crate) fn begin(&self, py: Python<'_>, limit: Option<&Object<'_>>) -> PyResult<Steps> {
-        let transaction = self.handle.begin(timeout(limit)?).map_err(|error| raise(py, &error))?;
+    pub(crate) fn begin(
+        &self,
+        py: Python<'_>,
+        operation: &'static str,
+        limit: Option<&Object<'_>>,
+    ) -> PyResult<Steps> {
+        let transaction = self.handle.begin(operation, timeout(limit)?).map_err(|error| raise(py, &error))?;
         Ok(Steps { transaction, codec: self.codec })
     }
 

@@ -87,7 +87,7 @@ impl Transaction {
         self.steps(key.py())?.get(key, default)?.now(key.py())
     }
 
-    /// Stores a value at the end of the transaction.
+    /// Stores a value at the end of the transaction. Without `ttl`, a key that was read keeps its expiry.
     #[pyo3(signature = (key, value, /, *, ttl=None))]
     fn put(&self, key: &Object<'_>, value: &Object<'_>, ttl: Option<&Object<'_>>) -> PyResult<()> {
         self.steps(key.py())?.put(key, value, ttl)
@@ -140,6 +140,11 @@ impl AsyncTransaction {
     #[pyo3(signature = (key, /))]
     fn delete(&self, key: &Object<'_>) -> PyResult<()> {
         self.steps.delete(key)
+    }
+
+    /// Whether a read has failed because another writer changed a key that was read before.
+    fn conflicted(&self) -> bool {
+        self.steps.transaction.conflicted()
     }
 
     /// Carries out all changes and returns True. After a conflict it returns False: run the steps again.

@@ -88,31 +88,39 @@ impl BucketHandle {
 
     /// Stores a value.
     pub fn put(&self, key: Bytes, value: Bytes, options: WriteOptions) -> Op<Receipt> {
-        self.op(Kind::Write, |bucket| bucket.put(key, value).options(options))
+        let retry = options.retry.clone();
+        self.op(Kind::Write, |bucket| bucket.put(key, value).options(options)).repeating(retry)
     }
 
     /// Deletes a key.
     pub fn delete(&self, key: Bytes, options: WriteOptions) -> Op<Receipt> {
-        self.op(Kind::Write, |bucket| bucket.delete(key).options(options))
+        let retry = options.retry.clone();
+        self.op(Kind::Write, |bucket| bucket.delete(key).options(options)).repeating(retry)
     }
 
     /// Adds to a decimal integer and returns the sum. Only in strong buckets, as are `append`,
     /// `begin` and `lock`.
     pub fn incr(&self, key: Bytes, by: i64, options: WriteOptions) -> Op<i64> {
-        self.op(Kind::Write, |bucket| bucket.incr(key, by).options(options))
+        let retry = options.retry.clone();
+        self.op(Kind::Write, |bucket| bucket.incr(key, by).options(options)).repeating(retry)
     }
 
     /// Appends to a value and returns its new length in bytes.
     pub fn append(&self, key: Bytes, value: Bytes, options: WriteOptions) -> Op<u64> {
-        self.op(Kind::Write, |bucket| bucket.append(key, value).options(options))
+        let retry = options.retry.clone();
+        self.op(Kind::Write, |bucket| bucket.append(key, value).options(options)).repeating(retry)
     }
 
     /// Starts a transaction. `timeout` covers the whole transaction.
     ///
     /// # Errors
     /// `Closed`, `Forked`, and `InvalidArgument` if the timeout is out of range.
-    pub fn begin(&self, timeout: Option<Duration>) -> Result<TransactionHandle> {
-        Ok(TransactionHandle::new(&self.inner, self.bucket()?.begin(timeout)?))
+    pub fn begin(&self, operation: &'static str, timeout: Option<Duration>) -> Result<TransactionHandle> {
+        let begun = self.bucket().and_then(|bucket| bucket.begin(timeout));
+        Ok(TransactionHandle::new(
+            &self.inner,
+            begun.map_err(|error| error.during(operation))?.named(operation),
+        ))
     }
 
     /// Takes a lock.

@@ -42,6 +42,8 @@ struct Open<T> {
     future: Option<BoxFuture<'static, Result<T>>>,
     scope: Arc<Scope>,
     kind: Kind,
+    /// The request of the earlier call that this operation repeats.
+    retry: Option<String>,
 }
 
 impl<T> fmt::Debug for Op<T> {
@@ -92,7 +94,9 @@ impl<T: Send + 'static> Op<T> {
     pub(crate) fn boxed(scope: &Arc<Scope>, kind: Kind, future: BoxFuture<'static, Result<T>>) -> Self {
         let allowed = if kind == Kind::Life { scope.check_process() } else { scope.check() };
         match allowed {
-            Ok(()) => Self(Body::Open(Open { future: Some(future), scope: Arc::clone(scope), kind })),
+            Ok(()) => {
+                Self(Body::Open(Open { future: Some(future), scope: Arc::clone(scope), kind, retry: None }))
+            }
             Err(error) => {
                 leak_if_forked(scope, future);
                 Self::ready(Err(error))
@@ -252,15 +256,36 @@ impl<T: Send + 'static> Op<T> {
     }
 }
 
+impl<T> Op<T> {
+    /// Marks the operation as the repetition of an earlier call. That may have taken effect, even if this one
+    /// is canceled or its store is closed.
+    pub(crate) fn repeating(mut self, retry: Option<String>) -> Self {
+        match &mut self.0 {
+            Body::Open(open) => open.retry = retry,
+            Body::Ended(Err(error)) => *error = repeated(retry.as_deref(), error.clone()),
+            Body::Ended(Ok(_)) => {}
+        }
+        self
+    }
+}
+
+fn repeated(retry: Option<&str>, error: Error) -> Error {
+    retry.into_iter().fold(error, |error, request| ringkeep_store::after_retry(request, error))
+}
+
 impl<T> Open<T> {
     fn check(&self) -> Result<()> {
-        if self.kind == Kind::Life { self.scope.check_process() } else { self.scope.check() }
+        let checked = if self.kind == Kind::Life { self.scope.check_process() } else { self.scope.check() };
+        checked.map_err(|error| repeated(self.retry.as_deref(), error))
     }
 
     /// Fails if the store was closed completely while the operation was running.
     fn check_life(&self) -> Result<()> {
         if self.kind != Kind::Life && self.scope.has_ended() {
-            return Err(runtime::closed().maybe_applied_if(self.kind == Kind::Write));
+            return Err(repeated(
+                self.retry.as_deref(),
+                runtime::closed().maybe_applied_if(self.kind == Kind::Write),
+            ));
         }
         Ok(())
     }
@@ -311,6 +336,7 @@ impl<T: Send + 'static> Open<T> {
         let completion = Completion {
             done: Some(done),
             kind: self.kind,
+            retry: self.retry.clone(),
             in_queue: queue.flights.begin(),
             in_scope: (self.kind != Kind::Life).then(|| self.scope.flights.begin()),
             queue: Arc::clone(queue),
@@ -390,6 +416,7 @@ impl<T: Send + 'static, F: FnOnce(Result<T>) + Send + 'static> Future for Flight
 struct Completion<T: Send + 'static, F: FnOnce(Result<T>) + Send + 'static> {
     done: Option<F>,
     kind: Kind,
+    retry: Option<String>,
     in_queue: u64,
     in_scope: Option<u64>,
     queue: Arc<Queue>,
@@ -426,7 +453,7 @@ impl<T: Send + 'static, F: FnOnce(Result<T>) + Send + 'static> Drop for Completi
     fn drop(&mut self) {
         if self.done.is_some() {
             let error = self.reason().maybe_applied_if(self.kind == Kind::Write);
-            self.complete(Err(error));
+            self.complete(Err(repeated(self.retry.as_deref(), error)));
         }
     }
 }

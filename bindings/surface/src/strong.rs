@@ -52,14 +52,16 @@ impl TransactionHandle {
     /// Prepares to repeat the call whose error had this request. Call this first. Returns false if that
     /// call has taken effect, so that there is nothing left to do.
     pub fn retry(&self, request: String) -> Op<bool> {
-        let shared = Arc::clone(&self.0);
+        let (shared, repeated) = (Arc::clone(&self.0), Some(request.clone()));
         Op::new(&self.0.inner.scope, Kind::Write, async move { shared.object()?.retry(&request).await })
+            .repeating(repeated)
     }
 
     /// Reads a key.
     pub fn get(&self, key: Bytes) -> Op<Option<Bytes>> {
         let shared = Arc::clone(&self.0);
         Op::new(&self.0.inner.scope, Kind::Read, async move { shared.object()?.get(key).await })
+            .repeating(self.0.object().ok().and_then(Transaction::earlier_request))
     }
 
     /// Reads a key with its version and expiry. A value that the transaction has written itself has
@@ -67,6 +69,13 @@ impl TransactionHandle {
     pub fn read(&self, key: Bytes) -> Op<Entry> {
         let shared = Arc::clone(&self.0);
         Op::new(&self.0.inner.scope, Kind::Read, async move { shared.object()?.read(key).await })
+    }
+
+    /// Whether a read has failed because another writer changed the snapshot. The errors of this run then mean
+    /// nothing: commit, which returns false, and run the steps again.
+    #[must_use]
+    pub fn conflicted(&self) -> bool {
+        !self.0.inner.scope.is_forked() && self.0.object().is_ok_and(Transaction::conflicted)
     }
 
     /// Writes a value when the transaction commits.
@@ -127,7 +136,7 @@ impl LockHandle {
     }
 
     /// Releases the lock, so that the next waiting process can take it. Does nothing if the lock was
-    /// released before. After a failure, call it again.
+    /// released before. After a failure, the release is repeated in the background.
     pub fn release(&self) -> Op<()> {
         let shared = Arc::clone(&self.0);
         Op::new(&self.0.inner.scope, Kind::Write, async move { shared.object()?.release().await })
@@ -146,7 +155,7 @@ pub struct LockOptions {
 impl LockOptions {
     pub(crate) fn times(self) -> Result<(Option<Duration>, Option<Duration>)> {
         let ttl = match self.ttl_ms.map(options::ttl).transpose()? {
-            Some(Ttl::Never | Ttl::Keep) => {
+            Some(Ttl::Never | Ttl::Keep | Ttl::At(_)) => {
                 return Err(Error::invalid(
                     "ttl=0: a lock has to expire, or a crashed owner would keep it forever",
                 ));

@@ -16,7 +16,8 @@ use rand::{RngCore, SeedableRng};
 use tokio_util::task::TaskTracker;
 
 use super::error::{Error, ErrorKind, Result};
-use super::ids::TraceId;
+use super::hlc::Reading;
+use super::ids::{Time, TraceId};
 use super::latch::Latch;
 use super::pause_switch::PauseSwitch;
 
@@ -28,9 +29,14 @@ pub trait WallClock: Send + Sync + fmt::Debug {
     /// The current time in Unix milliseconds.
     fn unix_ms(&self) -> u64;
 
-    /// The time of the system clock in Unix milliseconds, even if this clock considers it wrong.
-    fn system_ms(&self) -> u64 {
-        self.unix_ms()
+    /// The current time, as exact as this clock knows it.
+    fn time(&self) -> Time {
+        Time::from_unix_ms(self.unix_ms())
+    }
+
+    /// The time since the machine booted, including suspends. `None` stands for the runtime's clock.
+    fn uptime(&self) -> Option<Duration> {
+        None
     }
 }
 
@@ -39,10 +45,23 @@ pub trait WallClock: Send + Sync + fmt::Debug {
 pub struct SystemClock;
 
 impl WallClock for SystemClock {
-    #[expect(clippy::disallowed_methods, reason = "this is the seam")]
     fn unix_ms(&self) -> u64 {
-        let since = std::time::SystemTime::now().duration_since(std::time::UNIX_EPOCH).unwrap_or_default();
-        u64::try_from(since.as_millis()).unwrap_or(u64::MAX)
+        self.time().unix_ms()
+    }
+
+    #[expect(clippy::disallowed_methods, reason = "this is the seam")]
+    fn time(&self) -> Time {
+        let since = std::time::SystemTime::now().duration_since(std::time::UNIX_EPOCH);
+        Time::from_duration(since.unwrap_or_default())
+    }
+
+    fn uptime(&self) -> Option<Duration> {
+        // The monotonic clock of Linux stops during a suspend. That of macOS does not.
+        #[cfg(target_os = "linux")]
+        let clock = rustix::time::ClockId::Boottime;
+        #[cfg(not(target_os = "linux"))]
+        let clock = rustix::time::ClockId::Monotonic;
+        Duration::try_from(rustix::time::clock_gettime(clock)).ok()
     }
 }
 
@@ -114,6 +133,7 @@ struct Inner {
     tracker: TaskTracker,
     stop: Arc<Latch>,
     boot: String,
+    started: tokio::time::Instant,
     pause_switch: Option<PauseSwitch>,
 }
 
@@ -140,6 +160,7 @@ impl Env {
     /// Creates an environment. On a single-threaded paused runtime, the seed determines everything. `boot`
     /// identifies the boot of the operating system, during which unsynced writes survive (empty: unknown).
     #[must_use]
+    #[expect(clippy::disallowed_methods, reason = "this is the seam")]
     pub fn new(handle: tokio::runtime::Handle, wall: Arc<dyn WallClock>, seed: u64, boot: String) -> Self {
         let inner = Arc::new(Inner {
             random: Mutex::new(SmallRng::seed_from_u64(seed)),
@@ -148,6 +169,7 @@ impl Env {
             tracker: TaskTracker::new(),
             stop: Arc::default(),
             boot,
+            started: tokio::time::Instant::now(),
             pause_switch: None,
         });
         Self { wall, inner }
@@ -177,6 +199,30 @@ impl Env {
     #[must_use]
     pub fn unix_ms(&self) -> u64 {
         self.wall.unix_ms()
+    }
+
+    /// The wall clock, more exact than `unix_ms`.
+    #[must_use]
+    pub fn time(&self) -> Time {
+        self.wall.time()
+    }
+
+    /// Elapsed time. Unlike `now`, it runs during a suspend. Unlike the wall clock, it is never set.
+    #[must_use]
+    pub fn uptime(&self) -> Duration {
+        self.wall.uptime().unwrap_or_else(|| self.now().saturating_duration_since(self.inner.started))
+    }
+
+    /// `uptime` in milliseconds.
+    #[must_use]
+    pub fn uptime_ms(&self) -> u64 {
+        u64::try_from(self.uptime().as_millis()).unwrap_or(u64::MAX)
+    }
+
+    /// Reads the clocks that a hybrid logical clock follows.
+    #[must_use]
+    pub fn reading(&self) -> Reading {
+        Reading { wall: self.time(), uptime: self.uptime() }
     }
 
     /// Returns a deadline after this duration.

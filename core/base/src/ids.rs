@@ -2,6 +2,7 @@
 //! Algorithms rely on their order. Their widths are those of the disk and wire formats.
 
 use std::fmt;
+use std::time::Duration;
 
 macro_rules! number {
     ($(#[$doc:meta])* $name:ident($inner:ty)) => {
@@ -34,7 +35,7 @@ number!(
     CopyNumber(u64)
 );
 number!(
-    /// A hybrid logical time below 2^63: Unix milliseconds in the upper 48 bits, a counter in the lower 16.
+    /// A hybrid logical time below 2^63: Unix milliseconds in the upper 48 bits, their fraction in the lower 16.
     Time(u64)
 );
 
@@ -42,7 +43,14 @@ impl Time {
     /// The first invalid time: 2^63.
     pub const LIMIT: Self = Self(1 << 63);
 
-    /// Converts Unix milliseconds. The counter is 0.
+    /// Converts the time since an origin, such as the Unix epoch. The resolution is 15 ns.
+    #[must_use]
+    pub fn from_duration(since: Duration) -> Self {
+        let whole = Self::from_unix_ms(u64::try_from(since.as_millis()).unwrap_or(u64::MAX));
+        Self(whole.0 | ((u64::from(since.subsec_nanos() % 1_000_000) << 16) / 1_000_000))
+    }
+
+    /// Converts Unix milliseconds.
     #[must_use]
     pub fn from_unix_ms(unix_ms: u64) -> Self {
         Self(unix_ms.min((1 << 47) - 1) << 16)

@@ -32,6 +32,24 @@ pub enum Bug {
     DeleteCoversOwnCopy,
     /// A jump of the wall clock is believed at once.
     JumpsBelieved,
+    /// A node counts its clock as wrong while its versions are ahead.
+    VersionsJudgeClocks,
+    /// A value that an earlier leader wrote outlives its expiry by the allowed clock skew.
+    NewLeadersRestartTtls,
+    /// A lock ends by the wall clock of its leader, like a value.
+    LocksEndByTheClock,
+    /// A lock is renewed again if its release fails.
+    FailedReleaseRenews,
+    /// A late renewal brings back a lock that was reported as lost.
+    LostLocksReturn,
+    /// A failed attempt to take a lock is not cleaned up.
+    AbandonedAttemptsStay,
+    /// A transaction reads a key without checking its earlier reads.
+    ReadsSkipValidation,
+    /// An error after a retry does not say that the first call has taken effect.
+    RetriesForgetEffects,
+    /// An update or a transaction gives a value the default expiry.
+    ChangesDropExpiry,
     /// Siblings that no reader can see stay in the record.
     UnseenSiblingsStay,
     /// A node with a full disk refuses writes instead of forwarding them to another owner.
@@ -86,7 +104,7 @@ pub enum Bug {
 
 impl Bug {
     /// All faults.
-    pub const ALL: [Self; 38] = [
+    pub const ALL: [Self; 47] = [
         Self::AckBeforeQuorum,
         Self::ForgetfulCopyCounts,
         Self::MergeDropsSibling,
@@ -100,6 +118,15 @@ impl Bug {
         Self::ReceiptCoversRecord,
         Self::DeleteCoversOwnCopy,
         Self::JumpsBelieved,
+        Self::VersionsJudgeClocks,
+        Self::NewLeadersRestartTtls,
+        Self::LocksEndByTheClock,
+        Self::FailedReleaseRenews,
+        Self::LostLocksReturn,
+        Self::AbandonedAttemptsStay,
+        Self::ReadsSkipValidation,
+        Self::RetriesForgetEffects,
+        Self::ChangesDropExpiry,
         Self::UnseenSiblingsStay,
         Self::FullDiskRefuses,
         Self::ReadsUnconfirmed,

@@ -53,7 +53,7 @@ impl Coordinator {
             let requirement = self.requirement("r", request.level, &replicas)?;
             let read = match self.read_own(&replicas, request).await {
                 Ok(own) if own.counts && requirement.met_by(&[self.me()]) => {
-                    Ok((own.record, self.replica.now()))
+                    Ok((own.record, self.env.time()))
                 }
                 // Boxed, so that a read that needs no other owner stays small.
                 Ok(own) => Box::pin(self.read_quorum(&replicas, &requirement, request, own)).await,
@@ -124,11 +124,11 @@ impl Coordinator {
         let damaged = failed.filter(|error| error.kind() == ErrorKind::Corruption);
         let digests = digests.map_err(|error| damaged.unwrap_or(error))?;
         if digests.iter().all(|(_, hash)| *hash == own_hash) {
-            return Ok((record, self.replica.now()));
+            return Ok((record, self.env.time()));
         }
         let own = (record.zip(own_hash), captured);
         let merged = Box::pin(self.reconcile(replicas, requirement, request, own, digests)).await?;
-        Ok((merged, self.replica.now()))
+        Ok((merged, self.env.time()))
     }
 
     /// Reads this node's copy, and checks whether it counts.

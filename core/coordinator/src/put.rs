@@ -221,15 +221,14 @@ impl Coordinator {
     }
 
     fn mint_of(&self, request: &WriteRequest, replicas: &KeyReplicas) -> Mint {
-        // The cluster's clock: with a slow wall clock, the value would expire too early at other members.
-        let now = self.replica.now().unix_ms();
+        let now = self.env.unix_ms();
         let (payload, expires) = match &request.change {
             Change::Tombstone => (Payload::Tombstone, None),
             Change::Value(value) => {
                 let after = match request.expiry {
                     Expiry::Bucket => replicas.settings().ttl_ms,
                     Expiry::Never | Expiry::Keep => None,
-                    Expiry::AfterMs(after) => Some(after),
+                    Expiry::AfterMs(after) | Expiry::ElapsedMs(after) => Some(after),
                     Expiry::AtMs(at) => Some(at.saturating_sub(now)),
                 };
                 (Payload::Value(value.clone()), after.map(|after| now.saturating_add(after)))

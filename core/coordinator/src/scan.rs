@@ -101,7 +101,7 @@ impl Coordinator {
         })
         .map_err(plain)?;
         self.repair(request, &mut page, differing).await.map_err(plain)?;
-        page.now = self.replica.now();
+        page.now = self.env.time();
         Ok(page)
     }
 

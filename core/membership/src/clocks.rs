@@ -1,55 +1,42 @@
-//! Measures this node's clock skew against the median of its peers, so that one bad clock has no effect.
+//! Finds the cluster's time: the median of the system clocks of a node and its peers. One bad clock among three
+//! has no effect.
 
 use std::collections::BTreeMap;
 
 use ringkeep_base::ids::NodeNumber;
 
-/// The peers' clocks relative to this node's.
+/// The peers' system clocks. They are extrapolated by this node's uptime, which never jumps.
 #[derive(Clone, Default, Debug)]
 pub struct Clocks {
-    /// Milliseconds by which each peer's clock is ahead.
-    ahead_ms: BTreeMap<NodeNumber, i64>,
+    /// Each peer's clock in Unix milliseconds, and this node's uptime at that moment.
+    heard_ms: BTreeMap<NodeNumber, (u64, u64)>,
 }
 
 impl Clocks {
-    /// Records a peer's clock and this node's clock at the same moment, both in Unix milliseconds.
-    pub fn hear(&mut self, node: NodeNumber, theirs_ms: u64, ours_ms: u64) {
-        let signed = |ms: u64| i64::try_from(ms).unwrap_or(i64::MAX);
-        self.ahead_ms.insert(node, signed(theirs_ms).saturating_sub(signed(ours_ms)));
+    /// Records a peer's clock, and this node's uptime at the same moment.
+    pub fn hear(&mut self, node: NodeNumber, theirs_ms: u64, uptime_ms: u64) {
+        self.heard_ms.insert(node, (theirs_ms, uptime_ms));
     }
 
     /// Forgets the clocks of the nodes for which `keep` is false.
     pub fn retain(&mut self, keep: impl Fn(NodeNumber) -> bool) {
-        self.ahead_ms.retain(|node, _| keep(*node));
+        self.heard_ms.retain(|node, _| keep(*node));
     }
 
-    /// Milliseconds by which a peer's clock is ahead, if it is known.
-    #[must_use]
-    pub fn ahead_ms(&self, node: NodeNumber) -> Option<i64> {
-        self.ahead_ms.get(&node).copied()
+    /// Each known clock at this uptime, in Unix milliseconds.
+    pub fn at(&self, uptime_ms: u64) -> impl Iterator<Item = (NodeNumber, u64)> {
+        let now = move |(theirs, then): (u64, u64)| theirs.saturating_add(uptime_ms.saturating_sub(then));
+        self.heard_ms.iter().map(move |(node, heard)| (*node, now(*heard)))
     }
 
-    /// The number of known clocks.
+    /// The median of this node's clock and those of its peers, in Unix milliseconds. Of two middle values, it
+    /// is the one that is nearer to `expected_ms`.
     #[must_use]
-    pub fn len(&self) -> usize {
-        self.ahead_ms.len()
-    }
-
-    /// Whether no clock is known.
-    #[must_use]
-    pub fn is_empty(&self) -> bool {
-        self.ahead_ms.is_empty()
-    }
-
-    /// Median lead of the peers' clocks in milliseconds, negative if they are behind. `None` if no clock is
-    /// known. With an even number of peers, returns the middle value nearer to this node's clock.
-    #[must_use]
-    pub fn median_ms(&self) -> Option<i64> {
-        let mut sorted: Vec<i64> = self.ahead_ms.values().copied().collect();
+    pub fn median_ms(&self, own_ms: u64, expected_ms: u64, uptime_ms: u64) -> u64 {
+        let mut sorted: Vec<u64> = self.at(uptime_ms).map(|(_, ms)| ms).chain([own_ms]).collect();
         sorted.sort_unstable();
-        let upper = sorted.get(sorted.len() / 2).copied()?;
-        let lower = sorted.get((sorted.len() - 1) / 2).copied()?;
-        Some(if lower.unsigned_abs() < upper.unsigned_abs() { lower } else { upper })
+        let middle = sorted.get((sorted.len() - 1) / 2..=sorted.len() / 2).unwrap_or_default();
+        middle.iter().copied().min_by_key(|ms| ms.abs_diff(expected_ms)).unwrap_or(own_ms)
     }
 }
 
@@ -57,24 +44,25 @@ impl Clocks {
 mod tests {
     use super::*;
 
-    fn median(theirs_ms: &[u64]) -> Option<i64> {
+    /// The median, 5 ms after the peers were heard.
+    fn median(own_ms: u64, theirs_ms: &[u64]) -> u64 {
         let mut clocks = Clocks::default();
         for (number, theirs) in (1..).zip(theirs_ms) {
-            clocks.hear(NodeNumber(number), *theirs, 1_000);
+            clocks.hear(NodeNumber(number), *theirs, 70);
         }
-        clocks.median_ms()
+        clocks.median_ms(own_ms, 1_000, 75)
     }
 
     #[test]
     fn one_bad_clock_among_others_decides_nothing() {
-        assert_eq!(median(&[1_010, 1_020, u64::MAX]), Some(20));
-        assert_eq!(median(&[1_010, 0]), Some(10));
-        assert_eq!(median(&[]), None);
+        assert_eq!(median(1_000, &[1_010, u64::MAX]), 1_015);
+        assert_eq!(median(0, &[1_010, 1_020]), 1_015);
+        assert_eq!(median(7, &[]), 7);
     }
 
     #[test]
-    fn this_nodes_own_bad_clock_shows() {
-        assert_eq!(median(&[10, 20, 30]), Some(-980));
-        assert_eq!(median(&[10]), Some(-990));
+    fn of_two_clocks_the_one_that_has_not_jumped_counts() {
+        assert_eq!(median(1_001, &[9_000]), 1_001);
+        assert_eq!(median(9_000, &[1_001]), 1_006);
     }
 }

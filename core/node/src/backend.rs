@@ -32,10 +32,6 @@ impl Backend for NodeCore {
         &self.env
     }
 
-    fn unix_ms(&self) -> u64 {
-        self.clock.unix_ms()
-    }
-
     fn settings(&self) -> &Settings {
         &self.settings
     }
@@ -76,7 +72,7 @@ impl Backend for NodeCore {
             let read = account::attempt(request.deadline, || self.read_anywhere(&request, false)).await;
             let (mut record, now) = self.latencies.record(Operation::Read, request.deadline, read)?;
             record.iter_mut().for_each(|record| account::keep(record.len(), record));
-            Ok((record, self.clock.trusted(now)))
+            Ok((record, now))
         })
     }
 

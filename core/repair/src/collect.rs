@@ -191,7 +191,7 @@ impl Collector {
             let began = self.context.env.now();
             let Ok(page) = self.context.replica.page(&page_after(partition, after.as_ref())) else {
                 // The copy is damaged or the engine closed; try again much later.
-                due_ms = due_ms.min(self.context.replica.now().unix_ms() + RETRY_MS.1);
+                due_ms = due_ms.min(self.context.env.unix_ms() + RETRY_MS.1);
                 break;
             };
             let found = self.candidates(topology, partition, &page.items, &mut due_ms);
@@ -205,7 +205,7 @@ impl Collector {
                 }
             }
             if stopped {
-                due_ms = due_ms.min(self.context.replica.now().unix_ms() + self.retry_ms);
+                due_ms = due_ms.min(self.context.env.unix_ms() + self.retry_ms);
                 self.state.lock().stopped.insert(partition, (after, due_ms));
                 break;
             }
@@ -230,7 +230,7 @@ impl Collector {
     ) -> Vec<(BucketId, Vec<SettledItem>)> {
         let mut found: Vec<(BucketId, Vec<SettledItem>)> = Vec::new();
         let now = self.context.replica.now();
-        let now_ms = now.unix_ms();
+        let now_ms = self.context.env.unix_ms();
         for item in items {
             let Some(bucket_settings) = topology.buckets.get(&item.bucket) else { continue };
             // Reads report damaged records; skip them here.
@@ -245,7 +245,8 @@ impl Collector {
                 continue;
             };
             if record.clock.greatest() > now {
-                *due_ms = record.clock.greatest().unix_ms().min(*due_ms);
+                let ahead_ms = record.clock.greatest().unix_ms() - now.unix_ms();
+                *due_ms = now_ms.saturating_add(ahead_ms).min(*due_ms);
                 continue;
             }
             let key = item.key.clone();
@@ -289,7 +290,7 @@ impl Collector {
             self.add_hints(&request, &answers, Confirmation::Differs, &[node]);
             if request.keep(&answers) > 0 {
                 // Written meanwhile, or a write is in flight: try again later.
-                *due_ms = (*due_ms).min(self.context.replica.now().unix_ms() + self.retry_ms);
+                *due_ms = (*due_ms).min(self.context.env.unix_ms() + self.retry_ms);
             }
             if request.items.is_empty() {
                 return Ok(());
@@ -349,9 +350,7 @@ impl Collector {
             };
             let (partition, keys) = (confirmed.request.partition, confirmed.request.items.len());
             if !self.order(confirmed).await {
-                self.context
-                    .replica
-                    .expect_due(partition, self.context.replica.now().unix_ms() + self.retry_ms);
+                self.context.replica.expect_due(partition, self.context.env.unix_ms() + self.retry_ms);
             }
             self.state.lock().ordered -= keys;
         }

@@ -150,7 +150,7 @@ impl Replica {
     pub fn is_due(&self, partition: PartitionId) -> bool {
         self.gc_schedule
             .slot(partition)
-            .is_some_and(|slot| slot.load(Ordering::Acquire) <= self.now().unix_ms())
+            .is_some_and(|slot| slot.load(Ordering::Acquire) <= self.env.unix_ms())
     }
 
     /// Notes that a partition may hold something to collect from this time on, in Unix milliseconds.
@@ -275,7 +275,7 @@ impl Replica {
 
     fn agrees(&self, settled: &Settled, record: &Record) -> bool {
         record.hash() == settled.hash
-            && collectable(record, settled.lww, self.now().unix_ms()) == Some(settled.collect)
+            && collectable(record, settled.lww, self.env.unix_ms()) == Some(settled.collect)
     }
 
     /// Whether this node's clock has passed a confirmation by the lifetime of a record. The lease on disk
@@ -291,7 +291,7 @@ impl Replica {
         if self.hlc.lease() < past {
             return Err(Refusal::Lease(past));
         }
-        self.hlc.absorb(past);
+        self.hlc.absorb(past, self.env.reading());
         Ok(true)
     }
 }

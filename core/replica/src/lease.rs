@@ -80,16 +80,16 @@ impl Lease {
     /// writes, so other owners should take over.
     #[must_use]
     pub fn runs_out(&self) -> bool {
-        let now_ms = || self.hlc.read(self.env.unix_ms()).unix_ms();
+        let now_ms = || self.hlc.read(self.env.reading()).unix_ms();
         self.engine.is_hanging() && self.hlc.lease().unix_ms() <= now_ms().saturating_add(SOON_MS)
     }
 
     /// Keeps the lease ahead of the clock, so that no operation waits for it. Runs until the environment
     /// stops.
     pub async fn keep(self: Arc<Self>) {
-        let mut before = (self.env.now(), self.hlc.read(self.env.unix_ms()));
+        let mut before = (self.env.now(), self.hlc.read(self.env.reading()));
         loop {
-            let now = (self.env.now(), self.hlc.read(self.env.unix_ms()));
+            let now = (self.env.now(), self.hlc.read(self.env.reading()));
             // Keep ahead of a clock that runs normally, even if it follows peers ahead of the wall clock. Do
             // not follow a jump: members that restart one after the other would drive each other further
             // ahead.
@@ -103,6 +103,10 @@ impl Lease {
             let _failed = self.extend(next.max(self.wall_after(self.ahead / 2))).await;
             before = now;
             self.env.sleep(self.ahead / 8).await;
+            // If the wall clock is set back, the logical clock continues from here. Not before the first
+            // pause: by now the peers have corrected a wall clock that was wrong at the start.
+            let now = self.env.reading();
+            self.hlc.absorb(self.hlc.read(now), now);
         }
     }
 }
@@ -131,7 +135,7 @@ mod tests {
         let engine: Arc<dyn Engine> = Arc::new(MemoryEngine::open(disk, Durability::Sync).unwrap());
         let hlc = Arc::new(Hlc::above(Lease::load(engine.as_ref()).unwrap()));
         let lease = Arc::new(Lease::new(Arc::clone(&engine), Arc::clone(&hlc), env.clone(), AHEAD));
-        lease.extend(hlc.read(env.unix_ms()).next()).await.unwrap();
+        lease.extend(hlc.read(env.reading()).next()).await.unwrap();
         env.spawn(lease.keep());
         (engine, hlc)
     }
@@ -152,11 +156,14 @@ mod tests {
                 let at = turn % disks.len();
                 nodes[at].0.close().unwrap();
                 nodes[at] = start(&disks[at], &env).await;
-                let minted = nodes[at].1.mint(env.unix_ms(), last).unwrap();
+                let ahead =
+                    Lease::new(Arc::clone(&nodes[at].0), Arc::clone(&nodes[at].1), env.clone(), AHEAD);
+                ahead.extend(last.next()).await.unwrap();
+                let minted = nodes[at].1.mint(env.reading(), last).unwrap();
                 assert!(minted > last);
                 last = minted;
                 // The other nodes learn this time.
-                nodes.iter().for_each(|(_, hlc)| hlc.absorb(minted));
+                nodes.iter().for_each(|(_, hlc)| hlc.absorb(minted, env.reading()));
                 env.sleep(Duration::from_millis(pause)).await;
             }
             let ahead = last.unix_ms().saturating_sub(env.unix_ms());

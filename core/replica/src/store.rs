@@ -239,12 +239,12 @@ impl Replica {
     /// The current time of the node's clock.
     #[must_use]
     pub fn now(&self) -> Time {
-        self.hlc.read(self.env.unix_ms())
+        self.hlc.read(self.env.reading())
     }
 
     /// Raises this node's clock to a peer's, unless that one is too far ahead.
     pub fn absorb(&self, heard: Time) {
-        self.hlc.absorb_believable(heard, self.env.unix_ms(), self.limits.clock_skew_max_ms);
+        self.hlc.absorb_believable(heard, self.env.reading(), self.limits.clock_skew_max_ms);
     }
 
     /// Whether a copy counts in read quorums. True if there is no copy, as it cannot have lost anything.
@@ -310,11 +310,11 @@ impl Replica {
             Some(bytes) => decode(bytes)?,
             None => Record::default(),
         };
-        let (captured, losses) = (self.now(), self.copies.losses());
-        let tick =
-            self.hlc.mint(self.env.unix_ms(), mint.floor).map_err(|needed| Refusal::Lease(needed.0))?;
+        let now = self.env.reading();
+        let (captured, losses) = (self.hlc.read(now), self.copies.losses());
+        let tick = self.hlc.mint(now, mint.floor).map_err(|needed| Refusal::Lease(needed.0))?;
         let actor = Actor { node: self.number, copy: open.state.actor };
-        let (record, dot) = next_record(stored, mint, actor, tick, captured.unix_ms(), &self.limits)?;
+        let (record, dot) = next_record(stored, mint, actor, tick, now.wall.unix_ms(), &self.limits)?;
         self.sibling_stats.note(record.values());
         let bytes = encode(&record);
         let seen = match &mint.basis {
@@ -457,7 +457,7 @@ impl Replica {
     }
 
     pub(super) fn copy_number(&self) -> Result<CopyNumber, Refusal> {
-        let minted = self.hlc.mint(self.env.unix_ms(), Time(0));
+        let minted = self.hlc.mint(self.env.reading(), Time(0));
         minted.map(|time| CopyNumber(time.0)).map_err(|needed| Refusal::Lease(needed.0))
     }
 

@@ -21,10 +21,6 @@ use ringkeep_ring::Topology;
 pub trait Backend: Send + Sync + Debug + 'static {
     /// Returns the environment in which operations run.
     fn env(&self) -> &Env;
-    /// Returns the time used for expiry in Unix milliseconds.
-    fn unix_ms(&self) -> u64 {
-        self.env().unix_ms()
-    }
     /// Returns the settings, whose limits are checked before a request is sent.
     fn settings(&self) -> &Settings;
     /// Returns the topology, or `None` before there is one.
@@ -36,7 +32,8 @@ pub trait Backend: Send + Sync + Debug + 'static {
 
     /// Waits until operations can be served.
     fn ready(self: Arc<Self>) -> BoxFuture<'static, Result<()>>;
-    /// Reads the merged and encoded record of a key, or `None` if the key has no record.
+    /// Reads the merged and encoded record of a key, or `None` if the key has no record. The time is the wall
+    /// clock of the member that answered.
     fn read(self: Arc<Self>, request: ReadRequest) -> BoxFuture<'static, Result<(Option<Bytes>, Time)>>;
     /// Writes a key.
     fn write(self: Arc<Self>, request: WriteRequest) -> BoxFuture<'static, Result<Written>>;

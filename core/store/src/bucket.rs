@@ -14,7 +14,7 @@ use super::scan::Scan;
 use super::version::Version;
 use ringkeep_base::env::{Deadline, Env};
 use ringkeep_base::error::{Error, ErrorKind, Result};
-use ringkeep_base::ids::{BucketId, Time};
+use ringkeep_base::ids::BucketId;
 use ringkeep_causality::{ContextKey, Payload, Record, Sibling};
 use ringkeep_client::{Caller, need_of, no_cluster};
 use ringkeep_ring::{BucketSettings, Consistency, Kind, Level, Resolver};
@@ -53,16 +53,10 @@ impl Bucket {
         self.store.backend.env()
     }
 
-    /// Returns the time used for expiry in Unix milliseconds. Cluster members agree on it, even if their
-    /// system clocks differ.
+    /// Returns the wall clock in Unix milliseconds. Members agree on it, even if their system clocks differ.
     #[must_use]
     pub fn unix_ms(&self) -> u64 {
-        self.store.backend.unix_ms()
-    }
-
-    /// Returns the time for expiry checks: the responding member's, or the local time if it sent none.
-    pub(crate) fn expiry_time(&self, clock: Time) -> u64 {
-        if clock == Time(0) { self.unix_ms() } else { clock.unix_ms() }
+        self.env().unix_ms()
     }
 
     /// Gets the value that the bucket's resolver selects, if there is one.

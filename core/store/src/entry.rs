@@ -3,6 +3,7 @@
 use bytes::Bytes;
 
 use super::context::Context;
+use super::options::Ttl;
 use super::version::Version;
 use ringkeep_base::error::{Detail, Error, ErrorKind, Result};
 use ringkeep_ring::Resolver;
@@ -68,6 +69,13 @@ impl Entry {
             return Err(self.conflict());
         }
         Ok(self.shown.and_then(|index| self.siblings.get(index)))
+    }
+
+    /// The time to live with which a merged value keeps the latest expiry of the siblings. `None` without any.
+    #[must_use]
+    pub fn kept_ttl(&self) -> Option<Ttl> {
+        let latest = self.siblings.iter().map(|value| value.expires.unwrap_or(u64::MAX)).max()?;
+        Some(if latest == u64::MAX { Ttl::Never } else { Ttl::At(latest) })
     }
 
     fn conflict(&self) -> Error {

@@ -2,7 +2,7 @@
 //! `{"key":"k","values":[{"value":"v","expires":1700000000000}]}`. `key64` and `value64` hold base64 instead.
 
 use std::io::{BufRead, Read, Write};
-use std::time::Duration;
+use std::sync::Arc;
 
 use bytes::Bytes;
 use serde::{Deserialize, Serialize};
@@ -10,7 +10,9 @@ use serde::{Deserialize, Serialize};
 use super::bucket::Bucket;
 use super::entry::Value;
 use super::options::ScanOptions;
+use super::options::{Ttl, WriteOptions};
 use ringkeep_base::error::{Error, Result};
+use ringkeep_client::EventsRequest;
 use ringkeep_ring::Resolver;
 
 /// Maximum line length in bytes: a record of maximum size with every byte escaped.
@@ -97,7 +99,9 @@ impl Bucket {
         advance: &(dyn Fn(u64) + Send + Sync),
     ) -> Result<Imported> {
         let (mut imported, mut resolver) = (Imported::default(), None);
-        let (mut cluster_ms, mut read_at) = (self.unix_ms(), self.env().now());
+        // Expiry is judged by the clock of the members. That of a client may be wrong.
+        let cluster_ms = Arc::clone(&self.store.backend).events(EventsRequest::default()).await?.time_ms;
+        let read_at = self.env().now();
         for number in 1_u64.. {
             let Some(line) = next_line(input, number)? else { break };
             if line.iter().all(u8::is_ascii_whitespace) {
@@ -108,8 +112,6 @@ impl Bucket {
             let mut held = Vec::new();
             if resolver != Some(Resolver::Lww) {
                 let entry = self.read(key.clone()).await?;
-                // Expiry is judged by the clock of the members. That of a client may be wrong.
-                (cluster_ms, read_at) = (self.expiry_time(self.store.floor()), self.env().now());
                 resolver = Some(entry.resolver);
                 held = if entry.resolver == Resolver::Siblings { entry.siblings } else { held };
             }
@@ -124,9 +126,8 @@ impl Bucket {
                     imported.expired += 1;
                     continue;
                 }
-                // Zero means no expiry, even if the bucket has a default time to live.
-                let ttl = expires.map_or(Duration::ZERO, |expires| Duration::from_millis(expires - now));
-                self.put(key.clone(), value).ttl(ttl).await?;
+                let ttl = Some(expires.map_or(Ttl::Never, Ttl::At));
+                self.put(key.clone(), value).options(WriteOptions { ttl, ..WriteOptions::default() }).await?;
                 written += 1;
             }
             imported.values += written;

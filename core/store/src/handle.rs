@@ -9,6 +9,7 @@ use std::time::Duration;
 use super::admin::Status;
 use super::backend::Backend;
 use super::bucket::Bucket;
+use super::lock::Locks;
 use super::options::check_timeout;
 use ringkeep_base::env::{BoxFuture, Env};
 use ringkeep_base::error::{Error, ErrorKind, Result};
@@ -19,6 +20,8 @@ use ringkeep_ring::{BucketSettings, Consistency};
 
 /// How long `ready` waits by default. The machines of a new cluster often start one after another.
 const READY_TIMEOUT: Duration = Duration::from_secs(60);
+/// How long `close` tries to release locks, at most half of its timeout.
+const RELEASE_TIMEOUT: Duration = Duration::from_secs(2);
 
 /// Defaults for calls whose options and bucket specify nothing.
 #[derive(Clone, Copy, Debug, Default)]
@@ -39,6 +42,7 @@ pub struct Store(pub(crate) Arc<StoreInner>);
 pub(crate) struct StoreInner {
     pub(crate) backend: Arc<dyn Backend>,
     pub(crate) defaults: Defaults,
+    pub(crate) locks: Locks,
     floor: AtomicU64,
 }
 
@@ -74,7 +78,7 @@ impl Store {
     /// Creates a store that runs its operations on `backend`.
     #[must_use]
     pub fn over(backend: Arc<dyn Backend>, defaults: Defaults) -> Self {
-        Self(Arc::new(StoreInner { backend, defaults, floor: AtomicU64::new(0) }))
+        Self(Arc::new(StoreInner { backend, defaults, locks: Locks::new(), floor: AtomicU64::new(0) }))
     }
 
     /// Returns the runtime environment. Other threads enter `env().handle()` before polling an operation.
@@ -165,11 +169,17 @@ impl Store {
         self.0.backend.metrics().into_iter().collect()
     }
 
-    /// Closes the store. Waits for operations in progress, at most for `timeout`. Idempotent.
+    /// Closes the store: releases its locks, and waits for operations in progress, at most for `timeout`.
+    /// Idempotent.
     #[must_use]
     pub fn close(&self, timeout: Option<Duration>) -> BoxFuture<'static, Result<()>> {
-        let backend = Arc::clone(&self.0.backend);
-        let timeout = timeout.unwrap_or(Duration::from_millis(backend.settings().timeouts.close_ms));
-        Box::pin(async move { backend.close(timeout).await.map_err(|error| error.during("close")) })
+        let store = Arc::clone(&self.0);
+        let timeout = timeout.unwrap_or(Duration::from_millis(store.backend.settings().timeouts.close_ms));
+        Box::pin(async move {
+            let releasing = store.backend.env().deadline(RELEASE_TIMEOUT.min(timeout / 2));
+            store.locks.close(releasing).await;
+            let closing = Arc::clone(&store.backend).close(timeout.saturating_sub(releasing.age()));
+            closing.await.map_err(|error| error.during("close"))
+        })
     }
 }

@@ -40,7 +40,7 @@ pub use lock::{Acquire, Lock};
 pub use many::TOGETHER;
 pub use operations::{Delete, Get, GetMany, Merge, Put, PutMany, Read, ReadMany};
 pub(crate) use options::check_timeout;
-pub use options::{ReadOptions, ScanOptions, TimeLimit, Ttl, WriteOptions};
+pub use options::{ReadOptions, ScanOptions, TimeLimit, Ttl, WriteOptions, after_retry};
 pub use ringkeep_client::{
     AdminOperation, ClusterEvent, EventsPage, EventsRequest, Explanation, HeldRecord, JobId, JobReport,
     ReadAnswer, ReplicaInfo,

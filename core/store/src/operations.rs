@@ -18,6 +18,7 @@ use super::strong;
 use super::version::{Condition, Version};
 use ringkeep_base::env::BoxFuture;
 use ringkeep_base::error::{ErrorKind, Result};
+use ringkeep_base::ids::Time;
 use ringkeep_causality::{CausalContext, Record, encoding};
 use ringkeep_client::{ReadRequest, TransactRequest, WriteRequest, Written, record_of};
 use ringkeep_ring::{Consistency, Kind};
@@ -279,13 +280,39 @@ async fn fetch(
     let span = tracing::debug_span!("read", %trace, bucket = bucket.name());
     let reading = Arc::clone(&bucket.store.backend).read(request).instrument(span);
     let (record, now) = timed(bucket, "read", (trace, deadline), reading).await?;
-    bucket.store.absorb(now);
     let record = record.map(|bytes| encoding::decode(&bytes)).transpose()?;
-    Ok((resolved, record, bucket.expiry_time(now)))
+    bucket.store.absorb(record.as_ref().map(|record| record.clock.greatest()).unwrap_or_default());
+    Ok((resolved, record, now.unix_ms()))
 }
 
 /// Writes a key and returns the receipt.
-async fn store(bucket: &Bucket, key: &Bytes, change: Change, options: &WriteOptions) -> Result<Receipt> {
+fn store<'a>(
+    bucket: &'a Bucket,
+    key: &'a Bytes,
+    change: Change,
+    options: &'a WriteOptions,
+) -> impl Future<Output = Result<Receipt>> + 'a {
+    store_after(bucket.store.floor(), bucket, key, change, options)
+}
+
+/// Repeats a write that was refused because the store's latest time came from a wrong clock.
+fn store_again<'a>(
+    bucket: &'a Bucket,
+    key: &'a Bytes,
+    change: Change,
+    options: &'a WriteOptions,
+) -> BoxFuture<'a, Result<Receipt>> {
+    Box::pin(store_after(Time(0), bucket, key, change, options))
+}
+
+/// Writes a key. In an eventual bucket, the write gets a time after `floor`.
+async fn store_after(
+    floor: Time,
+    bucket: &Bucket,
+    key: &Bytes,
+    change: Change,
+    options: &WriteOptions,
+) -> Result<Receipt> {
     bucket.check_key(key)?;
     if let Change::Value(value) = &change {
         bucket.check_value(value)?;
@@ -309,11 +336,10 @@ async fn store(bucket: &Bucket, key: &Bytes, change: Change, options: &WriteOpti
         None => None,
     };
     let (level, need) = resolved.write_level(options, bucket.store.defaults.consistency)?;
-    let floor = bucket.store.floor();
     let request = WriteRequest {
         bucket: resolved.id,
         key: key.clone(),
-        change,
+        change: change.clone(),
         expiry: expiry(options.ttl),
         context,
         level,
@@ -326,12 +352,16 @@ async fn store(bucket: &Bucket, key: &Bytes, change: Change, options: &WriteOpti
     };
     let span = tracing::debug_span!("write", trace = %request.trace, bucket = bucket.name());
     let (trace, writing) = (request.trace, Arc::clone(&bucket.store.backend).write(request).instrument(span));
-    let written = timed(bucket, "write", (trace, deadline), writing).await.inspect_err(|error| {
-        if error.kind() == ErrorKind::ClockSkew {
-            bucket.store.forget(floor);
-        }
-    });
-    let Written { dot, seen, owners, fallbacks, now } = written?;
+    let Written { dot, seen, owners, fallbacks, now } =
+        match timed(bucket, "write", (trace, deadline), writing).await {
+            Err(error)
+                if error.kind() == ErrorKind::ClockSkew && floor > Time(0) && !error.maybe_applied() =>
+            {
+                bucket.store.forget(floor);
+                return store_again(bucket, key, change, options).await;
+            }
+            written => written?,
+        };
     bucket.store.absorb(now);
     let seen = CausalContext { clock: seen, write: Some(dot) };
     Ok(Receipt {
@@ -347,12 +377,14 @@ pub(super) fn expiry(ttl: Option<Ttl>) -> Expiry {
         None => Expiry::Bucket,
         Some(Ttl::Never) => Expiry::Never,
         Some(Ttl::Keep) => Expiry::Keep,
-        Some(Ttl::After(after)) => {
-            let whole = u64::try_from(after.as_millis()).unwrap_or(u64::MAX);
-            let partial = u64::from(after.subsec_nanos() % 1_000_000 != 0);
-            Expiry::AfterMs(whole.saturating_add(partial).max(1))
-        }
+        Some(Ttl::At(at_ms)) => Expiry::AtMs(at_ms),
+        Some(Ttl::After(after)) => Expiry::AfterMs(milliseconds(after)),
     }
+}
+
+/// Rounds a time to live up to milliseconds.
+pub(super) fn milliseconds(ttl: Duration) -> u64 {
+    u64::try_from(ttl.as_nanos().div_ceil(1_000_000)).unwrap_or(u64::MAX).max(1)
 }
 
 impl Read {
@@ -372,7 +404,8 @@ where
         let value = (self.merge)(entry.siblings())?;
         let change = value.clone().map_or(Change::Tombstone, Change::Value);
         let (context, timeout) = (Some(entry.context().clone()), limit.left()?);
-        let options = WriteOptions { context, timeout, ..self.options };
+        let options =
+            WriteOptions { context, timeout, ttl: self.options.ttl.or(entry.kept_ttl()), ..self.options };
         store(&self.bucket, &self.key, change, &options).await?;
         Ok(value)
     }

@@ -36,6 +36,8 @@ pub enum Ttl {
     Never,
     /// The value expires after this duration, rounded up to milliseconds.
     After(Duration),
+    /// The value expires at this Unix time in milliseconds.
+    At(u64),
     /// The current value keeps its expiry. Only in strong buckets.
     Keep,
 }
@@ -51,7 +53,7 @@ pub struct WriteOptions {
     pub timeout: Option<Duration>,
     /// Whether fallbacks may stand in for unavailable owners. Not allowed with level `all`.
     pub sloppy: Option<bool>,
-    /// Time to live. The default is the bucket's.
+    /// Time to live. The default is the bucket's, but a value that is changed keeps its expiry.
     pub ttl: Option<Ttl>,
     /// Versions that the writer has seen. The write supersedes them.
     pub context: Option<Context>,
@@ -76,8 +78,9 @@ impl WriteOptions {
 
 /// Corrects the error of a repeated write. Its first attempt may have been applied, even if this attempt was
 /// not.
-pub(crate) fn after_retry(request: &str, error: Error) -> Error {
-    if error.maybe_applied() {
+#[must_use]
+pub fn after_retry(request: &str, error: Error) -> Error {
+    if error.request().is_some() {
         return error;
     }
     error.maybe_applied_if(true).with_request(Some(request.to_owned()))

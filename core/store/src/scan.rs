@@ -245,7 +245,7 @@ async fn fetch(bucket: &Bucket, resolved: &Resolved, request: ScanRequest) -> Re
     let scanning = Arc::clone(&bucket.store.backend).scan(request).instrument(span);
     let page = timed(bucket, "scan", measured, scanning).await?;
     // In strong buckets the leaders have already removed expired values.
-    let now = if resolved.kind == Kind::Strong { 0 } else { bucket.expiry_time(page.now) };
+    let now = if resolved.kind == Kind::Strong { 0 } else { page.now.unix_ms() };
     let ScannedPage { mut items, more, last, .. } = page;
     let listed = items.len();
     items.retain(|(_, record)| resolved.has_value(record, now));

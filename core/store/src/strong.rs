@@ -201,7 +201,8 @@ impl Bucket {
 
     /// Replaces a value atomically. `change` receives the current value, or `None` if the key is
     /// absent, and returns the new one, or `None` to delete the key. If another writer changes the
-    /// key meanwhile, `change` runs again. Returns the new value. If a [retry](Update::retry) finds that
+    /// key meanwhile, `change` runs again. An existing value keeps its expiry, unless `ttl` is given. Returns
+    /// the new value. If a [retry](Update::retry) finds that
     /// the first call has taken effect, it returns the present value. Only in strong buckets.
     pub fn update<F>(&self, key: impl Into<Bytes>, change: F) -> Update<F>
     where
@@ -265,11 +266,11 @@ where
     F: FnMut(Option<&Bytes>) -> Result<Option<Bytes>> + Send + 'static,
 {
     async fn run(mut self) -> Result<Option<Bytes>> {
-        check_write(&self.options, Kind::Strong)?;
-        if self.options.condition.is_some() {
-            return Err(Error::invalid("update takes no condition: its function gets the present value"));
-        }
-        let transaction = self.bucket.begin(self.options.timeout)?;
+        let begun = check_write(&self.options, Kind::Strong).and_then(|()| match self.options.condition {
+            Some(_) => Err(Error::invalid("update takes no condition: its function gets the present value")),
+            None => self.bucket.begin(self.options.timeout),
+        });
+        let transaction = begun.map_err(|error| self.options.after_retry(error))?.named("update");
         if let Some(request) = &self.options.retry
             && !transaction.retry(request).await?
         {

@@ -1,6 +1,6 @@
-//! Transactions in strong buckets: several reads and writes that take effect atomically. The reads
-//! are executed at once. The commit then checks that nobody has changed what was read, and writes all
-//! changes.
+//! Transactions in strong buckets: several reads and writes that take effect atomically. Each read checks that
+//! the earlier ones still hold, so the caller sees one snapshot ("opacity", Guerraoui and Kapałka, 2008). The
+//! commit checks them once more, and writes all changes.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -17,33 +17,27 @@ use super::version::Version;
 use ringkeep_base::env::Deadline;
 use ringkeep_base::error::{Error, ErrorKind, Result};
 use ringkeep_base::ids::Time;
+use ringkeep_base::planted::{self, Bug};
 use ringkeep_client::{Caller, TransactRequest, no_cluster, record_of};
+use ringkeep_ring::hash::tag;
 use ringkeep_wire::strong::{Expected, FoundValue, Step};
 
 /// The first and the longest pause after a conflict with another transaction. The pause doubles
 /// each time and has random jitter.
 const PAUSES: (Duration, Duration) = (Duration::from_millis(1), Duration::from_millis(64));
+/// Up to this many earlier reads are checked with each read. With more, a read first tries to do without.
+const CHECKED_AT_ONCE: usize = 8;
 
 impl Bucket {
-    /// Runs `steps`, then writes all of its changes atomically. If another writer has changed a key
-    /// that `steps` read, it runs again. All keys need the same `{tag}`. Only in strong buckets.
+    /// Runs `steps`, then writes all of its changes atomically. All of its reads come from one snapshot. If
+    /// another writer changes a key that it has read, it runs again. All keys need the same `{tag}`. Only in
+    /// strong buckets.
     ///
     /// # Errors
     /// The error of `steps`, in which case nothing is written. `Timeout` if conflicts continue
     /// until the deadline. Otherwise as for a write.
-    pub async fn transaction<T>(
-        &self,
-        mut steps: impl AsyncFnMut(&mut Transaction) -> Result<T>,
-    ) -> Result<T> {
-        let run = async {
-            let mut transaction = self.begin(None)?;
-            loop {
-                let result = steps(&mut transaction).await?;
-                if transaction.commit().await? {
-                    return Ok(result);
-                }
-            }
-        };
+    pub async fn transaction<T>(&self, steps: impl AsyncFnMut(&mut Transaction) -> Result<T>) -> Result<T> {
+        let run = async { self.begin(None)?.repeat(steps).await };
         run.await.map_err(|error: Error| error.during("transaction"))
     }
 
@@ -56,19 +50,14 @@ impl Bucket {
     pub async fn retry_transaction<T>(
         &self,
         request: &str,
-        mut steps: impl AsyncFnMut(&mut Transaction) -> Result<T>,
+        steps: impl AsyncFnMut(&mut Transaction) -> Result<T>,
     ) -> Result<Option<T>> {
         let run = async {
             let mut transaction = self.begin(None)?;
             if !transaction.retry(request).await? {
                 return Ok(None);
             }
-            loop {
-                let result = steps(&mut transaction).await?;
-                if transaction.commit().await? {
-                    return Ok(Some(result));
-                }
-            }
+            transaction.repeat(steps).await.map(Some)
         };
         run.await.map_err(|error: Error| error.during("transaction"))
     }
@@ -81,7 +70,8 @@ impl Bucket {
         Ok(Transaction {
             bucket: self.clone(),
             deadline: self.deadline(timeout)?,
-            steps: Mutex::new(Steps::new(PAUSES.0)),
+            operation: "transaction",
+            steps: Mutex::new(Steps::new(PAUSES.0, Duration::ZERO)),
             repeated: Mutex::default(),
             turn: tokio::sync::Mutex::default(),
         })
@@ -97,6 +87,8 @@ impl Bucket {
 pub struct Transaction {
     bucket: Bucket,
     deadline: Deadline,
+    /// The call that errors name.
+    operation: &'static str,
     steps: Mutex<Steps>,
     repeated: Mutex<Repeated>,
     /// Held during each request.
@@ -108,28 +100,82 @@ pub struct Transaction {
 struct Repeated {
     /// The request of its error.
     request: Option<String>,
-    /// The version at which it was canceled. `None` if it has taken effect.
+    /// The version at which it was canceled. `None` if it has taken effect, or may have.
     canceled: Option<Version>,
 }
 
-/// The steps since the transaction began or became empty.
+/// One run: the steps since the transaction began or became empty.
 #[derive(Debug)]
 struct Steps {
-    /// The version of each key that was read. `None` if it had no value.
-    seen: BTreeMap<Bytes, Option<Version>>,
-    changes: BTreeMap<Bytes, (Option<Bytes>, Option<Ttl>)>,
+    /// The snapshot: the keys that were read, each with its value if it had one.
+    seen: BTreeMap<Bytes, Option<FoundValue>>,
+    changes: BTreeMap<Bytes, Change>,
+    /// Whether a read has found that the snapshot is outdated.
+    conflicted: bool,
+    ended: bool,
     /// Pause after the next conflict.
     pause: Duration,
-    ended: bool,
+    /// The time that earlier runs have taken.
+    earlier: Duration,
+    /// The time that this run has waited for the cluster.
+    waited: Duration,
+}
+
+#[derive(Debug)]
+struct Change {
+    /// `None` deletes the key.
+    value: Option<Bytes>,
+    ttl: Option<Ttl>,
+    /// Whether the transaction has read the key since this change.
+    was_read: bool,
 }
 
 impl Steps {
-    fn new(pause: Duration) -> Self {
-        Self { seen: BTreeMap::new(), changes: BTreeMap::new(), pause, ended: false }
+    fn new(pause: Duration, earlier: Duration) -> Self {
+        let (seen, changes) = (BTreeMap::new(), BTreeMap::new());
+        Self { seen, changes, conflicted: false, ended: false, pause, earlier, waited: Duration::ZERO }
+    }
+
+    /// The steps which check that the snapshot is still current.
+    fn checks(&self) -> impl Iterator<Item = Step> {
+        self.seen.iter().map(|(key, found)| Step::Check {
+            key: key.clone(),
+            expected: found.as_ref().map_or(Expected::Absent, |found| Expected::Version(found.version)),
+        })
+    }
+
+    /// Refuses keys with different tags, even if they happen to lie in one partition.
+    fn check_tags(&self, next: Option<&Bytes>) -> Result<()> {
+        let changed = self.changes.keys().take(if next.is_some() { 1 } else { usize::MAX });
+        let mut keys = self.seen.keys().take(1).chain(changed).chain(next);
+        let Some(first) = keys.next() else { return Ok(()) };
+        let Some(other) = keys.find(|key| tag(key) != tag(first)) else { return Ok(()) };
+        let shown = |key: &[u8]| String::from_utf8_lossy(key).chars().take(64).collect::<String>();
+        let (first, other) = (shown(first), shown(other));
+        Err(Error::invalid(format!(
+            "the keys {first:?} and {other:?} do not lie together: give them the same {{tag}}"
+        )))
     }
 }
 
 impl Transaction {
+    /// Sets the call that errors name, if it is not `transaction`. Only for the crates of Ringkeep.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn named(self, operation: &'static str) -> Self {
+        Self { operation, ..self }
+    }
+
+    /// Runs `steps` until its changes take effect.
+    async fn repeat<T>(&mut self, mut steps: impl AsyncFnMut(&mut Self) -> Result<T>) -> Result<T> {
+        loop {
+            let result = steps(self).await;
+            if result.is_err() && !self.conflicted() || self.commit().await? {
+                return result;
+            }
+        }
+    }
+
     /// Prepares to repeat an update or a transaction whose error had this [request](Error::request). Call
     /// this first. Returns false if the earlier call has taken effect, so that there is nothing left to
     /// do. Otherwise that call is canceled, and this transaction replaces it.
@@ -138,27 +184,44 @@ impl Transaction {
     /// `InvalidArgument` if the request belongs to another call. Otherwise as for a write.
     pub async fn retry(&self, request: &str) -> Result<bool> {
         let _turn = self.turn.lock().await;
-        let canceled = self.cancel(request.to_owned()).await;
-        canceled.map_err(|error| after_retry(request, error).during("transaction"))
+        self.cancel(request.to_owned()).await.map_err(|error| self.complete(error))
     }
 
     /// Cancels the earlier call, unless it has taken effect. Returns whether it was canceled.
     async fn cancel(&self, request: String) -> Result<bool> {
+        *self.repeated.lock() = Repeated { request: Some(request.clone()), canceled: None };
         let resolved = self.bucket.resolve_or_wait(self.deadline).await?;
         let trace = self.bucket.env().trace();
-        let cancel = TransactRequest::cancel(resolved.id, request.clone(), self.deadline, trace);
+        let cancel = TransactRequest::cancel(resolved.id, request, self.deadline, trace);
         let cancel = TransactRequest { caller: Caller::EventLoop, ..cancel };
         let (canceled, _) = transact(&self.bucket, &resolved, cancel).await?;
-        *self.repeated.lock() = Repeated { request: Some(request), canceled };
+        self.repeated.lock().canceled = canceled;
         Ok(canceled.is_some())
+    }
+
+    /// The request of the earlier call that this transaction repeats, as long as that may have taken effect.
+    #[must_use]
+    pub fn earlier_request(&self) -> Option<String> {
+        let repeated = self.repeated.lock();
+        repeated.request.clone().filter(|_| repeated.canceled.is_none())
+    }
+
+    /// Adds the operation to an error, and says so if an earlier call may have taken effect.
+    fn complete(&self, error: Error) -> Error {
+        match self.earlier_request().filter(|_| !planted::is(Bug::RetriesForgetEffects)) {
+            Some(request) => after_retry(&request, error),
+            None => error,
+        }
+        .during(self.operation)
     }
 
     /// Reads a key. The transaction can only commit if nobody else changes the key before.
     ///
     /// # Errors
-    /// The same as for a read.
+    /// `ConditionFailed` if another writer has changed a key that was read before: see `conflicted`. Otherwise
+    /// the same as for a read.
     pub async fn get(&self, key: impl Into<Bytes>) -> Result<Option<Bytes>> {
-        let found = self.find(key.into()).await.map_err(|error| error.during("transaction"))?;
+        let found = self.find(key.into()).await.map_err(|error| self.complete(error))?;
         Ok(found.map(|found| found.value))
     }
 
@@ -166,7 +229,7 @@ impl Transaction {
     /// written itself has version 0 and no expiry, because both are set by the commit.
     ///
     /// # Errors
-    /// The same as for a read.
+    /// The same as for `get`.
     pub async fn read(&self, key: impl Into<Bytes>) -> Result<Entry> {
         let key = key.into();
         let read = async {
@@ -174,30 +237,74 @@ impl Transaction {
             let resolved = self.bucket.resolve_or_wait(self.deadline).await?;
             Ok(resolved.entry(key, found.map(record_of).as_ref(), 0))
         };
-        read.await.map_err(|error: Error| error.during("transaction"))
+        read.await.map_err(|error: Error| self.complete(error))
+    }
+
+    /// Whether a read has failed because the snapshot is outdated. This run cannot commit any more, and its
+    /// errors mean nothing: `commit` returns false, and the caller repeats its steps.
+    #[must_use]
+    pub fn conflicted(&self) -> bool {
+        self.steps.lock().conflicted
     }
 
     async fn find(&self, key: Bytes) -> Result<Option<FoundValue>> {
-        let changed = self.open_steps()?.changes.get(&key).cloned();
-        if let Some((value, _)) = changed {
-            return Ok(value.map(|value| FoundValue { version: Time(0), expires: None, value }));
+        if let Some(change) = self.open_steps()?.changes.get_mut(&key) {
+            change.was_read = true;
+            return Ok(change.value.clone().map(|value| FoundValue {
+                version: Time(0),
+                expires: None,
+                value,
+            }));
         }
         let _turn = self.turn.lock().await;
-        let found = self.run(vec![Step::Get { key: key.clone() }]).await?.pop().flatten();
-        let version = found.as_ref().map(|found| Version::from(found.version));
-        // Keep the first version. If a later read finds another one, the commit fails and the
-        // transaction runs again.
-        self.open_steps()?.seen.entry(key).or_insert(version);
+        let (count, newest) = {
+            let steps = self.open_steps()?;
+            if steps.conflicted {
+                return Err(outdated());
+            }
+            if let Some(found) = steps.seen.get(&key) {
+                return Ok(found.clone());
+            }
+            steps.check_tags(Some(&key))?;
+            (steps.seen.len(), steps.seen.values().flatten().map(|found| found.version).max())
+        };
+        let get = || Step::Get { key: key.clone() };
+        let mut found = None;
+        if count > CHECKED_AT_ONCE || planted::is(Bug::ReadsSkipValidation) {
+            // Versions rise within a shard. So a value that is no newer than one of the snapshot belongs to it.
+            let belongs =
+                |one: &FoundValue| Some(one.version) <= newest || planted::is(Bug::ReadsSkipValidation);
+            found = self.run(vec![get()]).await?.pop().flatten().filter(belongs);
+        }
+        if found.is_none() {
+            let steps = self.steps.lock().checks().chain([get()]).collect();
+            found = match self.run(steps).await {
+                Err(error) if error.kind() == ErrorKind::ConditionFailed => {
+                    self.steps.lock().conflicted = true;
+                    return Err(outdated());
+                }
+                results => results?.pop().flatten(),
+            };
+        }
+        self.open_steps()?.seen.insert(key, found.clone());
         Ok(found)
     }
 
     /// Carries out steps at once, and returns their results.
     async fn run(&self, steps: Vec<Step>) -> Result<Vec<Option<FoundValue>>> {
+        let before = self.deadline.age();
+        let results = self.send(steps).await;
+        self.steps.lock().waited += self.deadline.age().saturating_sub(before);
+        results.map_err(|error| self.blame(error))
+    }
+
+    async fn send(&self, steps: Vec<Step>) -> Result<Vec<Option<FoundValue>>> {
         let resolved = self.bucket.resolve_or_wait(self.deadline).await?;
         let topology = self.bucket.store.backend.topology().ok_or_else(no_cluster)?;
         // A repeated call may have other steps, but its keys are in the same partition.
         let partition = steps.first().map(|step| topology.partition_of(resolved.id, step.key()));
         let Repeated { request: retry, canceled } = self.repeated.lock().clone();
+        let retry = retry.filter(|_| steps.iter().any(Step::writes));
         let canceled = canceled.map(Version::time);
         let new = TransactRequest::new(resolved.id, steps, self.deadline, self.bucket.env().trace());
         let request = TransactRequest { partition, retry, canceled, caller: Caller::EventLoop, ..new };
@@ -205,12 +312,33 @@ impl Transaction {
         Ok(results)
     }
 
-    /// Writes a value when the transaction commits.
+    /// Names the cause that has used up most of the time, if a request fails because the deadline has passed.
+    fn blame(&self, error: Error) -> Error {
+        let (earlier, waited) = {
+            let steps = self.steps.lock();
+            (steps.earlier, steps.waited)
+        };
+        let own = self.deadline.age().saturating_sub(earlier + waited);
+        if !error.retryable() || waited >= earlier.max(own) || self.deadline.remaining() > waited {
+            return error;
+        }
+        let text = match earlier >= own {
+            true => CONFLICTS.to_owned(),
+            false => format!(
+                "the deadline passed: the caller's own code took {} ms. Raise the timeout",
+                own.as_millis()
+            ),
+        };
+        let request = error.request().map(str::to_owned);
+        Error::new(ErrorKind::Timeout, text).maybe_applied_if(error.maybe_applied()).with_request(request)
+    }
+
+    /// Writes a value when the transaction commits. If it has read the key, the value keeps its expiry.
     pub fn put(&self, key: impl Into<Bytes>, value: impl Into<Bytes>) {
         self.change(key.into(), Some(value.into()), None);
     }
 
-    /// Like `put`, with a time to live that overrides the bucket's.
+    /// Like `put`, with a new time to live.
     pub fn put_with_ttl(&self, key: impl Into<Bytes>, value: impl Into<Bytes>, ttl: Ttl) {
         self.change(key.into(), Some(value.into()), Some(ttl));
     }
@@ -221,7 +349,12 @@ impl Transaction {
     }
 
     pub(super) fn change(&self, key: Bytes, value: Option<Bytes>, ttl: Option<Ttl>) {
-        self.steps.lock().changes.insert(key, (value, ttl));
+        let mut steps = self.steps.lock();
+        let before = steps.changes.get(&key);
+        let was_read = steps.seen.contains_key(&key) || before.is_some_and(|change| change.was_read);
+        let keeps = was_read && value.is_some() && !planted::is(Bug::ChangesDropExpiry);
+        let kept = before.map_or(Some(Ttl::Keep), |change| change.ttl).filter(|_| keeps);
+        steps.changes.insert(key, Change { value, ttl: ttl.or(kept), was_read });
     }
 
     /// Checks that the transaction has not ended.
@@ -247,12 +380,12 @@ impl Transaction {
     /// # Errors
     /// `Timeout` if conflicts continue until the deadline. Otherwise as for a write.
     pub async fn commit(&self) -> Result<bool> {
-        self.write().await.map_err(|error| error.during("transaction"))
+        self.write().await.map_err(|error| self.complete(error))
     }
 
     async fn write(&self) -> Result<bool> {
         let _turn = self.turn.lock().await;
-        let (steps, pause) = self.end()?;
+        let Some(steps) = self.end()? else { return self.after_conflict().await.map(|()| false) };
         if steps.is_empty() {
             return Ok(true);
         }
@@ -266,37 +399,47 @@ impl Transaction {
                 {
                     return Ok(true);
                 }
-                self.after_conflict(pause).await.map(|()| false)
+                self.after_conflict().await.map(|()| false)
             }
             Err(error) => Err(error),
         }
     }
 
-    /// Ends the transaction. Returns what is to be committed, and the pause after a conflict.
-    fn end(&self) -> Result<(Vec<Step>, Duration)> {
+    /// Ends the transaction. Returns what is to be committed, or `None` after a conflict.
+    fn end(&self) -> Result<Option<Vec<Step>>> {
         let mut steps = self.open_steps()?;
         steps.ended = true;
-        let checks = std::mem::take(&mut steps.seen).into_iter().map(|(key, version)| {
-            let expected = version.map_or(Expected::Absent, |version| Expected::Version(version.time()));
-            Step::Check { key, expected }
-        });
-        let changes = std::mem::take(&mut steps.changes).into_iter().map(|(key, (value, ttl))| match value {
-            Some(value) => Step::Put { key, expires: expiry(ttl), value },
-            None => Step::Delete { key },
-        });
-        Ok((checks.chain(changes).collect(), steps.pause))
+        if steps.conflicted {
+            return Ok(None);
+        }
+        steps.check_tags(None)?;
+        let changes =
+            std::mem::take(&mut steps.changes).into_iter().map(|(key, change)| match change.value {
+                Some(value) => Step::Put { key, expires: expiry(change.ttl), value },
+                None => Step::Delete { key },
+            });
+        let all = steps.checks().chain(changes).collect();
+        steps.seen.clear();
+        Ok(Some(all))
     }
 
     /// Pauses, then empties the transaction for another attempt.
-    async fn after_conflict(&self, pause: Duration) -> Result<()> {
-        if self.deadline.passed() {
-            let text = "other writers changed the same keys until the deadline passed";
-            return Err(Error::new(ErrorKind::Timeout, text));
-        }
-        let env = self.bucket.env();
+    async fn after_conflict(&self) -> Result<()> {
+        let (env, pause) = (self.bucket.env(), self.steps.lock().pause);
         let micros = env.random_below(u64::try_from(pause.as_micros()).unwrap_or(1));
         env.sleep(Duration::from_micros(micros).min(self.deadline.remaining())).await;
-        *self.steps.lock() = Steps::new((pause * 2).min(PAUSES.1));
+        if self.deadline.passed() {
+            return Err(Error::new(ErrorKind::Timeout, CONFLICTS));
+        }
+        *self.steps.lock() = Steps::new((pause * 2).min(PAUSES.1), self.deadline.age());
         Ok(())
     }
+}
+
+const CONFLICTS: &str = "other writers changed the same keys until the deadline passed";
+
+/// The error of a read that would break the snapshot.
+fn outdated() -> Error {
+    let text = "another writer has changed a key that the transaction has read, so it will run again";
+    Error::new(ErrorKind::ConditionFailed, text)
 }

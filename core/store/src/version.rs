@@ -13,7 +13,7 @@ pub struct Version(u64);
 impl Version {
     /// Creates a version from its number.
     #[must_use]
-    pub fn from_number(number: u64) -> Self {
+    pub const fn from_number(number: u64) -> Self {
         Self(number)
     }
 

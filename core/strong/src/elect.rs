@@ -270,7 +270,7 @@ impl Strong {
                 batch.delete(super::keys::batch(shard.id, state.notes.generation, number));
             }
             self.engine().apply(batch)?;
-            let version = self.deps.hlc.read(self.deps.env.unix_ms()).max(state.backlog.position().version);
+            let version = self.deps.hlc.read(self.deps.env.reading()).max(state.backlog.position().version);
             state.replace_log(Backlog::after(Position { term, version }));
         }
         let before = state.backlog.position();
@@ -289,7 +289,7 @@ impl Strong {
         let mut sets = topology.sets(shard.id.partition, bucket);
         sets.iter_mut().for_each(|set| set.retain(|node| !topology.is_removed(*node)));
         sets.retain(|set| !set.is_empty());
-        let mut leading = Leading::new(term, first, before, sets, self.deps.env.now());
+        let mut leading = Leading::new(term, before, sets, self.deps.env.uptime_ms());
         leading.full = !has_space(self.engine());
         state.leading = Some(leading);
         let due_ms = state.next_expiry_ms();
@@ -304,12 +304,12 @@ impl Strong {
     }
 
     /// Steps down where another owner should lead by now, because most disks have space again, or because this
-    /// node's disk hangs. This asks the owners without an election, which would need the disk itself.
+    /// node's disk hangs or its clock is wrong. This asks the owners without an election, which would need the disk itself.
     pub(crate) async fn replace_impaired_leaders(self: &Arc<Self>, topology: &Topology) {
-        let hangs = self.deps.lease.runs_out();
+        let is_unfit = self.deps.lease.runs_out() || self.has_wrong_clock();
         let is_impaired = |shard: &Arc<Shard>| {
             let mut state = shard.state.lock();
-            state.leading.as_mut().is_some_and(|one| one.full || hangs && !one.followers().is_empty())
+            state.leading.as_mut().is_some_and(|one| one.full || is_unfit && !one.followers().is_empty())
         };
         let mut shards: Vec<_> =
             self.shards.read().values().filter(|shard| is_impaired(shard)).cloned().collect();
@@ -343,7 +343,8 @@ impl Strong {
         if let Some(synced) = synced {
             self.engine().synced(synced).await?;
         }
-        Ok(Vote { reaches_majority: self.reaches_majority(ballot.shard, &topology), ..value })
+        let reaches_majority = self.reaches_majority(ballot.shard, &topology);
+        Ok(Vote { reaches_majority, can_lead: !self.has_wrong_clock(), ..value })
     }
 
     /// Whether a majority of a shard's owners answers the requests of this node.

@@ -24,9 +24,11 @@ pub(crate) struct Rules {
     pub(crate) results_bytes_max: usize,
 }
 
-/// A value to be written. Its version is that of the batch.
+/// A value to be written.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub(crate) struct Draft {
+    /// The version that an unchanged value keeps. Others get that of the batch.
+    pub(crate) version: Option<Time>,
     pub(crate) expiry: Option<Expiry>,
     pub(crate) value: Bytes,
 }
@@ -191,12 +193,9 @@ impl Run<'_> {
                 self.put(key, expiry, value.clone())?;
                 None
             }
+            Step::Expire { key, expires: ringkeep_wire::Expiry::Keep } => self.checkpoint(key)?,
             Step::Expire { key, expires } => match self.present(key)? {
-                Some((before, value)) => {
-                    let keeps = *expires == ringkeep_wire::Expiry::Keep;
-                    let expiry = if keeps { before } else { self.expiry(*expires) };
-                    Some(self.put(key, expiry, value)?)
-                }
+                Some((_, value)) => Some(self.put(key, self.expiry(*expires), value)?),
                 // `current` also records that the value has expired.
                 None => self.current(key)?,
             },
@@ -233,7 +232,7 @@ impl Run<'_> {
     /// The value of a key after the steps so far.
     fn current(&mut self, key: &Bytes) -> Result<Option<FoundValue>> {
         if let Some(change) = self.changes.get(key) {
-            return Ok(change.as_ref().map(|draft| found(draft.expiry, &draft.value)));
+            return Ok(change.as_ref().map(Draft::found));
         }
         match self.stored(key)? {
             Some(record) if self.expiry_policy.has_expired(&record) => {
@@ -252,12 +251,20 @@ impl Run<'_> {
             return Ok(change.as_ref().map(|draft| (draft.expiry, draft.value.clone())));
         }
         let record = self.stored(key)?.filter(|record| !self.expiry_policy.has_expired(record));
-        Ok(record.map(|record| {
-            // The step rewrites the value under this leader, but the expiry still comes from an
-            // earlier leader's clock.
-            let inherited = self.expiry_policy.inherits(&record);
-            (record.expiry.map(|expiry| Expiry { inherited, ..expiry }), record.value)
-        }))
+        Ok(record.map(|record| (record.expiry, record.value)))
+    }
+
+    /// Stores the remaining time of a lock, from which the next leader counts. Returns the value of the key.
+    fn checkpoint(&mut self, key: &Bytes) -> Result<Option<FoundValue>> {
+        let found = self.current(key)?;
+        if let (Some(found), Some((Some(expiry), value))) = (&found, self.present(key)?)
+            && expiry.countdown.is_some()
+        {
+            let version = Some(found.version).filter(|version| *version != Time(0));
+            let expiry = Some(self.expiry_policy.countdown(self.expiry_policy.left_ms(expiry)));
+            self.changes.insert(key.clone(), Some(Draft { version, expiry, value }));
+        }
+        Ok(found)
     }
 
     fn put(&mut self, key: &Bytes, expiry: Option<Expiry>, value: Bytes) -> Result<FoundValue> {
@@ -266,8 +273,9 @@ impl Run<'_> {
             let length = value.len();
             return Err(Error::invalid(format!("the value would have {length} bytes; the limit is {most}")));
         }
-        let found = found(expiry, &value);
-        self.changes.insert(key.clone(), Some(Draft { expiry, value }));
+        let draft = Draft { version: None, expiry, value };
+        let found = draft.found();
+        self.changes.insert(key.clone(), Some(draft));
         Ok(found)
     }
 
@@ -277,15 +285,19 @@ impl Run<'_> {
             ringkeep_wire::Expiry::Never | ringkeep_wire::Expiry::Keep => None,
             ringkeep_wire::Expiry::AfterMs(ttl_ms) => Some(ttl_ms),
             ringkeep_wire::Expiry::AtMs(at_ms) => Some(at_ms.saturating_sub(self.expiry_policy.now_ms)),
+            ringkeep_wire::Expiry::ElapsedMs(ttl_ms) => return Some(self.expiry_policy.countdown(ttl_ms)),
         };
-        let at_ms = |ttl_ms| self.expiry_policy.now_ms.saturating_add(ttl_ms);
-        ttl_ms.map(|ttl_ms| Expiry { at_ms: at_ms(ttl_ms), ttl_ms, inherited: false })
+        ttl_ms
+            .map(|ttl_ms| Expiry { at_ms: self.expiry_policy.now_ms.saturating_add(ttl_ms), countdown: None })
     }
 }
 
-/// A value that this transaction writes. Version 0 is replaced by that of the batch.
-fn found(expiry: Option<Expiry>, value: &Bytes) -> FoundValue {
-    FoundValue { version: Time(0), expires: expiry.map(|expiry| expiry.at_ms), value: value.clone() }
+impl Draft {
+    /// The value in the form that clients receive. Version 0 is replaced by that of the batch.
+    fn found(&self) -> FoundValue {
+        let (version, expires) = (self.version.unwrap_or_default(), self.expiry.map(|expiry| expiry.at_ms));
+        FoundValue { version, expires, value: self.value.clone() }
+    }
 }
 
 /// Parses an integer in the form in which `Add` writes it: no plus sign, spaces or leading zeros.
@@ -305,7 +317,7 @@ mod tests {
     use super::*;
     use ringkeep_wire::Expiry::{AfterMs, AtMs, Bucket, Keep, Never};
 
-    const POLICY: ExpiryPolicy = ExpiryPolicy { now_ms: 1_000, first: Time(1), led_ms: 0, skew_ms: 0 };
+    const POLICY: ExpiryPolicy = ExpiryPolicy { now_ms: 1_000, timer: 1, uptime_ms: 50, elected_ms: 0 };
     const RULES: Rules = Rules { ttl_ms: None, value_bytes_max: 8, results_bytes_max: 1_000 };
 
     fn key(name: &'static str) -> Bytes {
@@ -317,11 +329,8 @@ mod tests {
         let record = |value, expiry| Some(Record { version: Time(5), expiry, value: key(value) });
         match name {
             b"a" => record("1", None),
-            b"inherited" => Some(Record {
-                version: Time(0),
-                ..record("1", Some(Expiry { at_ms: 9_000, ttl_ms: 10, inherited: false }))?
-            }),
-            b"old" => record("9", Some(Expiry { at_ms: 1_000, ttl_ms: 10, inherited: false })),
+            b"lock" => record("1", Some(ExpiryPolicy { uptime_ms: 20, ..POLICY }.countdown(100))),
+            b"old" => record("9", Some(Expiry { at_ms: 1_000, countdown: None })),
             _ => None,
         }
     }
@@ -399,15 +408,12 @@ mod tests {
             };
         let put = |expires| Step::Put { key: key("b"), expires, value: key("1") };
         assert_eq!(expiry(&[put(Never)]), None);
-        assert_eq!(expiry(&[put(Bucket)]), Some(Expiry { at_ms: 1_050, ttl_ms: 50, inherited: false }));
+        assert_eq!(expiry(&[put(Bucket)]), Some(Expiry { at_ms: 1_050, countdown: None }));
         let later = Step::Add { key: key("b"), expires: AfterMs(9), by: 1 };
-        let seven = Some(Expiry { at_ms: 1_007, ttl_ms: 7, inherited: false });
+        let seven = Some(Expiry { at_ms: 1_007, countdown: None });
         assert_eq!(expiry(&[put(AfterMs(7)), later]), seven);
         assert_eq!(expiry(&[put(AfterMs(7)), put(Keep)]), seven);
         assert_eq!(expiry(&[put(AtMs(1_007))]), seven);
-        // An earlier leader's clock set this expiry, so it is marked as inherited.
-        let inherited = Some(Expiry { at_ms: 9_000, ttl_ms: 10, inherited: true });
-        assert_eq!(expiry(&[add("inherited", 1)]), inherited);
         let expire = |expires| Step::Expire { key: key("b"), expires };
         assert_eq!(expiry(&[put(Never), expire(AfterMs(7))]), seven);
         assert_eq!(expiry(&[put(AfterMs(7)), expire(Never)]), None);
@@ -427,6 +433,15 @@ mod tests {
             let error = execute(&vec![step; 1_024], POLICY, rules, &mut read).map(drop).unwrap_err();
             assert!(error.message().contains("split it") && reads < 10, "{reads} reads: {error}");
         }
+    }
+
+    #[test]
+    fn a_checkpoint_stores_the_remaining_time_of_a_lock_and_keeps_its_version() {
+        let checkpoint = |name| [Step::Expire { key: key(name), expires: Keep }];
+        assert_eq!(done(&checkpoint("a")).1, []);
+        let Effect::Done { changes, .. } = run(&checkpoint("lock")).unwrap() else { panic!("refused") };
+        let stored = Draft { version: Some(Time(5)), expiry: Some(POLICY.countdown(70)), value: key("1") };
+        assert_eq!(changes.0, [(key("lock"), Some(stored))]);
     }
 
     #[test]

@@ -25,10 +25,8 @@ use ringkeep_wire::strong::{Position, Term};
 #[derive(Debug)]
 pub(crate) struct Leading {
     pub(crate) term: Term,
-    /// The version of the leader's first batch. Once that is committed, so are all inherited
-    /// batches.
-    pub(crate) first: Time,
-    pub(crate) began: tokio::time::Instant,
+    /// The uptime at which the leadership began, in milliseconds.
+    pub(crate) elected_ms: u64,
     /// Whether the leader's disk was full at its election, as were most others. It then stays the leader
     /// although it refuses writes, until `replace_impaired_leaders` finds a better one.
     pub(crate) full: bool,
@@ -104,14 +102,8 @@ impl Follower {
 }
 
 impl Leading {
-    /// Starts a leadership with a batch of version `first`, after the position `before`.
-    pub(crate) fn new(
-        term: Term,
-        first: Time,
-        before: Position,
-        sets: SmallVec<[Nodes; 1]>,
-        began: tokio::time::Instant,
-    ) -> Self {
+    /// Starts a leadership after the position `before`.
+    pub(crate) fn new(term: Term, before: Position, sets: SmallVec<[Nodes; 1]>, elected_ms: u64) -> Self {
         let me = term.leader;
         let mut followers: SmallVec<[Follower; 2]> = SmallVec::new();
         for node in sets.iter().flatten().filter(|node| **node != me) {
@@ -130,8 +122,7 @@ impl Leading {
         }
         Self {
             term,
-            first,
-            began,
+            elected_ms,
             full: false,
             announced: Time(0),
             is_unannounced: false,
@@ -268,8 +259,7 @@ mod tests {
     fn leading(sets: &[&[u32]]) -> Leading {
         let sets = sets.iter().map(|set| set.iter().map(|node| NodeNumber(*node)).collect()).collect();
         let term = Term { leader: NodeNumber(1), ..Term::default() };
-        let env = ringkeep_base::Env::system(tokio::runtime::Handle::current()).unwrap();
-        Leading::new(term, Time(1), Position::default(), sets, env.now())
+        Leading::new(term, Position::default(), sets, 0)
     }
 
     #[tokio::test]
@@ -299,7 +289,8 @@ mod tests {
         let earlier = leading.ticket();
         leading.draw();
         assert!(!leading.is_settled(Time(1)));
-        let mut done = leading.wait(Time(1), leading.began);
+        let env = ringkeep_base::Env::system(tokio::runtime::Handle::current()).unwrap();
+        let mut done = leading.wait(Time(1), env.now());
         leading.followed(NodeNumber(3), at, earlier);
         assert!(done.try_recv().is_err(), "the update started before the read, so it cannot confirm it");
         leading.followed(NodeNumber(2), at, leading.ticket());

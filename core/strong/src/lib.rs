@@ -22,6 +22,7 @@ mod follow;
 mod keys;
 mod leading;
 mod list;
+mod locks;
 mod maintain;
 mod outcomes;
 mod poll;
@@ -34,7 +35,7 @@ mod transact;
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
-use std::sync::atomic::{AtomicU64, AtomicUsize, Ordering};
+use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
 use std::time::Duration;
 
 use hashbrown::HashMap;
@@ -49,7 +50,7 @@ use outcomes::Outcomes;
 use ringkeep_base::Env;
 use ringkeep_base::error::{Error, Result};
 use ringkeep_base::hlc::Hlc;
-use ringkeep_base::ids::{Epoch, NodeNumber, PartitionId};
+use ringkeep_base::ids::{BucketId, Epoch, NodeNumber, PartitionId};
 use ringkeep_base::settings::Settings;
 use ringkeep_base::throttle::Throttle;
 use ringkeep_client::{Peers, TopologySource};
@@ -85,6 +86,10 @@ pub struct Strong {
     /// When to look for expired values, in Unix milliseconds. Each shard that this node leads has an
     /// entry, unless no value expires. Entries of former leaders stay until their time comes.
     sweeps: Mutex<BTreeSet<(u64, ShardId)>>,
+    /// The shards in which this node has led locks since it last looked.
+    with_locks: Mutex<BTreeSet<ShardId>>,
+    /// See `Countdown::timer`.
+    timer: u64,
 }
 
 /// The components of the node that its shards use.
@@ -104,8 +109,10 @@ pub struct StrongDeps {
     pub source: Arc<dyn TopologySource>,
     /// The node's number.
     pub number: NodeNumber,
-    /// How far the node's clock is ahead of the others, in milliseconds; 0: not more than allowed.
-    pub lead_ms: Arc<AtomicU64>,
+    /// Whether the system clock is wrong, or may be.
+    pub has_wrong_clock: Arc<AtomicBool>,
+    /// Names the origin of `Env::uptime`: this node, and the boot of its machine.
+    pub timer: String,
     /// Sets the pace of full copies.
     pub throttle: Arc<Throttle>,
 }
@@ -140,6 +147,8 @@ impl Strong {
         let strong = Self {
             outcomes: Outcomes::new(outcome_bytes, (deps.env.random(), deps.env.random())),
             unannounced: Unannounced::default(),
+            timer: ringkeep_ring::token(BucketId(0), deps.timer.as_bytes()),
+            with_locks: Mutex::default(),
             deps,
             limits,
             shards: RwLock::default(),
@@ -198,9 +207,9 @@ impl Strong {
         Ok(alone)
     }
 
-    /// Whether this node should not lead, because its clock is far ahead of the others.
+    /// Whether this node should not lead, because of its clock.
     fn has_wrong_clock(&self) -> bool {
-        self.deps.lead_ms.load(Ordering::Acquire) > 0
+        self.deps.has_wrong_clock.load(Ordering::Acquire)
     }
 
     /// Whether a node owns a shard in the current topology.
@@ -269,15 +278,15 @@ impl Strong {
         let state = shard.state.lock();
         let (mut results, mut room) = (Vec::with_capacity(steps.len()), self.limits.results_bytes_max);
         // The leader deletes expired values, but this replica may not have received that yet.
-        let wrong_ms = self.limits.clock_skew_max_ms + self.deps.lead_ms.load(Ordering::Acquire);
-        let expired_ms = self.deps.env.unix_ms().saturating_sub(wrong_ms);
+        let now_ms = self.deps.env.unix_ms();
         for step in steps {
             let Step::Get { key } = step else {
                 return Err(Error::invalid("only reads can be answered by any replica"));
             };
-            let found = state.read(id, key, self.engine())?.map(|record| record.found());
+            let record = state.read(id, key, self.engine())?;
+            let found = record.filter(|record| !record.has_expired_at(now_ms)).map(|record| record.found());
             reserve(&mut room, found.as_ref(), steps)?;
-            results.push(found.filter(|found| found.expires.is_none_or(|at_ms| at_ms > expired_ms)));
+            results.push(found);
         }
         let knows = state.notes.replica_state != ReplicaState::Incomplete
             && state.backlog.position() != Position::default()

@@ -104,7 +104,7 @@ impl Strong {
         }
         self.confirm(&cursors, deadline).await?;
         self.expire_all(expired, deadline).await?;
-        page.now = self.deps.hlc.read(self.deps.env.unix_ms());
+        page.now = self.deps.env.time();
         Ok(page)
     }
 

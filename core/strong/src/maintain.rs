@@ -87,11 +87,12 @@ impl Strong {
                     break;
                 }
             }
+            self.checkpoint_locks(self.deps.env.uptime_ms()).await;
             let Ok(topology) = current(self.deps.source.as_ref()) else { continue };
             if !topology.buckets.values().any(|bucket| bucket.kind == Kind::Strong) && left.is_empty() {
                 continue;
             }
-            if review.passed() || self.deps.lease.runs_out() {
+            if review.passed() || self.deps.lease.runs_out() || self.has_wrong_clock() {
                 self.replace_impaired_leaders(&topology).await;
                 review = self.deps.env.deadline(REVIEW);
             }

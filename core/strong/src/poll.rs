@@ -109,7 +109,7 @@ impl Poll {
             let reason = match vote.replica_state {
                 ReplicaState::Doubted => "it lost power and waits for all other owners of the key",
                 ReplicaState::Incomplete => "its data is damaged",
-                ReplicaState::Whole if !vote.can_lead => "its clock is far ahead of the others",
+                ReplicaState::Whole if !vote.can_lead => "its clock is wrong",
                 ReplicaState::Whole if !vote.has_space => "its disk accepts no writes",
                 ReplicaState::Whole => continue,
             };

@@ -1,22 +1,31 @@
 //! The record of one key in a strong bucket, as replicas store it: version, expiry and value.
+//!
+//! Values expire by the clock, so that none lives too long. Locks end by elapsed time, so that none ends early.
 
 use bytes::{BufMut, Bytes, BytesMut};
 
 use ringkeep_base::error::{Error, Result};
 use ringkeep_base::ids::Time;
+use ringkeep_base::planted::{self, Bug};
 use ringkeep_wire::strong::FoundValue;
 
 /// When a value expires.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub(crate) struct Expiry {
-    /// Unix milliseconds, by the clock of the leader that wrote the value.
+    /// Unix milliseconds. For a lock this is only an estimate, which readers see.
     pub(crate) at_ms: u64,
-    /// The value's original time to live. Another leader may have to count it again from the start
-    /// of its term.
-    pub(crate) ttl_ms: u64,
-    /// Whether the expiry is from an earlier leader's clock: the present leader changed the value
-    /// but kept its expiry.
-    pub(crate) inherited: bool,
+    /// The remaining time of a lock.
+    pub(crate) countdown: Option<Countdown>,
+}
+
+/// The remaining time of a lock when a leader last stored it.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub(crate) struct Countdown {
+    /// Identifies that leader's uptime: its node, and the boot of its machine.
+    pub(crate) timer: u64,
+    /// Its uptime at that moment, in milliseconds.
+    pub(crate) since_ms: u64,
+    pub(crate) left_ms: u64,
 }
 
 /// A value with its version.
@@ -29,22 +38,23 @@ pub(crate) struct Record {
 
 const PLAIN: u8 = 0;
 const EXPIRES: u8 = 1;
-/// Like `EXPIRES`, with an inherited expiry.
-const INHERITS: u8 = 2;
+const COUNTS_DOWN: u8 = 2;
 
 impl Record {
     pub(crate) fn encode(&self) -> Bytes {
-        let expiry_bytes = if self.expiry.is_some() { 16 } else { 0 };
+        let expiry_bytes = if self.expiry.is_some() { 32 } else { 0 };
         let mut bytes = BytesMut::with_capacity(9 + expiry_bytes + self.value.len());
         bytes.put_u8(match self.expiry {
             None => PLAIN,
-            Some(Expiry { inherited: false, .. }) => EXPIRES,
-            Some(_) => INHERITS,
+            Some(Expiry { countdown: None, .. }) => EXPIRES,
+            Some(_) => COUNTS_DOWN,
         });
         bytes.put_u64_le(self.version.0);
-        if let Some(Expiry { at_ms, ttl_ms, .. }) = self.expiry {
+        if let Some(Expiry { at_ms, countdown }) = self.expiry {
             bytes.put_u64_le(at_ms);
-            bytes.put_u64_le(ttl_ms);
+            if let Some(Countdown { timer, since_ms, left_ms }) = countdown {
+                [timer, since_ms, left_ms].into_iter().for_each(|number| bytes.put_u64_le(number));
+            }
         }
         bytes.put_slice(&self.value);
         bytes.freeze()
@@ -64,13 +74,19 @@ impl Record {
         let version = Time(number(1)?);
         let (expiry, start) = match bytes.first() {
             Some(&PLAIN) => (None, 9),
-            Some(tag @ &(EXPIRES | INHERITS)) => {
-                let inherited = *tag == INHERITS;
-                (Some(Expiry { at_ms: number(9)?, ttl_ms: number(17)?, inherited }), 25)
+            Some(&EXPIRES) => (Some(Expiry { at_ms: number(9)?, countdown: None }), 17),
+            Some(&COUNTS_DOWN) => {
+                let countdown = Countdown { timer: number(17)?, since_ms: number(25)?, left_ms: number(33)? };
+                (Some(Expiry { at_ms: number(9)?, countdown: Some(countdown) }), 41)
             }
             _ => return Err(fault()),
         };
         Ok(Self { version, expiry, value: bytes.slice(start..) })
+    }
+
+    /// Whether a value has expired at this Unix time. Only the leader knows when a lock ends.
+    pub(crate) fn has_expired_at(&self, now_ms: u64) -> bool {
+        self.expiry.is_some_and(|expiry| expiry.countdown.is_none() && expiry.at_ms <= now_ms)
     }
 
     /// The record in the form that clients receive.
@@ -83,35 +99,47 @@ impl Record {
     }
 }
 
-/// Decides whether values have expired, although leaders' clocks differ.
-///
-/// Values that the current leader wrote expire on time. A value of an earlier leader expires once
-/// the current leader has led for the value's whole TTL, or once the expiry is past by more than
-/// the maximum clock skew. So no value expires early.
+/// The clocks of a leader at one moment, by which values and locks expire.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct ExpiryPolicy {
-    /// The leader's clock, in Unix milliseconds.
+    /// The wall clock, in Unix milliseconds.
     pub(crate) now_ms: u64,
-    /// The version of the leader's first batch. The leader wrote all values from this version on.
-    pub(crate) first: Time,
-    /// How long this node has led the shard, in milliseconds.
-    pub(crate) led_ms: u64,
-    /// The maximum clock skew between two nodes, in milliseconds.
-    pub(crate) skew_ms: u64,
+    /// See `Countdown::timer`.
+    pub(crate) timer: u64,
+    /// The uptime, in milliseconds.
+    pub(crate) uptime_ms: u64,
+    /// The uptime at which this node began to lead the shard.
+    pub(crate) elected_ms: u64,
 }
 
 impl ExpiryPolicy {
-    /// Whether an earlier leader's clock set the value's expiry.
-    pub(crate) fn inherits(&self, record: &Record) -> bool {
-        record.version < self.first || record.expiry.is_some_and(|expiry| expiry.inherited)
+    /// The expiry of a lock with this remaining time.
+    pub(crate) fn countdown(&self, left_ms: u64) -> Expiry {
+        let countdown = Countdown { timer: self.timer, since_ms: self.uptime_ms, left_ms };
+        Expiry { at_ms: self.now_ms.saturating_add(left_ms), countdown: Some(countdown) }
+    }
+
+    /// The remaining time of a value or a lock, in milliseconds.
+    pub(crate) fn left_ms(&self, expiry: Expiry) -> u64 {
+        let Some(Countdown { timer, since_ms, left_ms }) =
+            expiry.countdown.filter(|_| !planted::is(Bug::LocksEndByTheClock))
+        else {
+            return expiry.at_ms.saturating_sub(self.now_ms);
+        };
+        // The uptime of another machine means nothing here. But it stored the lock before this election.
+        let since_ms =
+            if timer == self.timer && since_ms <= self.uptime_ms { since_ms } else { self.elected_ms };
+        left_ms.saturating_sub(self.uptime_ms.saturating_sub(since_ms))
     }
 
     pub(crate) fn has_expired(&self, record: &Record) -> bool {
-        let Some(Expiry { at_ms, ttl_ms, .. }) = record.expiry else { return false };
-        if !self.inherits(record) {
-            return at_ms <= self.now_ms;
-        }
-        at_ms.saturating_add(self.skew_ms) <= self.now_ms || ttl_ms <= self.led_ms
+        let is_late = |expiry: Expiry| {
+            let elected_ms = self.now_ms.saturating_sub(self.uptime_ms - self.elected_ms);
+            record.version.unix_ms() < elected_ms && self.now_ms < expiry.at_ms + 60_000
+        };
+        record.expiry.is_some_and(|expiry| {
+            self.left_ms(expiry) == 0 && !(planted::is(Bug::NewLeadersRestartTtls) && is_late(expiry))
+        })
     }
 }
 
@@ -121,8 +149,8 @@ mod tests {
 
     #[test]
     fn a_record_is_read_as_it_was_written() {
-        for expiry in [None, Some(false), Some(true)]
-            .map(|inherited| Some(Expiry { at_ms: 5, ttl_ms: 6, inherited: inherited? }))
+        let countdown = Some(Countdown { timer: 1, since_ms: 2, left_ms: 3 });
+        for expiry in [None, Some(Expiry { at_ms: 5, countdown: None }), Some(Expiry { at_ms: 5, countdown })]
         {
             let record = Record { version: Time(7), expiry, value: Bytes::from_static(b"value") };
             assert_eq!(Record::decode(&record.encode()).unwrap(), record);
@@ -137,20 +165,25 @@ mod tests {
         }
     }
 
+    const LEADER: ExpiryPolicy = ExpiryPolicy { now_ms: 1_000, timer: 1, uptime_ms: 50, elected_ms: 40 };
+
     #[test]
-    fn a_value_of_an_earlier_leader_does_not_expire_early() {
-        let record = |version| Record {
-            version: Time(version),
-            expiry: Some(Expiry { at_ms: 1_000, ttl_ms: 600, inherited: false }),
-            value: Bytes::new(),
-        };
-        let expiry_policy = ExpiryPolicy { now_ms: 1_000, first: Time(10), led_ms: 0, skew_ms: 50 };
-        assert!(
-            expiry_policy.has_expired(&record(10)),
-            "the same leader wrote the record, so its clock applies"
+    fn a_value_expires_by_the_clock_of_any_leader() {
+        let expiry = Expiry { at_ms: 1_600, countdown: None };
+        assert_eq!(LEADER.left_ms(expiry), 600);
+        assert_eq!(ExpiryPolicy { now_ms: 1_600, timer: 2, ..LEADER }.left_ms(expiry), 0);
+    }
+
+    #[test]
+    fn a_lock_ends_by_elapsed_time() {
+        let lock = LEADER.countdown(600);
+        assert_eq!(ExpiryPolicy { now_ms: 9_000, ..LEADER }.left_ms(lock), 600, "the clock has jumped");
+        let reopened = ExpiryPolicy { uptime_ms: 450, elected_ms: 440, ..LEADER };
+        assert_eq!(reopened.left_ms(lock), 200, "the same machine has counted on");
+        assert_eq!(
+            ExpiryPolicy { timer: 2, ..reopened }.left_ms(lock),
+            590,
+            "another counts from its election"
         );
-        assert!(!expiry_policy.has_expired(&record(9)), "the clocks of two leaders differ");
-        assert!(ExpiryPolicy { now_ms: 1_050, ..expiry_policy }.has_expired(&record(9)));
-        assert!(ExpiryPolicy { now_ms: 0, led_ms: 600, ..expiry_policy }.has_expired(&record(9)));
     }
 }

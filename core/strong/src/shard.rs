@@ -2,6 +2,7 @@
 //! applies a leader's updates. Calls hold the shard's lock and never await; the caller waits for
 //! the disk.
 
+use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::sync::atomic::AtomicBool;
 
@@ -54,6 +55,8 @@ pub(crate) struct State {
     pub(crate) due_ms: u64,
     /// The same for values that were written since the last scan for expired values began.
     pub(crate) noted_ms: u64,
+    /// The locks that this leader knows, each with the uptime in milliseconds of its next checkpoint.
+    pub(crate) checkpoints: BTreeMap<Bytes, u64>,
     /// The engine batch with the last promised term. Answers wait until it is on disk.
     pub(crate) promise_lsn: Option<Lsn>,
     /// The last engine batch with data from a leader. Answers wait for it according to the durability setting.
@@ -110,6 +113,7 @@ impl Shard {
             copying: None,
             due_ms: 0,
             noted_ms: u64::MAX,
+            checkpoints: BTreeMap::new(),
             promise_lsn: None,
             written: None,
             dropped: false,
@@ -270,6 +274,7 @@ impl Shard {
         let lsn = engine.apply(batch)?;
         (state.notes, state.written) = (notes, Some(lsn));
         state.replace_log(backlog);
+        state.due_ms = 0;
         keys::drop_generations(self.id, None, generation, engine)?;
         Ok(Answer { value: Updated::Done, stored: Some(lsn), synced: None })
     }
@@ -356,7 +361,7 @@ impl State {
     }
 
     fn note_expiry(&mut self, record: Option<&Record>) {
-        if let Some(expiry) = record.and_then(|record| record.expiry) {
+        if let Some(expiry) = record.and_then(|record| record.expiry).filter(|one| one.countdown.is_none()) {
             self.noted_ms = self.noted_ms.min(expiry.at_ms);
         }
     }

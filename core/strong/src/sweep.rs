@@ -8,7 +8,7 @@ use bytes::Bytes;
 
 use super::Strong;
 use super::keys;
-use super::record::Record;
+use super::record::{Expiry, Record};
 use super::shard::{Shard, State};
 use ringkeep_base::error::Result;
 use ringkeep_storage::key::after;
@@ -16,8 +16,7 @@ use ringkeep_wire::strong::{ShardId, Term};
 
 /// The most keys and bytes in a page.
 const PAGE: (usize, usize) = (1_024, 1 << 20);
-/// How long to wait before the shard is scanned again after an error, or for values that have not
-/// quite expired, in milliseconds.
+/// The least time before a shard is scanned again, in milliseconds.
 const AGAIN_MS: u64 = 10_000;
 
 /// A scan in progress.
@@ -75,8 +74,12 @@ impl Strong {
                     Some(_) if expiry_policy.has_expired(&record) => {
                         expired.push(keys::user_key(key.clone()));
                     }
-                    // Values of an earlier leader may expire a little later than their timestamp,
-                    // to allow for clock skew.
+                    Some(Expiry { countdown: lock @ Some(_), .. }) => {
+                        let key = keys::user_key(key.clone());
+                        if !state.checkpoints.contains_key(&key) {
+                            self.track_lock(id, &mut state, &key, lock);
+                        }
+                    }
                     Some(expiry) => due_ms = due_ms.min(expiry.at_ms.max(expiry_policy.now_ms + AGAIN_MS)),
                     None => {}
                 }

@@ -1,12 +1,14 @@
 //! Tests of the shards of a node that is the only member: when they are loaded, unloaded and scanned for
 //! expired values.
 
+use std::sync::atomic::AtomicU64;
+
 use bytes::Bytes;
 
 use super::*;
 use ringkeep_base::env::{BoxFuture, Deadline, WallClock};
 use ringkeep_base::error::ErrorKind;
-use ringkeep_base::ids::{BucketId, ClusterId, Time, TraceId};
+use ringkeep_base::ids::{ClusterId, Time, TraceId};
 use ringkeep_base::settings::Durability;
 use ringkeep_base::throttle::Throttle;
 use ringkeep_client::{Check, Introduce, Pool};
@@ -68,7 +70,8 @@ fn alone_on(disk: &MemoryDisk) -> (Arc<Strong>, Arc<Clock>) {
         peers: Arc::new(Peers::new(env, pool)),
         source: Arc::new(Fixed(Arc::new(topology))),
         number: NodeNumber(1),
-        lead_ms: Arc::default(),
+        has_wrong_clock: Arc::default(),
+        timer: String::new(),
     };
     (Strong::open(deps, &settings).unwrap(), clock)
 }

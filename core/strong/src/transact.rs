@@ -17,7 +17,7 @@ use super::record::{ExpiryPolicy, Record};
 use super::shard::{Shard, State};
 use ringkeep_base::env::Deadline;
 use ringkeep_base::error::{Error, ErrorKind, Result};
-use ringkeep_base::hlc::LeaseNeeded;
+use ringkeep_base::hlc::{LeaseNeeded, Reading};
 use ringkeep_base::ids::{NodeNumber, Time};
 use ringkeep_base::planted::{self, Bug};
 use ringkeep_base::settings::Durability;
@@ -62,11 +62,11 @@ pub enum Answer {
     Leader(NodeNumber),
 }
 
-/// The time on both clocks. A request reads them once.
+/// The time on all clocks. A request reads them once.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct Now {
     instant: Instant,
-    unix_ms: u64,
+    reading: Reading,
 }
 
 /// The state of a transaction after the leader has executed it on its own replica.
@@ -139,8 +139,8 @@ impl Strong {
         let state = &mut *guard;
         // The client may have seen a version that an earlier leader issued with a wrong clock.
         let now = self.now();
-        let ahead_ms = request.seen.unix_ms().saturating_sub(now.unix_ms);
-        let known = state.backlog.position().version.max(self.deps.hlc.read(now.unix_ms));
+        let ahead_ms = request.seen.unix_ms().saturating_sub(now.reading.wall.unix_ms());
+        let known = state.backlog.position().version.max(self.deps.hlc.read(now.reading));
         if ahead_ms > self.limits.clock_skew_max_ms && request.seen > known {
             let text = format!("the client's clock is {ahead_ms} ms ahead of this node's");
             return Err(Error::new(ErrorKind::ClockSkew, text));
@@ -197,7 +197,7 @@ impl Strong {
 
     /// A version after `floor`. The node's clock does not adopt `floor`, which may come from a wrong clock.
     pub(crate) fn next_version(&self, floor: Time) -> std::result::Result<Time, LeaseNeeded> {
-        let minted = self.deps.hlc.mint(self.deps.env.unix_ms(), Time(0))?;
+        let minted = self.deps.hlc.mint(self.deps.env.reading(), Time(0))?;
         Ok(minted.max(floor.next()))
     }
 
@@ -263,7 +263,15 @@ impl Strong {
     ) -> Result<(Lsn, Position)> {
         let position = Position { term: state.notes.promised, version };
         let info = BatchInfo::new(position, changes.0.iter().map(|(key, _)| key), request);
-        let record = |Draft { expiry, value }| Record { version, expiry, value };
+        let locks =
+            changes.0.iter().map(|(key, draft)| (key, draft.as_ref().and_then(|one| one.expiry?.countdown)));
+        let locks = locks.filter(|(key, lock)| lock.is_some() || state.checkpoints.contains_key(*key));
+        let locks: Vec<_> = locks.map(|(key, lock)| (key.clone(), lock)).collect();
+        let record = |draft: Draft| Record {
+            version: draft.version.unwrap_or(version),
+            expiry: draft.expiry,
+            value: draft.value,
+        };
         let changes = changes.0.into_iter().map(|(key, draft)| (key, draft.map(record)));
         let before_ms = state.next_expiry_ms();
         let stored = state.lead(id, info, changes, self.engine());
@@ -272,6 +280,7 @@ impl Strong {
         }
         match stored {
             Ok(lsn) => {
+                locks.iter().for_each(|(key, lock)| self.track_lock(id, state, key, *lock));
                 if let Some(leading) = &mut state.leading {
                     self.unannounced.add(id, leading);
                     if self.engine().durability() == Durability::Interval {
@@ -305,7 +314,7 @@ impl Strong {
         now: Now,
     ) -> Started {
         let version = state.backlog.position().version;
-        let (since, now) = (now.instant, self.deps.hlc.read(now.unix_ms).max(version));
+        let (since, now) = (now.instant, self.deps.hlc.read(now.reading).max(version));
         let Some(leading) = &mut state.leading else { return Started::Follows };
         if leading.is_settled(version) {
             return Started::Done(outcome, now);
@@ -382,16 +391,15 @@ impl Strong {
     }
 
     pub(crate) fn now(&self) -> Now {
-        Now { instant: self.deps.env.now(), unix_ms: self.deps.env.unix_ms() }
+        Now { instant: self.deps.env.now(), reading: self.deps.env.reading() }
     }
 
     pub(crate) fn expiry_policy(&self, leading: &Leading, now: Now) -> ExpiryPolicy {
-        let led = now.instant.saturating_duration_since(leading.began);
         ExpiryPolicy {
-            now_ms: now.unix_ms,
-            first: leading.first,
-            led_ms: u64::try_from(led.as_millis()).unwrap_or(u64::MAX),
-            skew_ms: self.limits.clock_skew_max_ms,
+            now_ms: now.reading.wall.unix_ms(),
+            timer: self.timer,
+            uptime_ms: u64::try_from(now.reading.uptime.as_millis()).unwrap_or(u64::MAX),
+            elected_ms: leading.elected_ms,
         }
     }
 }

@@ -118,6 +118,8 @@ pub enum Expiry {
     AtMs(u64),
     /// When the current value of the key expires. Only in strong buckets.
     Keep,
+    /// Once this many milliseconds have elapsed, whatever the clocks say. For locks in strong buckets.
+    ElapsedMs(u64),
 }
 
 impl Expiry {
@@ -134,6 +136,10 @@ impl Expiry {
                 out.put_u8(4);
                 out.put_u64_le(at);
             }
+            Self::ElapsedMs(elapsed) => {
+                out.put_u8(5);
+                out.put_u64_le(elapsed);
+            }
         }
     }
 
@@ -144,6 +150,7 @@ impl Expiry {
             2 => Ok(Self::AfterMs(reader.u64()?)),
             3 => Ok(Self::Keep),
             4 => Ok(Self::AtMs(reader.u64()?)),
+            5 => Ok(Self::ElapsedMs(reader.u64()?)),
             tag => Err(Error::corrupt(format!("message has the unknown expiry {tag}"))),
         }
     }

@@ -79,7 +79,8 @@ pub enum Step {
         /// The number to add.
         by: i64,
     },
-    /// Changes the expiry of a value. The result is the value, if there is one.
+    /// Changes the expiry of a value. The result is the value, if there is one. With `Keep`, the value also
+    /// keeps its version, and the remaining time of a lock is stored.
     Expire {
         /// The key.
         key: Bytes,

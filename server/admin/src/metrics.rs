@@ -34,8 +34,7 @@ const METRICS: [(&str, Kind, &str); 47] = [
     (
         "clock_lead_ms",
         Gauge,
-        "How far this node's clock is ahead of its peers' while it refuses writes for this reason, otherwise \
-        0",
+        "How far this machine's clock is ahead of the cluster's if that exceeds the limit, otherwise 0",
     ),
     (
         "comparisons_pending",

@@ -90,7 +90,7 @@ impl<'a> Draft<'a> {
             }
             (Expiry::Keep | Expiry::Bucket, _) => (Expiry::Bucket, self.rules.ttl_ms.map(after)),
             (Expiry::Never, _) => (Expiry::Never, None),
-            (Expiry::AfterMs(ttl_ms), _) => (expires, Some(after(ttl_ms))),
+            (Expiry::AfterMs(ttl_ms) | Expiry::ElapsedMs(ttl_ms), _) => (expires, Some(after(ttl_ms))),
             (Expiry::AtMs(at), _) => (expires, Some(at)),
         };
         self.written += value.len();

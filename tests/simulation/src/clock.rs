@@ -61,4 +61,8 @@ impl WallClock for SkewedClock {
         let right = EPOCH_MS + self.stopwatch.elapsed_ms();
         right.saturating_add_signed(self.ahead_ms.load(Ordering::Relaxed))
     }
+
+    fn uptime(&self) -> Option<Duration> {
+        Some(self.stopwatch.elapsed())
+    }
 }

@@ -35,7 +35,7 @@ define_settings! {
         /// Maximum number of entries in a version vector. A write that exceeds it removes the oldest ones,
         /// which saves space but can bring a replaced value back as a sibling.
         version_vector_entries: u32 = 128, 16..=4_096;
-        /// How far other clocks may be ahead of this node's. Later times are rejected. A lower limit finds
+        /// How far a member's clock may be from the others' before it counts as wrong. A lower limit finds
         /// wrong clocks sooner, but needs clocks that are well synchronised.
         clock_skew_ms: u64 = 60_000, 1..=TIMEOUT_MS_MAX;
         /// Maximum age of a record that another node sends, by the clock of the receiver. Older ones are

@@ -8,7 +8,7 @@ use proptest::test_runner::TestCaseError;
 
 use super::sibling_of;
 use crate::{Clock, Record};
-use ringkeep_base::hlc::{Hlc, LeaseNeeded};
+use ringkeep_base::hlc::{Hlc, LeaseNeeded, Reading};
 use ringkeep_base::{Actor, CopyNumber, Dot, NodeNumber, Time};
 
 const NODES: usize = 3;
@@ -72,8 +72,9 @@ impl Node {
 
     /// Mints a time as a node does: a lease is synced to disk before any time below it is issued.
     fn mint(&self, wall_ms: u64, floor: Time) -> Time {
+        let now = Reading { wall: Time::from_unix_ms(wall_ms), uptime: std::time::Duration::ZERO };
         loop {
-            match self.hlc.mint(wall_ms, floor) {
+            match self.hlc.mint(now, floor) {
                 Ok(time) => return time,
                 Err(LeaseNeeded(time)) => self.hlc.extend(Time(time.0 + 5)),
             }

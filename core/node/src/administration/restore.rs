@@ -89,8 +89,7 @@ pub(super) async fn restore(
 /// Ensures that no write id (dot) is issued twice. Copy numbers come from clocks, so this cluster's clock
 /// must be ahead of all backups.
 fn check_clock_of(core: &NodeCore, backups: &[Backup]) -> Result<()> {
-    let greatest =
-        backups.iter().map(|backup| ringkeep_base::ids::Time(backup.manifest.clock).unix_ms()).max();
+    let greatest = backups.iter().map(|backup| backup.manifest.taken_ms).max();
     let (greatest, now) = (greatest.unwrap_or(0), core.env.unix_ms());
     if greatest.saturating_add(core.settings.limits.clock_skew_ms) >= now {
         let ahead = greatest.saturating_add(core.settings.limits.clock_skew_ms) - now;

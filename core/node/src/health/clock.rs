@@ -1,149 +1,165 @@
-//! Compares this node's clock with its peers' clocks. A node whose clock is wrong creates no versions and
-//! reports a problem. It still merges versions from other nodes.
+//! Compares this node's system clock with its peers'. The node follows the median, so values expire at the same
+//! time everywhere. Only system clocks decide whether a clock is wrong. The hybrid logical clock can be ahead
+//! for long after a clock error, and then it is ahead on all members.
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
-use std::sync::atomic::{AtomicU64, Ordering};
+use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
+use std::time::Duration;
 
 use parking_lot::Mutex;
 
 use super::Rejections;
-use ringkeep_base::env::{Env, WallClock};
+use ringkeep_base::env::Env;
 use ringkeep_base::hlc::Hlc;
 use ringkeep_base::ids::{NodeNumber, Time};
 use ringkeep_base::planted::{self, Bug};
-use ringkeep_base::trusted::TrustedClock;
+use ringkeep_base::trusted::{TOLERANCE_MS, TrustedClock};
 use ringkeep_base::{Error, ErrorKind, Result};
 use ringkeep_membership::Clocks;
 
-/// Two years. A clock that is further behind has not been set, so peers do not advance it.
-const BEHIND_MS_MAX: u64 = 2 * 366 * 86_400_000;
+/// Two years. Members do not adopt a logical time that is further ahead, so that it cannot reach its limit.
+const AHEAD_MS_MAX: u64 = 2 * 366 * 86_400_000;
 
 /// This node's clock, and what it knows of its peers' clocks.
 #[derive(Debug)]
 pub(crate) struct NodeClock {
-    /// Its wall clock is `system`.
+    /// Its wall clock is `trusted`.
     env: Env,
     hlc: Arc<Hlc>,
-    system: Arc<TrustedClock>,
+    trusted: Arc<TrustedClock>,
     rejections: Arc<Rejections>,
     /// Largest acceptable difference between two clocks, in milliseconds.
     skew_ms_max: u64,
-    peers: Mutex<Clocks>,
-    /// How far this node's clock is ahead of its peers, in milliseconds. 0 if the difference is acceptable.
-    lead_ms: Arc<AtomicU64>,
+    state: Mutex<State>,
+    /// Whether the system clock is wrong, or has not been confirmed since a suspicious start.
+    is_doubted: Arc<AtomicBool>,
+    /// The lead of the logical clock in milliseconds, if the peers do not adopt it. Otherwise 0.
+    refused_lead_ms: AtomicU64,
+}
+
+#[derive(Debug)]
+struct State {
+    peers: Clocks,
+    /// The last time of the previous run in Unix milliseconds, if the system clock started far from it.
+    /// Either the node was down for long, or its clock is wrong. `None` once the peers have told which.
+    suspicion_ms: Option<u64>,
 }
 
 impl NodeClock {
+    /// Creates the clock of a node that starts. `hlc` is at the last time of the previous run.
     pub(crate) fn new(
         env: Env,
         hlc: Arc<Hlc>,
-        system: Arc<TrustedClock>,
+        trusted: Arc<TrustedClock>,
         rejections: Arc<Rejections>,
         skew_ms_max: u64,
+        previous: Option<Time>,
     ) -> Self {
-        let (peers, lead_ms) = (Mutex::default(), Arc::default());
-        Self { env, hlc, system, rejections, skew_ms_max, peers, lead_ms }
+        // Measurements are not more exact.
+        let skew_ms_max = skew_ms_max.max(TOLERANCE_MS);
+        let is_far = |previous_ms: &u64| previous_ms.abs_diff(env.unix_ms()) > skew_ms_max;
+        let suspicion_ms = previous.map(Time::unix_ms).filter(is_far);
+        let is_doubted = Arc::new(AtomicBool::new(suspicion_ms.is_some()));
+        let state = Mutex::new(State { peers: Clocks::default(), suspicion_ms });
+        Self { env, hlc, trusted, rejections, skew_ms_max, state, is_doubted, refused_lead_ms: 0.into() }
     }
 
     /// The time of the hybrid logical clock.
     pub(crate) fn now(&self) -> Time {
-        self.hlc.read(self.env.unix_ms())
+        self.hlc.read(self.env.reading())
     }
 
-    /// The time by which values expire, in Unix milliseconds. It does not include a lead over the peers.
-    pub(crate) fn unix_ms(&self) -> u64 {
-        let lead = if planted::is(Bug::JumpsBelieved) { 0 } else { self.lead_ms() };
-        self.now().unix_ms().saturating_sub(lead)
-    }
-
-    /// The time of the system clock, even if this node considers it wrong.
+    /// The time of the system clock, even if it is wrong.
     pub(crate) fn system_ms(&self) -> u64 {
-        self.system.system_ms()
+        self.trusted.system().unix_ms()
     }
 
-    /// How far this node's clock is ahead of its peers, in milliseconds. 0 if the difference is acceptable.
+    /// How far the system clock is ahead of the cluster's time, in milliseconds. 0 if that is acceptable.
     pub(crate) fn lead_ms(&self) -> u64 {
-        self.lead_ms.load(Ordering::Acquire)
+        let lead = self.system_ms().saturating_sub(self.env.unix_ms());
+        if lead > self.skew_ms_max { lead } else { 0 }
     }
 
-    /// The same as `lead_ms`, for the replicas of strong buckets.
-    pub(crate) fn shared_lead_ms(&self) -> Arc<AtomicU64> {
-        Arc::clone(&self.lead_ms)
+    /// Whether the system clock is wrong or unconfirmed, so that other owners should lead.
+    pub(crate) fn is_doubted(&self) -> Arc<AtomicBool> {
+        Arc::clone(&self.is_doubted)
     }
 
-    /// How far a member's clock is ahead of this node's, in milliseconds. `None` if unknown.
+    /// How far a member's system clock is ahead of this node's, in milliseconds. `None` if unknown.
     pub(crate) fn ahead_ms(&self, node: NodeNumber) -> Option<i64> {
-        self.peers.lock().ahead_ms(node)
+        let (_, theirs) = self.state.lock().peers.at(self.env.uptime_ms()).find(|(one, _)| *one == node)?;
+        Some(i64::try_from(i128::from(theirs) - i128::from(self.system_ms())).unwrap_or(i64::MAX))
     }
 
-    /// Checks the system clock for jumps, and this node's lead over the median of its neighbours in the
-    /// gossip. `me` is this node's number.
-    pub(crate) fn compare(&self, neighbours: &BTreeSet<NodeNumber>, me: Option<NodeNumber>) {
-        let wall = self.env.unix_ms();
-        let (median, peers) = {
-            let mut clocks = self.peers.lock();
-            // Members that are down stay: their clocks still reveal a jump of this node's clock.
-            clocks.retain(|node| neighbours.contains(&node));
-            (clocks.median_ms(), clocks.len())
-        };
-        let jumped = self.system.check(median);
-        if self.env.unix_ms().abs_diff(wall) > self.skew_ms_max {
-            // This node's clock has just changed, so the measured differences are outdated.
-            self.peers.lock().retain(|_| false);
-            return;
+    /// Forgets the clocks of all nodes but the neighbours in the gossip, and follows the median. Neighbours
+    /// that are down stay: their clocks still reveal a jump of this node's clock.
+    pub(crate) fn compare(&self, neighbours: Option<&BTreeSet<NodeNumber>>, me: Option<NodeNumber>) {
+        let mut state = self.state.lock();
+        if let Some(neighbours) = neighbours {
+            state.peers.retain(|node| neighbours.contains(&node));
+            state.suspicion_ms.take_if(|_| neighbours.is_empty());
         }
-        if jumped > 0 {
-            let reason =
-                format!("this node's clock jumped {jumped} ms ahead of its peers; the jump is ignored");
-            self.rejections.report("clock_jump", me, &reason);
-        }
-        let ours = i64::try_from(self.hlc.read(wall).unix_ms()).unwrap_or(i64::MAX);
-        let theirs = i64::try_from(wall).unwrap_or(i64::MAX).saturating_add(median.unwrap_or(0));
-        let lead = if peers == 0 { 0 } else { u64::try_from(ours.saturating_sub(theirs)).unwrap_or(0) };
-        let lead = if lead > self.skew_ms_max { lead } else { 0 };
-        self.lead_ms.store(lead, Ordering::Release);
-        if lead > 0 {
-            let reason =
-                format!("writes refused: this node's clock is {lead} ms ahead of its peers. Check NTP");
-            self.rejections.report("clock_lead", me, &reason);
+        self.follow_median(&mut state);
+        drop(state);
+        if let Some(problem) = self.problem() {
+            self.rejections.report("clock_wrong", me, &problem);
         }
     }
 
-    /// Takes over a clock that a peer has just reported. If it is plausible, it advances this node's clock.
+    /// Takes a measurement of a peer's system clock: it has just answered a request after this time.
+    pub(crate) fn measure(&self, node: NodeNumber, system_ms: u64, round_trip: Duration) {
+        // A late answer would look like a slow clock, for example after this process was paused.
+        let round_trip_ms = u64::try_from(round_trip.as_millis()).unwrap_or(u64::MAX);
+        if round_trip_ms <= TOLERANCE_MS {
+            let mut state = self.state.lock();
+            state.peers.hear(node, system_ms.saturating_add(round_trip_ms / 2), self.env.uptime_ms());
+            self.follow_median(&mut state);
+        }
+    }
+
+    fn follow_median(&self, state: &mut State) {
+        let (system, uptime_ms) = (self.trusted.system(), self.env.uptime_ms());
+        let expected_ms = state.suspicion_ms.unwrap_or_else(|| self.env.unix_ms());
+        let median_ms = state.peers.median_ms(system.unix_ms(), expected_ms, uptime_ms);
+        self.trusted.follow(Time::from_unix_ms(median_ms));
+        let agrees = |(_, ms): &(NodeNumber, u64)| ms.abs_diff(median_ms) <= self.skew_ms_max;
+        let peers = state.peers.at(uptime_ms).count();
+        let is_wrong = system.unix_ms().abs_diff(median_ms) > self.skew_ms_max;
+        if peers > 1 || !is_wrong && state.peers.at(uptime_ms).any(|peer| agrees(&peer)) {
+            state.suspicion_ms = None;
+        }
+        self.is_doubted.store(is_wrong || state.suspicion_ms.is_some(), Ordering::Release);
+        let lead_ms = self.now().unix_ms().saturating_sub(median_ms);
+        let allowed_ms = self.allowed_lead_ms(is_wrong);
+        let refused = if peers > 0 && lead_ms > allowed_ms { lead_ms } else { 0 };
+        self.refused_lead_ms.store(refused, Ordering::Release);
+    }
+
+    /// How far a member's logical clock may be ahead of the cluster's time, if the others are to adopt it.
+    fn allowed_lead_ms(&self, has_wrong_clock: bool) -> u64 {
+        if has_wrong_clock || planted::is(Bug::VersionsJudgeClocks) { self.skew_ms_max } else { AHEAD_MS_MAX }
+    }
+
+    /// Advances this node's logical clock to the one that a peer has just reported, if that is plausible.
     pub(crate) fn hear(&self, node: NodeNumber, now: Time, system_ms: u64) {
-        if now >= Time::LIMIT {
-            let reason = "a clock beyond the largest possible time";
-            return self.rejections.report("clock_ahead", Some(node), reason);
-        }
-        self.peers.lock().hear(node, system_ms.max(1), self.env.unix_ms());
-        self.absorb(node, now);
-    }
-
-    /// Advances this node's clock to a peer's clock, if that is plausible: not far ahead of this node's
-    /// clock, or of the median of several peers if this node is behind.
-    fn absorb(&self, node: NodeNumber, now: Time) {
-        let behind = {
-            let clocks = self.peers.lock();
-            let median = clocks.median_ms().filter(|_| clocks.len() > 1);
-            median.and_then(|median| u64::try_from(median).ok()).filter(|behind| *behind <= BEHIND_MS_MAX)
-        };
-        let ours = self.env.unix_ms().saturating_add(behind.unwrap_or(0));
-        if now.unix_ms() <= ours.saturating_add(self.skew_ms_max) {
-            self.hlc.absorb(now);
-        } else {
-            let reason =
-                format!("clock skew: the peer's clock is {} ms ahead of this node's", now.unix_ms() - ours);
+        let ours = self.env.reading();
+        let is_wrong = system_ms.abs_diff(ours.wall.unix_ms()) > self.skew_ms_max;
+        let lead_ms = now.unix_ms().saturating_sub(ours.wall.unix_ms());
+        if lead_ms <= self.allowed_lead_ms(is_wrong) {
+            self.hlc.absorb(now, ours);
+        } else if now > self.now() {
+            let reason = format!("clock skew: the peer's clock is {lead_ms} ms ahead of this node's");
             self.rejections.report("clock_ahead", Some(node), &reason);
         }
     }
 
-    /// Checks whether this node may create versions.
+    /// Checks whether this node may create versions in eventual buckets.
     ///
     /// # Errors
-    /// `ClockSkew` if its clock is far ahead of its peers' median.
+    /// `ClockSkew` if they would be far ahead of those of its peers.
     pub(crate) fn check(&self) -> Result<()> {
-        match self.lead_ms() {
+        match self.refused_lead_ms.load(Ordering::Acquire) {
             0 => Ok(()),
             lead => Err(Error::new(
                 ErrorKind::ClockSkew,
@@ -152,35 +168,26 @@ impl NodeClock {
         }
     }
 
-    /// The clock to report in a response. 0 if this node's clock is wrong, because callers
-    /// pass it on to other nodes.
+    /// The logical time to report in a response. 0 if the peers would refuse it, because callers pass it on.
     pub(crate) fn trusted(&self, now: Time) -> Time {
-        if self.lead_ms() == 0 { now } else { Time(0) }
+        if self.check().is_ok() { now } else { Time(0) }
     }
 
     /// Describes the difference between this machine's clock and the other members'. `None` if it is small.
     pub(super) fn problem(&self) -> Option<String> {
-        let lead = self.lead_ms();
-        if lead > 0 {
-            return Some(format!(
-                "the clock is {} s ahead of the other members: this node accepts no writes until it is \
-                corrected. Check NTP",
-                lead / 1_000
-            ));
+        let (system_ms, uptime_ms) = (self.system_ms(), self.env.uptime_ms());
+        // Two members cannot tell whose clock is wrong, so both report the difference.
+        let peers: Vec<_> = self.state.lock().peers.at(uptime_ms).take(2).collect();
+        let members_ms = if let [(_, only)] = peers[..] { only } else { self.env.unix_ms() };
+        let seconds = system_ms.abs_diff(members_ms) / 1_000;
+        if system_ms.abs_diff(members_ms) > self.skew_ms_max {
+            let how = if system_ms < members_ms { "behind" } else { "ahead of" };
+            return Some(format!("the clock of this machine is {seconds} s {how} the cluster's. Check NTP"));
         }
-        let system = i64::try_from(self.system_ms()).unwrap_or(i64::MAX);
-        let believed = i64::try_from(self.env.unix_ms()).unwrap_or(i64::MAX);
-        let median = self.peers.lock().median_ms();
-        let members = median.map_or(believed, |ahead| believed.saturating_add(ahead));
-        let behind = members.saturating_sub(system);
-        if behind.unsigned_abs() <= self.skew_ms_max {
-            return None;
-        }
-        let how = if behind > 0 { "behind" } else { "ahead of" };
-        Some(format!(
-            "the clock of this machine is {} s {how} the cluster's. Check NTP",
-            behind.unsigned_abs() / 1_000
-        ))
+        self.check().err().map(|_| {
+            "this node once ran with a clock that was years ahead, so it coordinates no writes. Replace the node"
+                .to_owned()
+        })
     }
 }
 
@@ -190,21 +197,54 @@ mod tests {
 
     use super::*;
 
-    #[tokio::test]
-    async fn a_node_whose_clock_is_ahead_of_its_peers_creates_no_versions() {
-        let env = Env::new(tokio::runtime::Handle::current(), Arc::new(SystemClock), 1, String::new());
-        let system = Arc::new(TrustedClock::new(Arc::new(SystemClock), env.clone(), 1_000, 0));
+    const PEERS: [NodeNumber; 2] = [NodeNumber(2), NodeNumber(3)];
+    const HOUR_MS: u64 = 3_600_000;
+
+    fn clock(previous: Option<Time>) -> NodeClock {
+        let system = Env::new(tokio::runtime::Handle::current(), Arc::new(SystemClock), 1, String::new());
+        let trusted = TrustedClock::new(&system);
+        let env = system.with_wall(Arc::clone(&trusted) as _);
         let rejections = Arc::new(Rejections::new(env.clone(), Arc::default()));
-        let hlc = Arc::new(Hlc::above(Time(0)));
-        let clock = NodeClock::new(env.clone(), hlc, system, Arc::clone(&rejections), 60_000);
-        for (behind_ms, is_right) in [(1_000, true), (100_000, false), (0, true)] {
-            for peer in [2, 3].map(NodeNumber) {
-                clock.hear(peer, Time(0), env.unix_ms() - behind_ms);
-            }
-            clock.compare(&[2, 3].map(NodeNumber).into(), Some(NodeNumber(1)));
-            assert_eq!(clock.check().is_ok(), is_right, "{behind_ms} ms");
-            assert_eq!(clock.problem().is_none(), is_right, "{behind_ms} ms");
+        let hlc = Arc::new(Hlc::above(previous.unwrap_or_default()));
+        NodeClock::new(env, hlc, trusted, rejections, 60_000, previous)
+    }
+
+    /// Lets both peers report a clock that is this far ahead. Returns whether the own clock counts as right.
+    fn is_right(clock: &NodeClock, ahead_ms: i64, round_trip: Duration) -> bool {
+        for peer in PEERS {
+            clock.measure(peer, clock.system_ms().saturating_add_signed(ahead_ms), round_trip);
         }
-        assert_eq!(rejections.counts().get("clock_lead"), Some(&1));
+        assert_eq!(clock.problem().is_some(), clock.is_doubted.load(Ordering::Acquire));
+        clock.problem().is_none()
+    }
+
+    #[tokio::test]
+    async fn a_clock_is_wrong_in_either_direction_and_the_node_follows_its_peers() {
+        let clock = clock(None);
+        for (ahead_ms, right) in [(-1_000, true), (-400_000, false), (400_000, false), (0, true)] {
+            assert_eq!(is_right(&clock, ahead_ms, Duration::ZERO), right, "{ahead_ms} ms");
+            let expected_ms = clock.system_ms().saturating_add_signed(ahead_ms);
+            assert!(clock.env.unix_ms().abs_diff(expected_ms) < 60_000, "{ahead_ms} ms");
+        }
+    }
+
+    #[tokio::test]
+    async fn answers_that_were_read_late_do_not_count_as_slow_clocks() {
+        assert!(is_right(&clock(None), -400_000, Duration::from_secs(400)));
+    }
+
+    #[tokio::test]
+    async fn versions_from_a_clock_that_was_corrected_do_not_make_it_wrong() {
+        let system = ringkeep_base::env::WallClock::unix_ms(&SystemClock);
+        let clock = clock(Some(Time::from_unix_ms(system + HOUR_MS)));
+        assert!(clock.is_doubted.load(Ordering::Acquire), "no peer has confirmed the clock yet");
+        assert!(is_right(&clock, 0, Duration::ZERO));
+        clock.check().unwrap();
+        // A peer's logical time is adopted once its system clock is right.
+        let later = Time::from_unix_ms(system + 2 * HOUR_MS);
+        clock.hear(PEERS[0], later, system + 2 * HOUR_MS);
+        assert!(clock.now() < later);
+        clock.hear(PEERS[0], later, clock.system_ms());
+        assert!(clock.now() >= later);
     }
 }

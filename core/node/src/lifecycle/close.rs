@@ -39,6 +39,11 @@ impl NodeCore {
         let deadline = self.env.deadline(timeout);
         self.events.end();
         let _drained = deadline.limit(self.gate.empty()).await;
+        if let Some(serving) = self.serving.get() {
+            // If this fails, the next leaders count from an earlier checkpoint.
+            let limit = deadline.min(self.env.deadline(ANSWERS_TAKEN));
+            let _stored = limit.limit(serving.strong.checkpoint_locks(u64::MAX)).await;
+        }
         let patience = deadline.min(self.env.deadline(ANSWERS_TAKEN));
         let _answered = patience.limit(self.answered()).await;
         self.peers.pool().close();

@@ -22,7 +22,6 @@ use ringkeep_base::env::Env;
 use ringkeep_base::error::{Error, ErrorKind, Result};
 use ringkeep_base::events::Events;
 use ringkeep_base::hlc::Hlc;
-use ringkeep_base::ids::Time;
 use ringkeep_base::settings::{Settings, check_bound};
 use ringkeep_base::throttle::Throttle;
 use ringkeep_base::trusted::TrustedClock;
@@ -83,20 +82,6 @@ pub(crate) async fn open_with(parts: NodeParts) -> Result<Node> {
     Ok(Node { store, core })
 }
 
-/// Largest forward jump of the system clock, in milliseconds, that is accepted without the agreement of
-/// peers. Peers follow this node's clock, so a wrong jump would expire values early.
-const CLOCK_JUMP_MS_MAX: u64 = 1_000;
-
-/// Creates the node's clock. `issued` is an upper bound of all times that earlier runs issued.
-fn clock_after(issued: Time, settings: &Settings, env: &Env) -> TrustedClock {
-    // Without a port there are no peers to compare the clock with.
-    let jump_ms_max = if settings.listen.is_some() { CLOCK_JUMP_MS_MAX } else { u64::MAX };
-    // No lease is this far ahead, so the system clock is or was wrong. Continue from the bound.
-    let is_ahead = issued.unix_ms() > env.unix_ms().saturating_add(settings.limits.clock_skew_ms);
-    let least_ms = if is_ahead { issued.unix_ms() } else { 0 };
-    TrustedClock::new(Arc::clone(env.wall()), env.clone(), jump_ms_max, least_ms)
-}
-
 /// The state that a node loads from its disk before it connects to others.
 struct Loaded {
     env: Env,
@@ -113,12 +98,15 @@ struct Loaded {
 
 async fn load(settings: &Settings, env: &Env, engine: &Arc<dyn Engine>) -> Result<Loaded> {
     let issued = Lease::load(engine.as_ref())?;
-    let system = Arc::new(clock_after(issued, settings, env));
-    let env = env.with_wall(Arc::clone(&system) as _);
+    let trusted = TrustedClock::new(env);
+    // Without a port there are no peers to compare the clock with.
+    let has_peers = settings.listen.is_some();
+    let env = if has_peers { env.with_wall(Arc::clone(&trusted) as _) } else { env.clone() };
     let hlc = Arc::new(Hlc::above(issued));
+    hlc.absorb(issued, env.reading());
     let ahead = Duration::from_millis(settings.storage.clock_lease_ms);
     let lease = Arc::new(Lease::new(Arc::clone(engine), Arc::clone(&hlc), env.clone(), ahead));
-    lease.extend(hlc.read(env.unix_ms()).next()).await?;
+    lease.extend(hlc.read(env.reading()).next()).await?;
     let identity = Identity::start(engine.as_ref(), &env).await?;
     let acceptor = AcceptorState::load(engine.as_ref())?;
     let (events, limits) = (Arc::<Events>::default(), HintLimits::of(settings));
@@ -126,7 +114,9 @@ async fn load(settings: &Settings, env: &Env, engine: &Arc<dyn Engine>) -> Resul
     let topology = NodeTopology::stored(engine.as_ref(), settings.versions())?;
     let rejections = Arc::new(Rejections::new(env.clone(), Arc::clone(&events)));
     let (reports, skew_ms_max) = (Arc::clone(&rejections), settings.limits.clock_skew_ms);
-    let clock = Arc::new(NodeClock::new(env.clone(), Arc::clone(&hlc), system, reports, skew_ms_max));
+    let previous = Some(issued).filter(|_| has_peers && topology.is_some());
+    let clock =
+        Arc::new(NodeClock::new(env.clone(), Arc::clone(&hlc), trusted, reports, skew_ms_max, previous));
     Ok(Loaded { env, identity, hlc, lease, clock, events, rejections, hints, acceptor, topology })
 }
 

@@ -98,7 +98,11 @@ impl Serving {
 
 /// Opens the replicas of strong buckets.
 async fn open_strong(core: &NodeCore, number: NodeNumber) -> Result<Arc<Strong>> {
+    // The uptime continues after a restart of the process, unless the machine has no clock or name for it.
+    let boot = Some(core.env.boot()).filter(|boot| !boot.is_empty() && core.env.wall().uptime().is_some());
+    let boot = boot.map_or_else(|| core.identity.nonce.to_string(), str::to_owned);
     let strong = StrongDeps {
+        timer: format!("{} {boot}", core.identity.id),
         env: core.env.clone(),
         engine: Arc::clone(&core.engine),
         hlc: Arc::clone(&core.hlc),
@@ -106,7 +110,7 @@ async fn open_strong(core: &NodeCore, number: NodeNumber) -> Result<Arc<Strong>>
         peers: Arc::clone(&core.peers),
         source: Arc::clone(&core.topology) as Arc<dyn TopologySource>,
         number,
-        lead_ms: core.clock.shared_lead_ms(),
+        has_wrong_clock: core.clock.is_doubted(),
         throttle: Arc::clone(&core.throttle),
     };
     let strong = Strong::open(strong, &core.settings)?;

@@ -257,7 +257,7 @@ impl NodeCore {
         let served =
             Served { operation: Operation::Read, bucket: request.bucket, trace: request.trace, from_member };
         let (record, now) = self.latencies.served(&served, request.deadline, read)?;
-        Ok(Response::Record { record, now: self.clock.trusted(now) })
+        Ok(Response::Record { record, now })
     }
 
     pub(crate) async fn coordinate_scan(self: &Arc<Self>, request: Request) -> Result<Response> {

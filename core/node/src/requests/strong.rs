@@ -74,7 +74,6 @@ impl NodeCore {
         let needs_router = request.origin.is_some()
             || request.retry.is_some()
             || waits
-            || self.clock.check().is_err()
             || !strong.leads_alone(shard, &topology)
             || request.steps.len() > 1 && request.steps.iter().any(apart);
         (!needs_router).then_some(shard)
@@ -142,17 +141,9 @@ impl NodeCore {
             let (leader, now) = (serving.replica.number(), self.clock.trusted(serving.replica.now()));
             return Ok(Response::Transacted { outcome, leader, now });
         }
-        // With a wrong clock, this node executes nothing. But if only it has the latest data, it leads until the
-        // other owners have them, too.
-        let wrong = if steps.is_empty() { None } else { self.clock.check().err() };
-        let steps = if wrong.is_some() { &[][..] } else { steps };
         let transaction = Transaction { shard, id, again, seen, steps, deadline: *deadline };
-        Ok(match (serving.strong.transact(&transaction).await?, wrong) {
-            // Retryable, because another owner takes over.
-            (Answer::Outcome(..), Some(error)) => {
-                return Err(Error::new(ErrorKind::QuorumUnavailable, error.message()));
-            }
-            (Answer::Outcome(outcome, latest), None) => {
+        Ok(match serving.strong.transact(&transaction).await? {
+            Answer::Outcome(outcome, latest) => {
                 // `latest` is later than all versions in the shard. Some may come from a leader with
                 // a wrong clock, so only a client that has to repeat its request gets it.
                 let now = match outcome {
@@ -162,7 +153,7 @@ impl NodeCore {
                 Response::Transacted { outcome, leader: serving.replica.number(), now }
             }
             // A client with an old topology may not know the leader's address.
-            (Answer::Leader(leader), _) => self
+            Answer::Leader(leader) => self
                 .checks
                 .stale(route.epoch, Some(route.partition))
                 .unwrap_or(Response::NotLeader { leader }),
@@ -190,20 +181,14 @@ impl NodeCore {
                     // If only this node has the latest batches, it must lead even if it cannot open connections.
                     self.peers.note_inbound(sender, peer);
                 }
-                let mut vote = Box::pin(self.serving()?.strong.vote(&ballot)).await?;
-                if self.clock.check().is_err() {
-                    // This node refuses transactions, so another owner has to lead.
-                    (vote.leads, vote.can_lead) = (false, false);
-                }
-                Ok(Response::Vote(vote))
+                Box::pin(self.serving()?.strong.vote(&ballot)).await.map(Response::Vote)
             }
             Request::List(listing) => {
                 self.topology.catch_up(listing.epoch).await;
                 self.handshakes.check_asker(hello)?;
                 let limit = self.env.deadline(Duration::from_millis(self.settings.timeouts.peer_ms));
-                Box::pin(account::attempt(limit, || self.list_here(&listing, limit)))
-                    .await
-                    .map(Response::Listed)
+                let strong = &self.serving()?.strong;
+                Box::pin(account::attempt(limit, || strong.list(&listing, limit))).await.map(Response::Listed)
             }
             _ => Err(Error::invalid("not a request to a replica of a strong bucket")),
         }
@@ -356,16 +341,9 @@ impl NodeCore {
         }
     }
 
-    /// Lists the keys of the shards that this node leads.
-    async fn list_here(&self, listing: &Listing, limit: Deadline) -> Result<Listed> {
-        // With a wrong clock, values would expire too early.
-        self.clock.check()?;
-        self.serving()?.strong.list(listing, limit).await
-    }
-
     /// Asks all members for their lists. Members that do not answer are left out.
     async fn ask_lists(&self, request: &ScanRequest, topology: &Topology) -> Result<Vec<Listed>> {
-        let Serving { coordinator, replica, .. } = self.serving()?;
+        let Serving { coordinator, replica, strong, .. } = self.serving()?;
         let listing = Listing {
             epoch: topology.epoch,
             trace: request.trace,
@@ -386,7 +364,7 @@ impl NodeCore {
             other => Err(other),
         };
         let asked = coordinator.ask_all(Request::List(listing.clone()), limit, Coverage::all(others), accept);
-        let (asked, own) = join(asked, self.list_here(&listing, limit)).await;
+        let (asked, own) = join(asked, strong.list(&listing, limit)).await;
         // The caller finds new leaders for the shards of members that did not answer, or asks them again.
         Ok(asked.replies.into_values().chain(own.ok()).collect())
     }

@@ -104,7 +104,7 @@ impl Gossip {
         let interval = self.interval();
         while !self.gate.is_closed() {
             let neighbours = self.topology.with_members(|members| members.neighbours().clone());
-            self.clock.compare(&neighbours.unwrap_or_default(), self.topology.number());
+            self.clock.compare(neighbours.as_ref(), self.topology.number());
             self.round();
             // If this fails, a later round stores them. A disk that hangs must not stop the gossip.
             let _stored = self.env.deadline(interval).limit(self.handshakes.store()).await;
@@ -211,12 +211,12 @@ impl Gossip {
         let Some((request, bytes)) = self.syn() else { return };
         self.bytes_sent.fetch_add(bytes, Ordering::Relaxed);
         let deadline = self.env.deadline(self.interval() * 2);
-        let gossip = Arc::downgrade(self);
+        let (gossip, sent) = (Arc::downgrade(self), self.env.uptime());
         let done = Box::new(move |reply: Result<Response>| {
             if let (Some(gossip), Ok(Response::Control(bytes))) = (gossip.upgrade(), reply)
                 && let Ok(Kind::GossipReply(reply)) = control::decode(&bytes)
             {
-                gossip.take_reply(Some(node), reply);
+                gossip.take_reply(Some(node), reply, sent);
             }
         });
         self.peers.submit(node, request, deadline, done);
@@ -228,13 +228,14 @@ impl Gossip {
         let deadline = self.env.deadline(self.interval() * 2);
         let (gossip, seed) = (Arc::clone(self), address.to_owned());
         self.env.spawn(async move {
+            let sent = gossip.env.uptime();
             let reply = match gossip.peers.pool().call(&seed, &request, deadline).await {
                 Ok(Response::Control(bytes)) => control::decode(&bytes).and_then(control::accept_reply),
                 Ok(_) => return,
                 Err(error) => Err(error),
             };
             match reply {
-                Ok(Kind::GossipReply(reply)) => gossip.take_reply(None, reply),
+                Ok(Kind::GossipReply(reply)) => gossip.take_reply(None, reply, sent),
                 // When this node started, the seed could not be reached, or had no cluster yet.
                 Err(error) if error.message().starts_with(FOREIGN) => gossip.problems.meet_foreign(seed),
                 _ => {}
@@ -266,7 +267,7 @@ impl Gossip {
         })?;
         check_lists(&[gossip.digests.len()], gossip.self_.iter())?;
         let own = self.own_state(gossip.self_, hello)?;
-        self.take_own_state(&own);
+        self.take_own_state(&own, None);
         let syn = Syn { own, digests: gossip.digests.iter().map(|digest| (*digest).into()).collect() };
         let (now, random) = (self.env.now(), |bound| self.env.random_below(bound));
         let ack = self
@@ -292,7 +293,8 @@ impl Gossip {
         Ok(Kind::GossipReply(proto::GossipReply::default()))
     }
 
-    fn take_reply(self: &Arc<Self>, from: Option<NodeNumber>, reply: proto::GossipReply) {
+    /// Takes the reply to gossip that was sent at this uptime.
+    fn take_reply(self: &Arc<Self>, from: Option<NodeNumber>, reply: proto::GossipReply, sent: Duration) {
         let lists = [reply.states.len(), reply.wanted.len(), reply.digests.len()];
         let Some(own) = reply.self_.clone().map(GossipState::from) else { return };
         if self.topology.number() == Some(own.number) {
@@ -304,7 +306,7 @@ impl Gossip {
         {
             return self.refuse(own.number, Refused::Unsound);
         }
-        self.take_own_state(&own);
+        self.take_own_state(&own, Some(self.env.uptime().saturating_sub(sent)));
         let ack = Ack {
             own,
             states: reply.states.into_iter().map(GossipState::from).collect(),
@@ -377,8 +379,8 @@ impl Gossip {
         Ok(own)
     }
 
-    /// Takes over a member's epoch and clock, if they are plausible.
-    fn take_own_state(self: &Arc<Self>, own: &GossipState) {
+    /// Takes over a member's epoch and clock, if they are plausible. A reply has a round trip.
+    fn take_own_state(self: &Arc<Self>, own: &GossipState, round_trip: Option<Duration>) {
         // Ignore nodes that are not members, and this node itself, reached through a seed's address.
         if self.topology.number() == Some(own.number) {
             return;
@@ -387,6 +389,9 @@ impl Gossip {
             return;
         }
         self.topology.hear(own.epoch, Some(own.number));
+        if let Some(round_trip) = round_trip {
+            self.clock.measure(own.number, own.system_ms, round_trip);
+        }
         self.clock.hear(own.number, own.now, own.system_ms);
     }
 
@@ -426,7 +431,7 @@ impl Gossip {
         own.now = self.clock.now();
         // The system clock, even if this node distrusts it. If all clocks jump together, as after one machine
         // slept, the median follows.
-        own.system_ms = self.clock.system_ms().max(self.env.unix_ms());
+        own.system_ms = self.clock.system_ms();
         own.into()
     }
 

@@ -24,6 +24,7 @@ mod local;
 mod lost;
 mod moves;
 mod overload;
+mod promises;
 mod recover;
 mod requests;
 mod settled;

@@ -352,7 +352,7 @@ async fn an_interrupted_release_of_a_lock_can_be_repeated() {
     }
 }
 
-/// A system clock that goes on while the machine sleeps, unlike the monotonic clock.
+/// A machine that sleeps. Its uptime goes on meanwhile, unlike the runtime's clock.
 #[derive(Debug, Default)]
 struct Sleeping {
     slept_ms: AtomicU64,
@@ -360,7 +360,11 @@ struct Sleeping {
 
 impl WallClock for Sleeping {
     fn unix_ms(&self) -> u64 {
-        SystemClock.unix_ms() + self.slept_ms.load(Ordering::Relaxed)
+        SystemClock.unix_ms()
+    }
+
+    fn uptime(&self) -> Option<Duration> {
+        Some(Duration::from_millis(self.slept_ms.load(Ordering::Relaxed)))
     }
 }
 

@@ -102,6 +102,7 @@ impl State {
         self.written = Some(lsn);
         // The next leader sweeps the shard to find out when these values expire.
         self.due_ms = 0;
+        self.checkpoints.clear();
         for info in &update.batches {
             self.outcomes.note(info);
             self.backlog.push(info.clone());

@@ -258,6 +258,7 @@ fn any_write() -> impl Strategy<Value = Request> {
     let expires = prop_oneof![
         Just(Expiry::Bucket),
         any::<u64>().prop_map(Expiry::AfterMs),
+        any::<u64>().prop_map(Expiry::ElapsedMs),
         any::<u64>().prop_map(Expiry::AtMs)
     ];
     let context = option::of(any_bytes(100));

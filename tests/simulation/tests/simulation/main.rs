@@ -2,9 +2,11 @@
 
 #![expect(clippy::unwrap_used, clippy::indexing_slicing, reason = "a test ends at the first surprise")]
 
+mod application;
 mod availability;
 mod batches;
 mod buckets;
+mod clocks;
 mod clones;
 mod joining;
 mod large;

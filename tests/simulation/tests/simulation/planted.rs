@@ -22,7 +22,7 @@ const COMES_BACK: &str = "superseded and deleted values do not come back";
 const PILES_UP: &str = "siblings that no reader sees do not pile up";
 
 /// The bugs that random faults reveal, each with the promise that it breaks.
-const BUGS: [(Bug, &str); 10] = [
+const BUGS: [(Bug, &str); 9] = [
     (Bug::AckBeforeQuorum, GOES_BACK),
     (Bug::ForgetfulCopyCounts, GOES_BACK),
     (Bug::NoWriteBack, GOES_BACK),
@@ -31,7 +31,6 @@ const BUGS: [(Bug, &str); 10] = [
     (Bug::ReceiptCoversRecord, "a sibling leaves only if a later write's context covers it"),
     (Bug::TreeMissesMerge, "a Merkle tree is what its copy holds"),
     (Bug::NothingOwed, "replicas converge"),
-    (Bug::JumpsBelieved, "a value is shown until it expires"),
     (Bug::FullDiskRefuses, "one failing disk refuses no request"),
 ];
 

@@ -366,6 +366,8 @@ fn an_owner_whose_clock_is_a_day_ahead_gets_what_it_missed() {
         world.cluster.apply(&Fault::Skew { node: 2, ahead_ms: 86_400_000 });
         world.cluster.apply(&Fault::Kill { node: 2 });
         world.cluster.apply(&Fault::Restart { node: 2 });
+        // No peer corrects its clock meanwhile.
+        world.env.sleep(Duration::from_secs(3)).await;
         world.cluster.apply(&Fault::Heal);
         until(&world, "the cluster settles", || world.cluster.settled()).await;
         assert!(metric(&world, 2, "refused_stale_record") > 0.0);

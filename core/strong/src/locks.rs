@@ -1,0 +1,81 @@
+//! Stores the remaining time of locks now and then, as etcd does for its leases. A new leader counts from the
+//! stored time, so without checkpoints each election would begin the ttl of a dead holder's lock again.
+
+use std::sync::Arc;
+
+use bytes::Bytes;
+use futures_util::{StreamExt, stream};
+
+use super::Strong;
+use super::record::Countdown;
+use super::shard::State;
+use super::transact::Transaction;
+use ringkeep_base::ids::Time;
+use ringkeep_wire::Expiry;
+use ringkeep_wire::strong::{RequestId, STEPS_MAX, ShardId, Step};
+
+/// The shortest time between two checkpoints of a lock, in milliseconds. A holder with the default ttl renews
+/// its lock sooner, so it causes none.
+const INTERVAL_MS_MIN: u64 = 5_000;
+/// A lock gets a checkpoint after one part in this many of its remaining time.
+const PARTS: u64 = 10;
+/// Shards to checkpoint concurrently.
+const CONCURRENCY: usize = 32;
+
+impl Strong {
+    /// Plans the next checkpoint of a key that this leader has stored or found. `None` if it is not a lock.
+    pub(crate) fn track_lock(&self, id: ShardId, state: &mut State, key: &Bytes, lock: Option<Countdown>) {
+        let Some(Countdown { left_ms, .. }) = lock else {
+            state.checkpoints.remove(key);
+            return;
+        };
+        if state.checkpoints.is_empty() {
+            self.with_locks.lock().insert(id);
+        }
+        let due_ms = self.deps.env.uptime_ms().saturating_add((left_ms / PARTS).max(INTERVAL_MS_MIN));
+        // The key may be a slice of a large message.
+        state.checkpoints.insert(Bytes::copy_from_slice(key), due_ms);
+    }
+
+    /// Stores the remaining time of the locks whose checkpoint is due at this uptime, and deletes those that
+    /// have ended. Failed checkpoints are repeated later.
+    pub async fn checkpoint_locks(self: &Arc<Self>, uptime_ms: u64) {
+        let ids: Vec<ShardId> = self.with_locks.lock().iter().copied().collect();
+        let due: Vec<_> = ids.into_iter().map(|id| (id, self.take_due_locks(id, uptime_ms))).collect();
+        let due = stream::iter(due.into_iter().filter(|(_, steps)| !steps.is_empty()));
+        due.for_each_concurrent(CONCURRENCY, |(shard, steps)| async move {
+            let (id, seen) = (RequestId::default(), Time(0));
+            let deadline = self.deps.env.deadline(self.limits.peer_timeout);
+            for steps in steps.chunks(STEPS_MAX) {
+                let transaction = Transaction { shard, id, again: false, seen, steps, deadline };
+                if self.transact(&transaction).await.is_err() {
+                    break;
+                }
+            }
+        })
+        .await;
+    }
+
+    /// The steps that checkpoint the due locks of a shard. Postpones these locks, in case the steps fail.
+    fn take_due_locks(&self, id: ShardId, uptime_ms: u64) -> Vec<Step> {
+        let Some(shard) = self.shards.read().get(&id).cloned() else {
+            self.with_locks.lock().remove(&id);
+            return Vec::new();
+        };
+        let mut state = shard.state.lock();
+        if state.leading.is_none() && !state.checkpoints.is_empty() {
+            // The sweep finds them again if this node is elected again.
+            state.checkpoints.clear();
+            state.due_ms = 0;
+        }
+        if state.checkpoints.is_empty() {
+            self.with_locks.lock().remove(&id);
+        }
+        let mut steps = Vec::new();
+        for (key, due_ms) in state.checkpoints.iter_mut().filter(|(_, due_ms)| **due_ms <= uptime_ms) {
+            *due_ms = uptime_ms.saturating_add(INTERVAL_MS_MIN);
+            steps.push(Step::Expire { key: key.clone(), expires: Expiry::Keep });
+        }
+        steps
+    }
+}
