@@ -4,6 +4,7 @@
 //! `workload` and `faults` draw what happens, `cluster` runs the machines, `harm` applies the faults,
 //! `history` records all requests and answers, `checkers` judge them, and `run` combines everything.
 
+pub mod application;
 pub mod checkers;
 pub mod client;
 pub mod clock;

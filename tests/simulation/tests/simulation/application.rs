@@ -1,0 +1,89 @@
+//! The API of applications under random faults, and the planted bugs that it must reveal. `RINGKEEP_SEEDS`,
+//! `RINGKEEP_SEED_FIRST` and `RINGKEEP_SEED` work as for the other seeds.
+
+use std::time::Duration;
+
+use ringkeep::Transaction;
+use ringkeep_base::planted::Bug;
+use ringkeep_base::settings::Durability;
+use ringkeep_simulation::World;
+use ringkeep_simulation::application::{
+    COUNTS_ONCE, EXPIRES_ON_TIME, LOCK_IS_FREED, LOST_IS_FINAL, ONE_HOLDER, SNAPSHOT, WORKS_AGAIN, run,
+};
+use ringkeep_simulation::cluster::Plan;
+use ringkeep_simulation::faults::Fault;
+
+use super::planted::is_caught;
+use super::seeds::{number, on_all_threads};
+use super::strong::create;
+
+/// Each bug with the promise that it breaks.
+const BUGS: [(Bug, &str); 9] = [
+    (Bug::VersionsJudgeClocks, WORKS_AGAIN),
+    (Bug::NewLeadersRestartTtls, EXPIRES_ON_TIME),
+    (Bug::ChangesDropExpiry, EXPIRES_ON_TIME),
+    (Bug::LocksEndByTheClock, ONE_HOLDER),
+    (Bug::FailedReleaseRenews, LOCK_IS_FREED),
+    (Bug::AbandonedAttemptsStay, LOCK_IS_FREED),
+    (Bug::LostLocksReturn, LOST_IS_FINAL),
+    (Bug::ReadsSkipValidation, SNAPSHOT),
+    (Bug::RetriesForgetEffects, COUNTS_ONCE),
+];
+
+#[test]
+fn locks_retries_transactions_and_expiry_keep_their_promises() {
+    if let Some(seed) = number("RINGKEEP_SEED") {
+        let report = run(seed);
+        report.log.iter().for_each(|line| println!("{line}"));
+        assert_eq!(report.violations, []);
+        return;
+    }
+    let (first, count) =
+        (number("RINGKEEP_SEED_FIRST").unwrap_or(0), number("RINGKEEP_SEEDS").unwrap_or(300));
+    let results = on_all_threads(first..first + count, |seed| {
+        let report = run(seed);
+        (report.succeeded, report.violations.first().map(|found| format!("seed {seed}: {found}")))
+    });
+    let failures: Vec<_> = results.iter().filter_map(|(_, failure)| failure.clone()).collect();
+    assert!(failures.is_empty(), "{} seeds failed\n{}", failures.len(), failures.join("\n"));
+    let succeeded: u64 = results.iter().map(|(succeeded, _)| succeeded).sum();
+    println!("{succeeded} calls succeeded");
+    assert!(succeeded > count * 30, "only {succeeded} calls succeeded");
+}
+
+#[test]
+fn a_seed_always_gives_the_same_log() {
+    for seed in 0..4 {
+        assert!(run(seed).log == run(seed).log, "seed {seed}");
+    }
+}
+
+#[test]
+fn random_faults_reveal_planted_bugs() {
+    on_all_threads(0..BUGS.len() as u64, |at| {
+        let (bug, promise) = BUGS[usize::try_from(at).unwrap()];
+        is_caught(bug, |seed| run(seed).violations.iter().any(|found| found.promise == promise));
+    });
+}
+
+#[test]
+fn a_timeout_names_its_cause_and_the_call() {
+    World::run(Plan::new(1, 3, Durability::Sync), async |world| {
+        world.cluster.start_all().await.unwrap();
+        let db = create(&world.cluster.outside(7).await.unwrap().store, "jobs", 3).await;
+        world.cluster.apply(&Fault::Links { delay_ms: 5, jitter_ms: 3, lost_per_million: 0, reorder: false });
+        let mut conflicts = async |t: &mut Transaction| t.get("k").await.and(db.incr("k", 1).await);
+        for _ in 0..10 {
+            let error = db.transaction(&mut conflicts).await.unwrap_err();
+            assert!(error.message().starts_with("other writers"), "{error}");
+        }
+        let slow = db.transaction(async |t| {
+            world.env.sleep(Duration::from_secs(60)).await;
+            t.get("k").await
+        });
+        assert!(slow.await.unwrap_err().message().contains("the caller's own code took 60000 ms"));
+        world.cluster.numbers().for_each(|node| world.cluster.apply(&Fault::Pause { node }));
+        let error = db.update("k", |_| Ok(None)).await.unwrap_err();
+        assert!(error.operation() == "update" && error.message().contains("did not answer"), "{error}");
+    });
+}
