@@ -153,12 +153,11 @@ class Transaction {
     Entry entry(raw);
     return entry.empty() ? std::nullopt : std::optional<std::string>(entry[0]);
   }
-  // Takes the option ttl.
+  // Takes the option ttl. Without it, a key that was read keeps its expiry.
   void put(std::string_view key, std::string_view value, const Options &options = {}) {
     rk_opts opts = options.raw();
-    detail::check([&](rk_error *error) {
-      return rk_transaction_put(transaction_.get(), detail::bytes(key), detail::bytes(value), &opts, error);
-    });
+    rk_transaction *raw = transaction_.get();
+    detail::check([&](rk_error *error) { return rk_transaction_put(raw, detail::bytes(key), detail::bytes(value), &opts, error); });
   }
   void erase(std::string_view key) {
     detail::check([&](rk_error *error) { return rk_transaction_delete(transaction_.get(), detail::bytes(key), error); });
@@ -167,17 +166,11 @@ class Transaction {
  private:
   friend class Bucket;
   explicit Transaction(rk_transaction *transaction) noexcept : transaction_(transaction) {}
-  // Ends a run whose next read would break its snapshot.
-  struct Restart {};
+  struct Restart {};  // Ends a run whose next read would break its snapshot.
   // Runs the steps once and commits. False after a conflict: they have to run again.
-  template <typename Steps>
-  bool run(Steps &&steps) {
+  bool run(const std::function<void()> &steps) {
     conflicted_ = false;
-    try {
-      steps();
-    } catch (...) {
-      if (!conflicted_) throw;
-    }
+    try { steps(); } catch (...) { if (!conflicted_) throw; }
     return detail::check([&](rk_error *error) { return rk_transaction_commit(transaction_.get(), error); }) == RK_OK;
   }
   detail::Owned<rk_transaction, rk_transaction_free> transaction_;
@@ -291,8 +284,7 @@ class Bucket {
   Result transaction(Steps &&steps, const Options &options = {}) {
     rk_transaction *raw = nullptr;
     rk_opts opts = options.raw();
-    auto begin = [&](rk_error *error) { return rk_begin(bucket_.get(), &opts, &raw, error); };
-    if (detail::check(begin) == RK_END) return Result();
+    if (detail::check([&](rk_error *error) { return rk_begin(bucket_.get(), &opts, &raw, error); }) == RK_END) return Result();
     Transaction transaction(raw);
     if constexpr (std::is_void_v<Result>) {
       while (!transaction.run([&] { steps(transaction); })) {}

@@ -17,7 +17,7 @@ export interface RetryOptions extends TransactionOptions {
 export interface AtomicOptions extends TransactionOptions {
   /**
    * Time to live. 0 means that the value never expires, even if the bucket has a TTL. `incr` and `append` keep the
-   * expiry of an existing value.
+   * expiry of an existing value. So does `update`, unless this is given.
    */
   ttl?: number | undefined
 }
@@ -27,8 +27,9 @@ export interface ChangeOptions extends AtomicOptions, RetryOptions {}
 
 /** Reads and writes that take effect at one moment, when the function of `transaction` has ended. */
 export interface Transaction<V = Buffer> {
-  /** Returns the value, including changes of this transaction. */
+  /** Returns the value, including changes of this transaction. All reads of a run come from one snapshot. */
   get(key: Bytes): Promise<V | undefined>
+  /** Without `ttl`, a key that the transaction has read keeps its expiry. */
   put(key: Bytes, value: Input<V>, o?: { ttl?: number | undefined }): void
   delete(key: Bytes): void
 }
@@ -36,7 +37,7 @@ export interface Transaction<V = Buffer> {
 export interface LockOptions extends Abortable {
   /** How long the lock stays after its holder has died, at least 100 ms. The default is 10 s. */
   ttl?: number | undefined
-  /** How long to wait for another holder. 0 fails at once. The default is the ttl. */
+  /** How long to wait for another holder or through an outage. 0 tries once. The default is the ttl. */
   wait?: number | undefined
 }
 
@@ -54,7 +55,7 @@ export interface Lock {
   check(): void
   /**
    * Gives the lock to the next one that waits, unless it was released before. Rejects with a ConditionFailedError if
-   * it was lost. After another error, it may still be held: call this again.
+   * it was lost. After another error, the release is repeated in the background.
    */
   release(): Promise<void>
 }

@@ -169,8 +169,9 @@ impl Bucket {
     /// Calls `fn` with a transaction, then writes all its changes at once. Returns what `fn` returned. Only in
     /// strong buckets.
     ///
-    /// If another writer changes a key that `fn` has read, nothing is written and `fn` is called again. If it
-    /// raises an exception, nothing changes. All keys need the same `{tag}`, as in `{order:7}total`.
+    /// `fn` sees one snapshot. If another writer changes a key that it has read, nothing is written and `fn` is
+    /// called again. If it raises an exception, nothing changes. All keys need the same `{tag}`, as in
+    /// `{order:7}total`.
     ///
     /// `retry` repeats a failed call. If that has taken effect after all, `fn` is not called, and this returns
     /// None.
