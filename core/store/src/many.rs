@@ -9,8 +9,7 @@ use futures_util::{StreamExt, stream};
 
 use super::bucket::{Bucket, caller};
 use super::entry::Receipt;
-use super::operations::expiry;
-use super::options::{TimeLimit, WriteOptions};
+use super::options::{TimeLimit, WriteOptions, expiry};
 use super::strong;
 use ringkeep_base::env::BoxFuture;
 use ringkeep_base::error::{ErrorKind, Result};

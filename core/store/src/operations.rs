@@ -12,7 +12,7 @@ use super::bucket::{Bucket, Resolved, caller};
 use super::context::Context;
 use super::entry::{Entry, Receipt, Value};
 use super::many::{self, each};
-use super::options::{ReadOptions, Ttl, WriteOptions, change_options};
+use super::options::{ReadOptions, Ttl, WriteOptions, change_options, expiry};
 use super::slow::timed;
 use super::strong;
 use super::version::{Condition, Version};
@@ -22,8 +22,8 @@ use ringkeep_base::ids::Time;
 use ringkeep_causality::{CausalContext, Record, encoding};
 use ringkeep_client::{ReadRequest, TransactRequest, WriteRequest, Written, record_of};
 use ringkeep_ring::{Consistency, Kind};
+use ringkeep_wire::Change;
 use ringkeep_wire::strong::Step;
-use ringkeep_wire::{Change, Expiry};
 
 macro_rules! read_options {
     ($name:ident) => {
@@ -370,21 +370,6 @@ async fn store_after(
         fallbacks,
         version: None,
     })
-}
-
-pub(super) fn expiry(ttl: Option<Ttl>) -> Expiry {
-    match ttl {
-        None => Expiry::Bucket,
-        Some(Ttl::Never) => Expiry::Never,
-        Some(Ttl::Keep) => Expiry::Keep,
-        Some(Ttl::At(at_ms)) => Expiry::AtMs(at_ms),
-        Some(Ttl::After(after)) => Expiry::AfterMs(milliseconds(after)),
-    }
-}
-
-/// Rounds a time to live up to milliseconds.
-pub(super) fn milliseconds(ttl: Duration) -> u64 {
-    u64::try_from(ttl.as_nanos().div_ceil(1_000_000)).unwrap_or(u64::MAX).max(1)
 }
 
 impl Read {

@@ -11,6 +11,7 @@ use ringkeep_base::env::Deadline;
 use ringkeep_base::error::{Error, ErrorKind, Result};
 use ringkeep_base::settings::TIMEOUT_MS_MAX;
 use ringkeep_ring::{Consistency, Level};
+use ringkeep_wire::Expiry;
 
 /// Options of a read.
 #[derive(Clone, Debug, Default)]
@@ -40,6 +41,22 @@ pub enum Ttl {
     At(u64),
     /// The current value keeps its expiry. Only in strong buckets.
     Keep,
+}
+
+/// Converts the time to live of a write to its form in a request.
+pub(super) fn expiry(ttl: Option<Ttl>) -> Expiry {
+    match ttl {
+        None => Expiry::Bucket,
+        Some(Ttl::Never) => Expiry::Never,
+        Some(Ttl::Keep) => Expiry::Keep,
+        Some(Ttl::At(at_ms)) => Expiry::AtMs(at_ms),
+        Some(Ttl::After(after)) => Expiry::AfterMs(milliseconds(after)),
+    }
+}
+
+/// Rounds a time to live up to milliseconds.
+pub(super) fn milliseconds(ttl: Duration) -> u64 {
+    u64::try_from(ttl.as_nanos().div_ceil(1_000_000)).unwrap_or(u64::MAX).max(1)
 }
 
 /// Options of a write.

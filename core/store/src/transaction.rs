@@ -10,8 +10,7 @@ use parking_lot::{Mutex, MutexGuard};
 
 use super::bucket::Bucket;
 use super::entry::Entry;
-use super::operations::expiry;
-use super::options::{Ttl, after_retry};
+use super::options::{Ttl, after_retry, expiry};
 use super::strong::transact;
 use super::version::Version;
 use ringkeep_base::env::Deadline;

@@ -17,7 +17,7 @@ use futures_util::future::join_all;
 use parking_lot::Mutex;
 
 use super::bucket::Bucket;
-use super::operations::milliseconds;
+use super::options::milliseconds;
 use super::strong::transact;
 use super::version::Version;
 use life::{Life, Next, Reply, Request, Status};
