@@ -8,6 +8,7 @@ use xxhash_rust::xxh3::xxh3_128;
 
 use crate::consensus::{Acceptor, Ballot, Promise};
 use ringkeep_base::error::{Error, ErrorKind, Result};
+use ringkeep_base::ids::Time;
 use ringkeep_base::ids::{BucketId, ClusterId, Epoch, NodeNumber};
 use ringkeep_base::versions::VersionRange;
 use ringkeep_ring::{BucketChanges, BucketSettings, Departure, Location, Member, MoveStep, Topology};
@@ -37,8 +38,9 @@ pub enum Change {
     Remove(String),
     /// Ends the report of data that was lost with removed members.
     AcceptLoss,
-    /// Begins a restore of the backups that this number identifies. `None` ends it.
-    Restoring(Option<u64>),
+    /// Begins a restore of the backups that this number identifies. `None` ends it. Later versions
+    /// exceed the time.
+    Restoring(Option<u64>, Time),
     /// Changes the capacity or location of the member with this id.
     Alter(String, Option<f64>, Option<Location>),
     /// Records which protocol versions the member with this id supports.
@@ -114,8 +116,8 @@ impl Change {
             Self::Remove(id) => topology.with_removal(id).map(Some),
             Self::AcceptLoss if topology.lost.is_empty() => Ok(None),
             Self::AcceptLoss => Ok(Some(topology.with_loss_accepted())),
-            Self::Restoring(backups) if topology.restoring == *backups => Ok(None),
-            Self::Restoring(backups) => Ok(Some(topology.with_restoring(*backups))),
+            Self::Restoring(backups, _) if topology.restoring == *backups => Ok(None),
+            Self::Restoring(backups, floor) => Ok(Some(topology.with_restoring(*backups, *floor))),
             Self::Alter(id, capacity, location) => {
                 let next = topology.with_altered(id, *capacity, location.clone())?;
                 let same = next.members == topology.members && next.relocating == topology.relocating;

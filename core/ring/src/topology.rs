@@ -7,6 +7,7 @@ use std::fmt;
 
 use smallvec::SmallVec;
 
+use ringkeep_base::ids::Time;
 use ringkeep_base::{BucketId, ClusterId, Epoch, Error, NodeNumber, PartitionId, Result, VersionRange};
 
 use super::bucket::{BucketSettings, validate_data_centre};
@@ -128,6 +129,8 @@ pub struct Topology {
     pub lost: BTreeSet<PartitionId>,
     /// Identifies the backups of a restore that has begun but not ended. Some of their keys may be missing.
     pub restoring: Option<u64>,
+    /// Members issue versions above this one. A restore sets it, so that fences exceed those of the old cluster.
+    pub version_floor: Time,
     /// Whether preference lists have changed since data exists. Unlisted nodes may hold fallback copies then.
     pub moved: bool,
     /// The version in use, from 1. All members support it.
@@ -201,6 +204,7 @@ impl Topology {
             sealed,
             lost: BTreeSet::new(),
             restoring: None,
+            version_floor: Time(0),
             moved: false,
             version: 1,
         }
@@ -223,8 +227,8 @@ impl Topology {
 
     /// Returns the next epoch, in which a restore has begun or ended.
     #[must_use]
-    pub fn with_restoring(&self, restoring: Option<u64>) -> Self {
-        Self { restoring, ..self.next() }
+    pub fn with_restoring(&self, restoring: Option<u64>, floor: Time) -> Self {
+        Self { restoring, version_floor: self.version_floor.max(floor), ..self.next() }
     }
 
     /// Returns the member with this id.

@@ -139,9 +139,8 @@ impl Strong {
         let state = &mut *guard;
         // The client may have seen a version that an earlier leader issued with a wrong clock.
         let now = self.now();
-        let ahead_ms = request.seen.unix_ms().saturating_sub(now.reading.wall.unix_ms());
-        let known = state.backlog.position().version.max(self.deps.hlc.read(now.reading));
-        if ahead_ms > self.limits.clock_skew_max_ms && request.seen > known {
+        let ahead_ms = request.seen.unix_ms().saturating_sub(self.deps.hlc.read(now.reading).unix_ms());
+        if ahead_ms > self.limits.clock_skew_max_ms && request.seen > state.backlog.position().version {
             let text = format!("the client's clock is {ahead_ms} ms ahead of this node's");
             return Err(Error::new(ErrorKind::ClockSkew, text));
         }

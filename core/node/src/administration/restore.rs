@@ -69,7 +69,8 @@ pub(super) async fn restore(
     let opened = backups.iter().map(|backup| open_backup(core, backup)).collect::<Result<Vec<_>>>()?;
     let notes = notes(&backups, &newest.topology, core.settings.limits.record_age_ms);
     let mut restored = Restored { notes, ..Restored::default() };
-    core.agreement.propose(&Change::Restoring(restoring), core.env.deadline(core.settings.timeout())).await?;
+    let begin = Change::Restoring(restoring, version_floor(core, &backups));
+    core.agreement.propose(&begin, core.env.deadline(core.settings.timeout())).await?;
     let buckets = make_buckets(core, &newest.topology, &mut restored).await?;
     let deadline = core.env.deadline(core.settings.timeout());
     if !core.topology.sealed() {
@@ -82,7 +83,8 @@ pub(super) async fn restore(
     let engine = &core.engine;
     let barrier = engine.apply(Batch::new())?;
     engine.synced(barrier).await?;
-    core.agreement.propose(&Change::Restoring(None), core.env.deadline(core.settings.timeout())).await?;
+    let end = Change::Restoring(None, Time(0));
+    core.agreement.propose(&end, core.env.deadline(core.settings.timeout())).await?;
     Ok(restored)
 }
 
@@ -97,6 +99,15 @@ fn check_clock_of(core: &NodeCore, backups: &[Backup]) -> Result<()> {
         return Err(Error::new(ErrorKind::ClockSkew, text));
     }
     Ok(())
+}
+
+/// A time above all versions that the old cluster may have issued since its backups. Its clocks may have been
+/// ahead by the allowed skew, and its versions by a lease more after a restart.
+fn version_floor(core: &NodeCore, backups: &[Backup]) -> Time {
+    let clocks = backups.iter().map(|backup| Time(backup.manifest.clock).unix_ms());
+    let latest_ms = clocks.fold(core.env.unix_ms(), u64::max);
+    let ahead_ms = core.settings.limits.clock_skew_ms + 2 * core.settings.storage.clock_lease_ms;
+    Time::from_unix_ms(latest_ms + ahead_ms)
 }
 
 async fn check_empty(core: &Arc<NodeCore>, here: &Topology) -> Result<()> {

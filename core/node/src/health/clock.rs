@@ -154,6 +154,11 @@ impl NodeClock {
         }
     }
 
+    /// Advances this node's logical clock to a time that the cluster has agreed on.
+    pub(crate) fn raise(&self, floor: Time) {
+        self.hlc.absorb_believable(floor, self.env.reading(), AHEAD_MS_MAX);
+    }
+
     /// Checks whether this node may create versions in eventual buckets.
     ///
     /// # Errors

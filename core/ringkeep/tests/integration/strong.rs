@@ -380,7 +380,7 @@ async fn a_lock_is_lost_if_its_machine_sleeps_for_longer_than_the_ttl() {
 }
 
 #[tokio::test]
-async fn a_restored_backup_has_every_value() {
+async fn a_restored_backup_has_every_value_and_greater_fences() {
     let folder = tempfile::tempdir().unwrap();
     let open = async |name: &str| {
         let env = Env::system(tokio::runtime::Handle::current()).unwrap();
@@ -400,6 +400,10 @@ async fn a_restored_backup_has_every_value() {
     let backup = folder.path().join("backup");
     old.backup(&backup, &|_, _| {}).await.unwrap();
     accounts.incr("visits", 1).await.unwrap();
+    // After a restart, versions are ahead of the clock.
+    old.close(None).await.unwrap();
+    let old = open("old").await;
+    let fence = old.default_bucket().lock("report").await.unwrap().fence();
     let new = open("new").await;
     // The clock of the new cluster must be past that of the backup.
     let restored = loop {
@@ -414,4 +418,5 @@ async fn a_restored_backup_has_every_value() {
     assert_eq!(new.bucket("accounts").incr("visits", 1).await.unwrap(), 43);
     let session = new.bucket("accounts").read("session").await.unwrap();
     assert!(session.value().unwrap().unwrap().expires.is_some());
+    assert!(new.default_bucket().lock("report").await.unwrap().fence() > fence);
 }

@@ -2,6 +2,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
+use ringkeep_base::ids::Time;
 use ringkeep_base::{ClusterId, Epoch, Error, NodeNumber, PartitionId, Result, VersionRange};
 use ringkeep_ring::buckets::BUCKETS_MAX;
 use ringkeep_ring::hash::PARTITIONS_MAX;
@@ -33,6 +34,7 @@ impl From<&Topology> for proto::Topology {
             sealed: topology.sealed,
             lost: topology.lost.iter().map(|partition| partition.0.into()).collect(),
             restoring: topology.restoring,
+            version_floor: topology.version_floor.0,
             moved: topology.moved,
             version: version_code(topology.version),
             rebuilt_from: (topology.rebuilt_from != Epoch::default()).then(|| topology.rebuilt_from.into()),
@@ -120,6 +122,7 @@ impl TryFrom<proto::Topology> for Topology {
                 .map(PartitionId)
                 .collect(),
             restoring: message.restoring,
+            version_floor: Time(message.version_floor),
             moved: message.moved,
             version: version_of(message.version)?,
         };

@@ -137,6 +137,7 @@ pub(super) fn topology() -> proto::Topology {
         departed: vec![0x0123_4567_89ab_cdef],
         lost: vec![3, 7],
         restoring: None,
+        version_floor: 0,
         moved: true,
         version: 2,
         rebuilt_from: Some(EARLIER),
@@ -185,8 +186,11 @@ fn topologies() -> Vec<(&'static str, Kind)> {
     let relocating = vec![proto::Relocating { number: 3, location: "aws/eu/c".to_owned() }];
     let relocated = topology.clone().map(|topology| proto::Topology { relocating, ..topology });
     let relocating = proto::TopologyReply { epoch, topology: relocated, peers: peers() };
-    let restored =
-        topology.clone().map(|topology| proto::Topology { restoring: Some(0x1122_3344), ..topology });
+    let restored = topology.clone().map(|topology| proto::Topology {
+        restoring: Some(0x1122_3344),
+        version_floor: 77,
+        ..topology
+    });
     let restoring = proto::TopologyReply { epoch, topology: restored, peers: peers() };
     let joined = proto::JoinReply { number: 5, topology: topology.clone(), peers: peers() };
     vec![

@@ -77,6 +77,9 @@ pub struct Topology {
     /// Identifies the backups of a restore that has begun but not ended.
     #[prost(fixed64, optional, tag = "32")]
     pub restoring: Option<u64>,
+    /// Members issue versions above this one.
+    #[prost(uint64, tag = "33")]
+    pub version_floor: u64,
     /// The version in use, which every member supports. 0 means 1.
     #[prost(uint32, tag = "30")]
     pub version: u32,
