@@ -1,4 +1,4 @@
-//! What a client remembers about strong buckets: its request ids, the leaders, and the cluster's time.
+//! A client's state for strong buckets: its request ids, the leaders, and the cluster's time.
 //!
 //! Each write carries a time from before it was first sent. A leader that has all outcomes since then can rule out
 //! that the write was executed. So the time must be recent, or the write cannot be repeated.

@@ -289,7 +289,7 @@ impl Strong {
         let mut sets = topology.sets(shard.id.partition, bucket);
         sets.iter_mut().for_each(|set| set.retain(|node| !topology.is_removed(*node)));
         sets.retain(|set| !set.is_empty());
-        let mut leading = Leading::new(term, before, sets, self.deps.env.uptime_ms());
+        let mut leading = Leading::new(term, first, before, sets, self.deps.env.uptime_ms());
         leading.full = !has_space(self.engine());
         state.leading = Some(leading);
         let due_ms = state.next_expiry_ms();

@@ -25,6 +25,9 @@ use ringkeep_wire::strong::{Position, Term};
 #[derive(Debug)]
 pub(crate) struct Leading {
     pub(crate) term: Term,
+    /// The version of the leader's first batch. Once that is committed, so are all inherited
+    /// batches.
+    first: Time,
     /// The uptime at which the leadership began, in milliseconds.
     pub(crate) elected_ms: u64,
     /// Whether the leader's disk was full at its election, as were most others. It then stays the leader
@@ -102,8 +105,14 @@ impl Follower {
 }
 
 impl Leading {
-    /// Starts a leadership after the position `before`.
-    pub(crate) fn new(term: Term, before: Position, sets: SmallVec<[Nodes; 1]>, elected_ms: u64) -> Self {
+    /// Starts a leadership with a batch of version `first`, after the position `before`.
+    pub(crate) fn new(
+        term: Term,
+        first: Time,
+        before: Position,
+        sets: SmallVec<[Nodes; 1]>,
+        elected_ms: u64,
+    ) -> Self {
         let me = term.leader;
         let mut followers: SmallVec<[Follower; 2]> = SmallVec::new();
         for node in sets.iter().flatten().filter(|node| **node != me) {
@@ -122,6 +131,7 @@ impl Leading {
         }
         Self {
             term,
+            first,
             elected_ms,
             full: false,
             announced: Time(0),
@@ -259,7 +269,7 @@ mod tests {
     fn leading(sets: &[&[u32]]) -> Leading {
         let sets = sets.iter().map(|set| set.iter().map(|node| NodeNumber(*node)).collect()).collect();
         let term = Term { leader: NodeNumber(1), ..Term::default() };
-        Leading::new(term, Position::default(), sets, 0)
+        Leading::new(term, Time(1), Position::default(), sets, 0)
     }
 
     #[tokio::test]

@@ -309,7 +309,6 @@ impl NodeCore {
 
     /// Starts serving once the topology names this node.
     pub(crate) async fn activate(self: &Arc<Self>, topology: &Topology) -> Result<()> {
-        self.clock.raise(topology.version_floor);
         let Some(member) = topology.member_with_id(&self.identity.id) else { return Ok(()) };
         let _turn = self.activating.lock().await;
         if self.serving.get().is_some() {

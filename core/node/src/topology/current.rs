@@ -9,7 +9,7 @@ use std::time::Duration;
 use parking_lot::Mutex;
 
 use super::routing::Unstored;
-use crate::health::Rejections;
+use crate::health::{NodeClock, Rejections};
 use crate::lifecycle::{NodeContext, renew};
 use ringkeep_base::env::{BoxFuture, Deadline, Env};
 use ringkeep_base::error::{Error, ErrorKind, Result};
@@ -52,6 +52,7 @@ pub(crate) struct NodeTopology {
     peers: Arc<Peers>,
     events: Arc<Events>,
     rejections: Arc<Rejections>,
+    clock: Arc<NodeClock>,
     timeout: Duration,
     peer_timeout: Duration,
     activate: OnceLock<Activate>,
@@ -98,12 +99,14 @@ impl NodeTopology {
 
     pub(crate) fn new(context: &NodeContext, stored: Option<Topology>) -> Arc<Self> {
         let settings = &context.settings;
+        stored.iter().for_each(|topology| context.clock.raise(topology.version_floor));
         Arc::new(Self {
             env: context.env.clone(),
             engine: Arc::clone(&context.engine),
             peers: Arc::clone(&context.peers),
             events: Arc::clone(&context.events),
             rejections: Arc::clone(&context.rejections),
+            clock: Arc::clone(&context.clock),
             timeout: settings.timeout(),
             peer_timeout: Duration::from_millis(settings.timeouts.peer_ms),
             activate: OnceLock::new(),
@@ -157,6 +160,7 @@ impl NodeTopology {
             let text = format!("this node cannot store the new topology: {}", error.message());
             return Err(Error::new(error.kind(), text));
         }
+        self.clock.raise(topology.version_floor);
         let now = self.env.now();
         // First, because a new member gossips as soon as it is one, and must not be rejected as unknown.
         self.with_members(|members| members.admit(topology.epoch, topology.members.keys().copied(), now));

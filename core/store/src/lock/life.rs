@@ -65,7 +65,7 @@ enum Phase {
     },
 }
 
-/// What a holder may assume.
+/// The state of the lock, as its holder sees it.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub(super) enum Status {
     Acquiring,
@@ -74,7 +74,7 @@ pub(super) enum Status {
     Released,
 }
 
-/// What the background task does next.
+/// The next action of the background task.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub(super) enum Next {
     Send,
