@@ -145,7 +145,7 @@ impl Strong {
         };
         let outcome_bytes = usize::try_from(settings.limits.outcome_bytes).unwrap_or(usize::MAX);
         let strong = Self {
-            outcomes: Outcomes::new(outcome_bytes, (deps.env.random(), deps.env.random())),
+            outcomes: Outcomes::new(outcome_bytes),
             unannounced: Unannounced::default(),
             timer: ringkeep_ring::token(BucketId(0), deps.timer.as_bytes()),
             with_locks: Mutex::default(),

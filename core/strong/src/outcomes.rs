@@ -5,15 +5,12 @@
 //! A missing outcome never leads to a second execution. The batch that executes a request has a greater version
 //! than the request's `seen`, and each shard knows up to which version outcomes may be missing.
 
-use std::collections::{BTreeMap, VecDeque};
-use std::hash::BuildHasher;
+use std::collections::{BTreeMap, VecDeque, btree_map};
 use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
-use hashbrown::HashMap;
 use parking_lot::Mutex;
-use siphasher::sip::SipHasher13;
 use smallvec::SmallVec;
 
 use super::backlog::Backlog;
@@ -24,7 +21,7 @@ use ringkeep_wire::strong::{BatchInfo, RequestId};
 
 /// How long an outcome is kept. Callers must repeat a request within this time.
 pub(crate) const KEPT_SECONDS: u32 = 120;
-/// The memory of an outcome without its bytes, in a hash table that is half empty.
+/// The memory of an outcome without its bytes, in a tree whose nodes are half empty.
 const ENTRY_BYTES: usize = 160;
 
 /// The result of looking up a request that may be a retry.
@@ -49,7 +46,6 @@ pub(crate) struct Outcomes(Mutex<Table>);
 
 #[derive(Debug)]
 struct Table {
-    seed: Seed,
     bytes_max: usize,
     bytes: usize,
     /// Elapsed seconds since the node started. Versions cannot measure age: a wrong clock may have issued them.
@@ -60,15 +56,12 @@ struct Table {
     tokens: BTreeMap<u64, TokenOutcomes>,
 }
 
-/// Clients choose their ids. Without a secret seed, they could choose ids with the same hash.
-#[derive(Clone, Copy, Debug)]
-struct Seed(u64, u64);
-
 /// The outcomes of all clients that use one token.
 #[derive(Debug)]
 struct TokenOutcomes {
-    /// The latest request of each slot of each client. The order of this map is never used.
-    latest: HashMap<(u64, u32), Entry, Seed>,
+    /// The latest request of each slot of each client. Clients choose their ids, and no choice slows down a
+    /// tree. It also grows and shrinks in small pieces, which the allocator can reuse.
+    latest: BTreeMap<(u64, u32), Entry>,
     bytes: usize,
     /// No outcome is older than this second.
     oldest: u32,
@@ -99,14 +92,6 @@ pub(crate) struct ShardOutcomes {
     seconds: VecDeque<(u32, Time)>,
 }
 
-impl BuildHasher for Seed {
-    type Hasher = SipHasher13;
-
-    fn build_hasher(&self) -> SipHasher13 {
-        SipHasher13::new_with_keys(self.0, self.1)
-    }
-}
-
 impl Entry {
     fn bytes(&self) -> usize {
         ENTRY_BYTES + if self.outcome.spilled() { self.outcome.len() } else { 0 }
@@ -116,10 +101,6 @@ impl Entry {
 impl TokenOutcomes {
     fn remove_before(&mut self, second: u32) {
         self.latest.retain(|_, entry| entry.second >= second);
-        // A new table frees the memory of the removed entries.
-        let mut kept = HashMap::with_capacity_and_hasher(self.latest.len(), *self.latest.hasher());
-        kept.extend(self.latest.drain());
-        self.latest = kept;
         self.bytes = self.latest.values().map(Entry::bytes).sum();
         self.oldest = self.latest.values().map(|entry| entry.second).min().unwrap_or(second);
     }
@@ -141,7 +122,7 @@ impl Table {
 
     fn insert(&mut self, id: RequestId, entry: Entry) {
         let token = self.tokens.entry(id.token).or_insert_with(|| TokenOutcomes {
-            latest: HashMap::with_hasher(self.seed),
+            latest: BTreeMap::new(),
             bytes: 0,
             oldest: self.second,
             kept_since: 0,
@@ -149,12 +130,12 @@ impl Table {
         let added = entry.bytes();
         let removed = match token.latest.entry((id.client, id.slot)) {
             // Batches of different shards arrive in any order. The later request now also stands for this one.
-            hashbrown::hash_map::Entry::Occupied(mut later) if later.get().number > entry.number => {
+            btree_map::Entry::Occupied(mut later) if later.get().number > entry.number => {
                 later.get_mut().second = entry.second;
                 return;
             }
-            hashbrown::hash_map::Entry::Occupied(mut earlier) => earlier.insert(entry).bytes(),
-            hashbrown::hash_map::Entry::Vacant(free) => {
+            btree_map::Entry::Occupied(mut earlier) => earlier.insert(entry).bytes(),
+            btree_map::Entry::Vacant(free) => {
                 free.insert(entry);
                 0
             }
@@ -172,9 +153,8 @@ impl Table {
 }
 
 impl Outcomes {
-    pub(crate) fn new(bytes_max: usize, seed: (u64, u64)) -> Arc<Self> {
-        let (seed, tokens) = (Seed(seed.0, seed.1), BTreeMap::new());
-        Arc::new(Self(Mutex::new(Table { seed, bytes_max, bytes: 0, second: 0, logs: 0, tokens })))
+    pub(crate) fn new(bytes_max: usize) -> Arc<Self> {
+        Arc::new(Self(Mutex::new(Table { bytes_max, bytes: 0, second: 0, logs: 0, tokens: BTreeMap::new() })))
     }
 
     /// Removes outcomes when their time is over, for as long as the node runs.

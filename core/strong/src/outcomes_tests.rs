@@ -24,7 +24,7 @@ fn done(version: u64) -> RequestState {
 
 /// The outcomes of a node, and of one of its shards.
 fn empty() -> (Arc<Outcomes>, ShardOutcomes) {
-    let all = Outcomes::new(BUDGET, (1, 2));
+    let all = Outcomes::new(BUDGET);
     let shard = all.of(&Backlog::default());
     (all, shard)
 }
@@ -113,10 +113,4 @@ fn a_token_neither_reads_nor_changes_the_requests_of_another() {
     assert_eq!([true, false].map(|again| shard.recognise(id(8, 1, 1), Time(0), again)), [Foreign, New]);
     shard.note(&batch(2, id(8, 1, 2)));
     assert_eq!([1, 2].map(|number| shard.recognise(id(7, 1, number), Time(0), true)), [done(1), New]);
-}
-
-#[test]
-fn the_hash_of_an_id_depends_on_the_seed() {
-    let hash = |seed| Outcomes::new(BUDGET, seed).0.lock().seed.hash_one((1_u64, 2_u32));
-    assert_ne!(hash((1, 2)), hash((3, 4)));
 }

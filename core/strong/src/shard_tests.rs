@@ -20,7 +20,7 @@ fn at(version: u64) -> Position {
 }
 
 fn load(id: ShardId, engine: &dyn Engine) -> Shard {
-    Shard::load(id, engine, &Outcomes::new(1 << 20, (1, 2))).unwrap()
+    Shard::load(id, engine, &Outcomes::new(1 << 20)).unwrap()
 }
 
 /// An empty replica, and its engine.
