@@ -14,7 +14,7 @@ use ringkeep_base::error::{Error, ErrorKind, Result};
 use ringkeep_base::ids::{Epoch, Time};
 use ringkeep_base::planted::{self, Bug};
 use ringkeep_base::settings::Settings;
-use ringkeep_causality::{Payload, Record};
+use ringkeep_causality::Payload;
 use ringkeep_client::{
     AdminOperation, EventsPage, EventsRequest, ExplainRequest, Explanation, JobId, JobWatch, ReadRequest,
     ScanRequest, ScannedPage, TopologySource, TransactRequest, Transacted, WriteRequest, Written, cancel_job,
@@ -204,14 +204,22 @@ fn keep_page(page: &mut ScannedPage) {
     if Scope::current().is_none() {
         return;
     }
-    let size = |(key, record): &(Bytes, Record)| {
-        let values = record.siblings.iter().map(|sibling| match &sibling.payload {
-            Payload::Value(value) => ITEM_BYTES + value.len(),
-            Payload::Tombstone => ITEM_BYTES,
-        });
-        ITEM_BYTES + key.len() + values.sum::<usize>()
+    let mut bytes = 0;
+    let mut detach = |part: &mut Bytes| {
+        bytes += ITEM_BYTES + part.len();
+        // A small slice would keep the whole list of a member in memory, of which the page may use little.
+        if part.len() < 1 << 20 {
+            *part = Bytes::copy_from_slice(part);
+        }
     };
-    let bytes = page.items.iter().map(size).sum();
+    for (key, record) in &mut page.items {
+        detach(key);
+        for sibling in record.siblings.iter_mut() {
+            if let Payload::Value(value) = &mut sibling.payload {
+                detach(value);
+            }
+        }
+    }
     // The position outlives the page, and would keep a part of it in memory.
     page.last = Bytes::copy_from_slice(&page.last);
     if let Some((key, _)) = page.items.last_mut() {

@@ -6,9 +6,37 @@ use bytes::Bytes;
 
 use super::copies::CopyId;
 use super::store::Replica;
-use ringkeep_base::account::Scope;
+use ringkeep_base::account::{self, Charge, Scope};
 use ringkeep_base::error::{Error, ErrorKind, Result};
 use ringkeep_base::ids::BucketId;
+
+/// The charge for a client's read on another thread: a value of the largest size.
+const ASIDE_BYTES: usize = 8 << 20;
+
+/// A read that may run on another thread. There are hundreds of threads, and a read continues there after its
+/// client has gone. So it holds a charge.
+struct Aside {
+    scope: Option<Scope>,
+    _charge: Option<Charge>,
+}
+
+impl Aside {
+    /// Returns `None` if the client has used a quarter of its account. It then reads on this thread, in its turn.
+    fn reserve() -> Option<Self> {
+        let Some(scope) = Scope::current() else { return Some(Self { scope: None, _charge: None }) };
+        let account = scope.account();
+        if account.held() > account.bytes_max() / 4 {
+            return None;
+        }
+        let mut charge = account.results();
+        charge.force(ASIDE_BYTES);
+        Some(Self { scope: Some(scope), _charge: Some(charge) })
+    }
+
+    fn run<T>(self, read: impl FnOnce() -> T) -> T {
+        Scope::enter(self.scope.clone(), read)
+    }
+}
 
 impl Replica {
     /// Reads a key's record on another thread, so that the next read finds it in memory. Returns at once if
@@ -17,10 +45,12 @@ impl Replica {
         if !self.engine.is_slow() || self.read_cached(copy, bucket, key).is_some() {
             return;
         }
+        let Some(aside) = Aside::reserve() else { return };
         let (replica, key) = (Arc::clone(self), key.clone());
         // An error here appears again when the record is read.
-        let read = move || drop(replica.read(copy, bucket, &key));
+        let read = move || aside.run(|| drop(replica.read(copy, bucket, &key)));
         let _read = Box::pin(self.env.aside(read)).await;
+        account::turn().await;
     }
 
     /// Runs a large read, such as a page of a scan, on another thread while the disk is slow.
@@ -34,8 +64,9 @@ impl Replica {
         if !self.engine.is_slow() {
             return read(self);
         }
-        let (replica, scope) = (Arc::clone(self), Scope::current());
+        let Some(aside) = Aside::reserve() else { return read(self) };
+        let replica = Arc::clone(self);
         let ended = || Err(Error::new(ErrorKind::Closed, "the runtime has ended"));
-        Box::pin(self.env.aside(move || Scope::enter(scope, || read(&replica)))).await.unwrap_or_else(ended)
+        Box::pin(self.env.aside(move || aside.run(|| read(&replica)))).await.unwrap_or_else(ended)
     }
 }

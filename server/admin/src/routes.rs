@@ -8,7 +8,7 @@ use hyper::body::Incoming;
 use hyper::header::{ALLOW, AUTHORIZATION, HeaderValue};
 use hyper::{Method, Request, StatusCode};
 use ringkeep::{AdminOperation, Error, Node, Result};
-use ringkeep_base::account::{self, Scope};
+use ringkeep_base::account::Scope;
 use ringkeep_base::hex;
 use ringkeep_base::settings::parse_pairs;
 use ringkeep_ring::bucket::BUCKET_DEFAULT;
@@ -27,6 +27,8 @@ const BODY_BYTES_MAX: usize = 4 << 10;
 /// The charge for a connection: its buffers and one response, which is sent before the next request is read. It
 /// also keeps a reader from taking all connections of this port.
 const CONNECTION_BYTES: usize = 256 << 10;
+/// The work of a request. A view of the whole cluster takes about as long as copying this many bytes.
+const REQUEST_WORK: usize = 256 << 10;
 /// Time limit for receiving a body.
 const PATIENCE: Duration = Duration::from_secs(5);
 /// Number of events in one response.
@@ -173,12 +175,14 @@ async fn carry_out(shared: &Shared, peer: &Peer, request: Request<Incoming>) -> 
         }
     })?;
     let query = || Query::parse(head.uri.query().unwrap_or_default());
-    if route.right == Right::Probe {
-        // Probes have no token, and must not fail because of other clients at their address.
-        return show(shared, route.endpoint, &query()?).await;
-    }
     let principal = grant.as_ref().map_or_else(|| principal_at(Some(peer.address)), Grant::principal);
     let account = shared.node.accounts().of(principal);
+    account.turn().await;
+    account.work(REQUEST_WORK);
+    if route.right == Right::Probe {
+        // Probes take no memory from the account, so they never fail because of others at their address.
+        return show(shared, route.endpoint, &query()?).await;
+    }
     if peer.charge.get().is_none() {
         let mut charge = account.input();
         charge.set(CONNECTION_BYTES)?;
@@ -199,13 +203,8 @@ async fn carry_out(shared: &Shared, peer: &Peer, request: Request<Incoming>) -> 
         );
         return act(&shared.node, route.endpoint, &body).await;
     }
-    let shown = Scope::new(account).run(async {
-        account::turn().await;
-        // A view of the whole cluster takes about as long as copying this much.
-        account::work(CONNECTION_BYTES);
-        show(shared, route.endpoint, &query()?).await
-    });
-    shown.await
+    let query = query()?;
+    Scope::new(account).run(show(shared, route.endpoint, &query)).await
 }
 
 /// Describes the client in the audit log.

@@ -114,7 +114,12 @@ fn serve() {
     let (tokens, handshake) = (settings.tls.tokens.clone(), PATIENCE);
     let (node, page) = runtime.block_on(ringkeep_admin::open(settings, env.clone())).unwrap();
     runtime.block_on(node.ready(Some(PATIENCE))).unwrap();
-    let redis = GatewaySettings { tokens, handshake, ..GatewaySettings::new("127.0.0.1:0") };
+    let redis = GatewaySettings {
+        tokens,
+        handshake,
+        room_wait_max: Duration::from_millis(200),
+        ..GatewaySettings::new("127.0.0.1:0")
+    };
     let (gateway, page) = (runtime.block_on(Gateway::open(&node, redis)).unwrap(), page.unwrap());
     let longest = Arc::new(AtomicU64::new(0));
     let (timer, pause) = (env.clone(), Arc::clone(&longest));

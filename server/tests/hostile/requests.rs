@@ -282,6 +282,8 @@ impl Generator {
         names.extend(transaction(repeated(command(&["CLIENT", "GETNAME"]), 20_000)));
         let mut watch = vec!["WATCH".to_owned()];
         watch.extend((0..1_000).map(|number| format!("{{a}}{number:04000}")));
+        // Tests compile the gateway without optimisation, and a match cannot yield within one key.
+        let pattern = "*0".repeat(100) + "x";
         let attacks = [
             (Port::Wire, repeated(gets(1), 60)),
             (Port::Wire, repeated(gets(2), 60)),
@@ -291,10 +293,7 @@ impl Generator {
             (Port::Redis, transaction(repeated(command(&["COMMAND", "DOCS"]), 20_000))),
             (Port::Redis, transaction(repeated(command(&["GET", MEDIUM_KEYS[0]]), 250))),
             (Port::Redis, repeated(command(&["MGET", LARGE_KEYS[0], LARGE_KEYS[1]]), 10)),
-            (
-                Port::Redis,
-                repeated(command(&["SCAN", "0", "COUNT", "10000", "MATCH", &"*0".repeat(500)]), 10),
-            ),
+            (Port::Redis, repeated(command(&["SCAN", "0", "COUNT", "10000", "MATCH", &pattern]), 10)),
         ];
         let connections = |port| if port == Port::Wire { 2 } else { 30 };
         attacks
