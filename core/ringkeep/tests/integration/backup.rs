@@ -1,6 +1,7 @@
 //! Backup, restore, export and import with real files. A cluster can be restored at another size, damaged
 //! backups are reported, and a restore never overwrites data.
 
+use std::os::unix::fs::FileExt;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU32, Ordering};
@@ -305,10 +306,12 @@ async fn a_node_with_a_damaged_disk_refuses_a_backup() {
     let (mut to, mut refused) = (PathBuf::new(), None);
     for attempt in 0..20 {
         for table in tables_under(&data) {
-            // Compaction may replace and delete a table in the meantime.
-            let Ok(mut bytes) = std::fs::read(&table) else { continue };
-            *bytes.get_mut(9).unwrap() ^= 1;
-            std::fs::write(&table, bytes).unwrap();
+            // Compaction may have deleted the table in the meantime, or may still be writing it.
+            let Ok(file) = std::fs::File::options().read(true).write(true).open(&table) else { continue };
+            let mut byte = [0];
+            if file.read_exact_at(&mut byte, 9).is_ok() {
+                file.write_all_at(&byte.map(|byte| byte ^ 1), 9).unwrap();
+            }
         }
         to = directory.path().join(format!("damaged-{attempt}"));
         refused = node.backup(&to, QUIET).await.err();
