@@ -130,8 +130,8 @@ impl Router {
         local: Option<&LocalReplica<'_>>,
     ) -> Result<Transacted> {
         request.check_steps()?;
-        let repeated = request.retry.as_deref().map(|name| retry::find(name, request)).transpose()?;
-        let given = request.origin.or(repeated);
+        let repeated = request.retry.as_deref().map(|name| retry::find(name, request));
+        let given = request.origin.or(repeated.transpose()?);
         if let (Some(Origin { again: true, .. }), Some(_)) = (request.origin, local) {
             // An owner has just failed the sender, and may fail this node, too.
             let (_, _, owners) = self.leaders(request, &*current(self.source.as_ref())?)?;
@@ -147,7 +147,7 @@ impl Router {
             let mut origin = given.unwrap_or_else(|| Origin { id: self.session.begin(), again: false, seen });
             let ended = self.ask_leader(request, &mut origin, local).await;
             let ended = ended.and_then(|done| match done.outcome {
-                Outcome::Unknown if origin.again || repeated.is_some() => {
+                Outcome::Unknown if origin.again || request.retry.is_some() => {
                     let text = "the key's leader does not know any more whether the request was carried out";
                     Err(Error::new(ErrorKind::Timeout, text))
                 }
@@ -229,7 +229,10 @@ impl Router {
                 let (timeout_ms, steps) = (timeout_ms(attempt), request.steps.clone());
                 let Origin { id, again, seen } = *origin;
                 let message = Request::Transact { route, id, again, forward, seen, timeout_ms, steps };
-                let answer = self.ask_owner(node, message, (attempt, request.deadline), &owners, local).await;
+                let answer = match local {
+                    Some(local) if local.number == node => (local.answer)(message).await,
+                    _ => self.peers.call(node, message, attempt).await,
+                };
                 forward = false;
                 match answer {
                     Ok(Response::Transacted { outcome, leader, now }) => {
@@ -245,21 +248,20 @@ impl Router {
                     Ok(Response::StaleEpoch { epoch } | Response::NotOwner { epoch }) => {
                         failures.leaves(node, behind(node, epoch), Some(epoch));
                     }
-                    Ok(Response::Failed(error)) if error.kind() == ErrorKind::ClockSkew && seen > Time(0) => {
-                        // The client's last known time came from a wrong clock. Repeat the request without
-                        // it. Forwarding nodes do not: all retries of a client must carry the same time.
-                        if request.origin.is_some() {
-                            return Err(error);
-                        }
-                        *origin = Origin { id, again: again || error.maybe_applied(), seen: Time(0) };
+                    Ok(Response::Failed(error)) if has_wrong_time(&error, origin) => {
+                        forget_time(request, origin, error)?;
                         next = Some(node);
                     }
                     refused => {
+                        let is_silent = matches!(&refused, Err(error) if error.kind() == ErrorKind::Timeout);
                         let error = self.refusal(node, refused, origin)?;
                         let ends = leader.is_some() && speaks_for_all(&error, local);
                         failures.leaves(node, error, None);
                         if ends || failures.refusals >= REFUSALS_MAX {
                             break;
+                        }
+                        if is_silent && !request.deadline.passed() {
+                            Box::pin(self.check(&owners, local, request.deadline)).await;
                         }
                     }
                 }
@@ -277,27 +279,8 @@ impl Router {
         }
     }
 
-    /// Sends one attempt of a request. If the owner stays silent, this checks the `others` at once: to wait as
-    /// long for a second one would use up the caller's time.
-    async fn ask_owner(
-        &self,
-        node: NodeNumber,
-        message: Request,
-        (attempt, deadline): (Deadline, Deadline),
-        others: &Nodes,
-        local: Option<&LocalReplica<'_>>,
-    ) -> Result<Response> {
-        if let Some(local) = local.filter(|local| local.number == node) {
-            return (local.answer)(message).await;
-        }
-        let answer = self.peers.call(node, message, attempt).await;
-        if answer.as_ref().is_err_and(|error| error.kind() == ErrorKind::Timeout) && !deadline.passed() {
-            Box::pin(self.check(others, local, deadline)).await;
-        }
-        answer
-    }
-
-    /// Finds out which of these owners answer.
+    /// Finds out which of these owners answer, after another one was silent. To wait as long for a second one
+    /// would use up the caller's time.
     async fn check(&self, owners: &Nodes, local: Option<&LocalReplica<'_>>, deadline: Deadline) {
         let is_remote = |owner: &NodeNumber| local.is_none_or(|local| local.number != *owner);
         // A member that has failed already is not worth the wait.
@@ -420,6 +403,24 @@ impl Router {
         *pause = (*pause * 2).min(PAUSES.1);
         Ok(())
     }
+}
+
+/// Whether the leader has refused the time that the request carries, because a wrong clock gave it.
+fn has_wrong_time(error: &Error, origin: &Origin) -> bool {
+    error.kind() == ErrorKind::ClockSkew && origin.seen > Time(0)
+}
+
+/// Prepares to repeat a request without its time.
+///
+/// # Errors
+/// The leader's error at a forwarding node: all retries of a client must carry the same time.
+fn forget_time(request: &TransactRequest, origin: &mut Origin, error: Error) -> Result<()> {
+    if request.origin.is_some() {
+        return Err(error);
+    }
+    origin.again |= error.maybe_applied();
+    origin.seen = Time(0);
+    Ok(())
 }
 
 fn partition_of(request: &TransactRequest, topology: &Topology) -> PartitionId {

@@ -81,7 +81,7 @@ impl Run<'_> {
             match bucket.transaction(steps).await {
                 Ok(()) => self.succeeded(),
                 Err(error) => {
-                    self.expect(error.kind() != ErrorKind::ConditionFailed, SNAPSHOT, || error.to_string())
+                    self.expect(error.kind() != ErrorKind::ConditionFailed, SNAPSHOT, || error.to_string());
                 }
             }
             self.sleep_ms(self.below(400)).await;
