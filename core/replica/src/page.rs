@@ -155,6 +155,9 @@ impl Replica {
     }
 }
 
+/// The work of one search in the engine. Even if it finds nothing, it may read a block with a large value.
+const SEEK_WORK: usize = 256 << 10;
+
 /// A page while it is read. Each copy has its keys in order, and the page merges them.
 struct PageListing {
     copies: Vec<(CopyId, CopyState)>,
@@ -351,6 +354,7 @@ impl Source {
             if let Some((last, _)) = page.items.last() {
                 self.from = after(last);
             }
+            account::work(SEEK_WORK);
             self.exhausted = !page.more || page.items.is_empty();
             for (key, record) in page.without_values_above(bytes_max) {
                 account::hold(ITEM_BYTES + key.len() + record.as_ref().map_or(0, Bytes::len))?;

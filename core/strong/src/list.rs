@@ -28,6 +28,9 @@ const EXPIRED_MAX: usize = 4_096;
 /// Number of keys that are read before other tasks get a turn, in about a millisecond.
 const PIECE_ITEMS: usize = 1_024;
 
+/// The work of one search in the engine. Even if it finds nothing, it may read a block with a large value.
+const SEEK_WORK: usize = 256 << 10;
+
 /// The read position in one shard.
 struct Cursor {
     shard: Arc<Shard>,
@@ -152,6 +155,7 @@ impl Strong {
             let page = self.engine().scan(&from, &cursor.end, items(cursor.taken), bytes_max)?;
             drop(state);
             cursor.next = page.items.last().filter(|_| page.more).map(|(key, _)| after(key));
+            account::work(SEEK_WORK);
             cursor.taken += page.items.len();
             cursor.ready.reserve(page.items.len());
             for (key, bytes) in page.without_values_above(bytes_max).into_iter().rev() {

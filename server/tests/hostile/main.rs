@@ -88,16 +88,22 @@ impl Target {
             bucket.count(Default::default()).await.unwrap();
         }
         let mut target = Self { env, tls, nodes, honest, idle_bytes: Vec::new(), _directory: directory };
-        // Flushes and compactions must not count as the reader's memory.
+        target.settle().await;
+        target.nodes.iter_mut().for_each(NodeProcess::compact);
+        target.settle().await;
+        target
+    }
+
+    /// Waits until the memory of all nodes is steady. Flushes and copies must not count as the reader's.
+    async fn settle(&mut self) {
         let mut quiet = 0;
         while quiet < 5 {
-            target.env.sleep(Duration::from_millis(200)).await;
-            let measured = target.measure();
+            self.env.sleep(Duration::from_millis(200)).await;
+            let measured = self.measure();
             let is_quiet = measured.iter().all(|node| node.peak_bytes < node.bytes + (1 << 20));
             quiet = if is_quiet { quiet + 1 } else { 0 };
-            target.idle_bytes = measured.iter().map(|node| node.bytes).collect();
+            self.idle_bytes = measured.iter().map(|node| node.bytes).collect();
         }
-        target
     }
 
     fn measure(&mut self) -> Vec<Measured> {

@@ -62,6 +62,12 @@ impl NodeProcess {
         line.split(' ').map(str::to_owned).collect()
     }
 
+    /// Merges all tables. Otherwise scans start a compaction, whose memory belongs to no client.
+    pub(crate) fn compact(&mut self) {
+        self.child.stdin.as_ref().unwrap().write_all(b"compact\n").unwrap();
+        self.words();
+    }
+
     pub(crate) fn measure(&mut self) -> Measured {
         self.child.stdin.as_ref().unwrap().write_all(b"\n").unwrap();
         let numbers: Vec<usize> = self.words().iter().map(|word| word.parse().unwrap()).collect();
@@ -131,7 +137,16 @@ fn serve() {
         }
     });
     println!("{MARK}{} {} {}", node.address().unwrap(), gateway.address(), page.address());
-    for _ in std::io::stdin().lines() {
+    for line in std::io::stdin().lines() {
+        if line.unwrap() == "compact" {
+            node.engine().flush().unwrap();
+            node.engine().reclaim().unwrap();
+            let deadline = env.deadline(PATIENCE);
+            while node.engine().stats().runs > 1 {
+                assert!(!deadline.passed(), "the tables were not compacted");
+                std::thread::sleep(Duration::from_millis(10));
+            }
+        }
         let (bytes, peak) = (ALLOCATOR.current_usage(), ALLOCATOR.peak_usage());
         ALLOCATOR.reset_peak_usage();
         println!("{MARK}{bytes} {peak} {} {}", node.accounts().held(), longest.swap(0, Ordering::Relaxed));
