@@ -242,10 +242,13 @@ rk_status rk_append(rk_bucket *b, rk_bytes key, rk_bytes value, const rk_opts *o
 rk_status rk_begin(rk_bucket *b, const rk_opts *o, rk_transaction **out, rk_error *err);
 
 /* Reads a key. The commit conflicts if another writer changes the key before it. RK_NOT_FOUND: *out is NULL.
+   All reads come from one snapshot. RK_CONFLICT: another writer has changed a key that was read before; *out is
+   NULL. Skip the remaining steps and call rk_transaction_commit, which writes nothing and returns RK_CONFLICT.
    A value that the transaction has written itself has neither version nor expiry before the commit. */
 rk_status rk_transaction_get(rk_transaction *t, rk_bytes key, rk_entry **out, rk_error *err);
 
-/* Stores a value when the transaction is committed. Options: ttl_ms. */
+/* Stores a value when the transaction is committed. Options: ttl_ms. Without it, a key that the transaction has
+   read keeps its expiry. */
 rk_status rk_transaction_put(rk_transaction *t, rk_bytes key, rk_bytes value, const rk_opts *o, rk_error *err);
 
 /* Deletes a key when the transaction is committed. */
@@ -275,7 +278,7 @@ uint64_t rk_lock_fence(const rk_lock_handle *l);
 rk_status rk_lock_check(const rk_lock_handle *l, rk_error *err);
 
 /* Releases a lock to the next one that waits. No effect if it was released before. RK_CONDITION_FAILED: it
-   was lost before. After any other failure, it may still be held: call this again, or free it. */
+   was lost before. After any other failure, the release is repeated in the background. */
 rk_status rk_lock_release(rk_lock_handle *l, rk_error *err);
 
 /* Frees a lock. If it is still held, it is released in the background. */
