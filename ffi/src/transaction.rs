@@ -35,7 +35,7 @@ pub unsafe extern "C" fn rk_begin(
         // SAFETY: as above.
         let options = unsafe { input::unconditional_options(o)? };
         input::check_atomic(&options)?;
-        let transaction = bucket.handle.begin("transaction", options.timeout)?;
+        let transaction = bucket.handle.begin("transaction", options.timeout, options.retry.as_deref())?;
         if let Some(request) = options.retry
             && !wait(transaction.retry(request))?
         {

@@ -88,7 +88,7 @@ pub unsafe extern "C" fn rk_update(
         // SAFETY: as above.
         let (bucket, key, options) = unsafe { changing(b, key, r#fn, o)? };
         input::check_atomic(&options)?;
-        let transaction = bucket.handle.begin("update", options.timeout)?;
+        let transaction = bucket.handle.begin("update", options.timeout, options.retry.as_deref())?;
         if let Some(request) = options.retry
             && !wait(transaction.retry(request))?
         {

@@ -3,9 +3,9 @@
 // returns, and each item of an iterator before it asks for the next one.
 
 const { isMap, isSet } = require('node:util').types
-const { checkBytes, finished, json: jsonCodec, owned, shown, typeName } = require('./codec.js')
+const { checkBytes, finished, isPromise, json: jsonCodec, owned, shown, typeName } = require('./codec.js')
 const { Entry } = require('./entry.js')
-const { PartialFailureError, TimeoutError, invalid } = require('./errors.js')
+const { PartialFailureError, TimeoutError, afterRetry, invalid } = require('./errors.js')
 const { explanation } = require('./inquiry.js')
 const { loop, native, rejected, run, signalOf } = require('./operations.js')
 const options = require('./options.js')
@@ -53,7 +53,7 @@ class Bucket {
   }
 
   put(key, value, o) {
-    return attempt(() => this.#put(checkKey(key), this.#view.codec.encode(value), o, options.contextOf(o)))
+    return attemptWrite(o, () => this.#put(checkKey(key), this.#view.codec.encode(value), o, options.contextOf(o)))
   }
 
   #put(key, encoded, o, context, json = options.writeOptions(o)) {
@@ -61,7 +61,7 @@ class Bucket {
   }
 
   delete(key, o) {
-    return attempt(() => this.#delete(checkKey(key), o, options.contextOf(o)))
+    return attemptWrite(o, () => this.#delete(checkKey(key), o, options.contextOf(o)))
   }
 
   #delete(key, o, context) {
@@ -76,19 +76,22 @@ class Bucket {
     const entry = (raw) => new Entry(raw, checked, this.#view)
     const began = performance.now()
     const before = await run((id) => native.bucketReadForMerge(this.#native, id, checked, json), signal, undefined, entry)
-    const value = finished(await fn(before.siblings))
+    const result = fn(before.siblings)
+    // During a needless `await`, another call of `fn` could reuse the buffer that this one has returned.
+    const value = finished(isPromise(result) ? await result : result)
     const [context, rest] = [options.contextOf(before), timeLeft(copied, began)]
     if (value === undefined) {
       await this.#delete(checked, rest, context)
       return undefined
     }
     const encoded = this.#view.codec.encode(value)
+    const stored = this.#view.codec.stored(encoded)
     await this.#put(checked, encoded, rest, context, options.mergeOptions(rest, before.expires))
-    return this.#view.codec.stored(value)
+    return stored
   }
 
   incr(key, by = 1, o) {
-    return attempt(() => {
+    return attemptWrite(o, () => {
       const [checked, json] = [checkKey(key), options.atomicOptions(o)]
       const big = typeof by === 'bigint'
       if (!big && !Number.isSafeInteger(by)) throw invalid(`by must be a whole number or a BigInt, not ${shown(by)}`)
@@ -98,7 +101,7 @@ class Bucket {
   }
 
   append(key, value, o) {
-    return attempt(() => {
+    return attemptWrite(o, () => {
       if (this.#view.codec === jsonCodec) throw invalid('cannot append to a JSON value; use update')
       const [checked, added, json] = [checkKey(key), this.#view.codec.encode(value), options.atomicOptions(o)]
       return run((id) => native.bucketAppend(this.#native, id, checked, added, json), signalOf(o))
@@ -110,13 +113,16 @@ class Bucket {
     options.checkNames(o, ['ttl', 'timeout', 'retry', 'signal'])
     const [checked, { ttl }] = [ownKey(key), o]
     const change = async (transaction) => {
-      const value = finished(await fn(await transaction.get(checked)))
+      const result = fn(await transaction.get(checked))
+      // No needless `await`, as in `merge`.
+      const value = finished(isPromise(result) ? await result : result)
       if (value === undefined) {
         transaction.delete(checked)
         return undefined
       }
       transaction.put(checked, value, { ttl })
-      return this.#view.codec.stored(value)
+      // A transaction reads its own writes.
+      return transaction.get(checked)
     }
     return this.#transact(true, change, o, (transaction) => transaction.get(checked))
   }
@@ -129,10 +135,19 @@ class Bucket {
 
   /** Runs a transaction. If it repeats a call that has taken effect, only `present` runs. */
   async #transact(isUpdate, fn, o, present) {
-    const [timeout, retry, signal] = [options.milliseconds('timeout', o.timeout), options.retryOf(o), signalOf(o)]
+    const [retry, signal, { codec }] = [options.retryOf(o), signalOf(o), this.#view]
     const take = (_, id) => loop.takeTransaction(id)
-    const begun = await run((id) => native.bucketBegin(this.#native, id, isUpdate, timeout), signal, undefined, take)
-    return Transaction.run(begun, this.#view.codec, signal, retry, fn, present)
+    let begun
+    try {
+      const timeout = options.milliseconds('timeout', o.timeout)
+      begun = await run((id) => native.bucketBegin(this.#native, id, isUpdate, timeout), signal, undefined, take)
+      const isLeft = retry === undefined || (await run((id) => begun.retry(id, retry), signal))
+      if (!isLeft) return await present(new Transaction(begun, codec, signal))
+    } catch (error) {
+      throw afterRetry(error, retry)
+    }
+    // An earlier call is canceled by now, so it can no longer take effect.
+    return Transaction.run(begun, codec, signal, fn)
   }
 
   async lock(key, o = {}, fn) {
@@ -302,6 +317,13 @@ function attempt(f) {
   } catch (error) {
     return rejected(error)
   }
+}
+
+/** As `attempt`, for a write that may repeat an earlier call. */
+function attemptWrite(o, f) {
+  const retry = o?.retry
+  if (typeof retry !== 'string') return attempt(f)
+  return attempt(f).catch((error) => Promise.reject(afterRetry(error, retry)))
 }
 
 module.exports = { Bucket, INTERNAL }

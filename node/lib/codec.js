@@ -1,6 +1,6 @@
 'use strict'
 // Codecs convert the values of a bucket: bytes, text or JSON. `encode` returns the stored string or bytes,
-// `decode` reads a value from a reply, and `stored` returns what `get` would return for a value that was put.
+// `decode` reads a value from a reply, and `stored` returns what `get` would return for an encoded value.
 
 const { isUtf8 } = require('node:buffer')
 const { isGeneratorObject, isUint8Array } = require('node:util').types
@@ -37,9 +37,14 @@ function owned(value) {
   return typeof value === 'string' ? value : Buffer.from(value)
 }
 
+/** Whether `await` would wait for a value. */
+function isPromise(value) {
+  return typeof value?.then === 'function'
+}
+
 /** Whether a value only stands for work that has not ended: a promise or a generator. */
 function isUnfinished(value) {
-  return typeof value === 'object' && value !== null && (typeof value.then === 'function' || isGeneratorObject(value))
+  return typeof value === 'object' && value !== null && (isPromise(value) || isGeneratorObject(value))
 }
 
 /** Returns the result of a function of the application, unless its work has not ended. */
@@ -66,7 +71,7 @@ function text(buffer, start, end) {
 const bytes = {
   encode: (value) => checkBytes('the value', value),
   decode: copy,
-  stored: (value) => (Buffer.isBuffer(value) ? value : Buffer.from(value))
+  stored: (encoded) => Buffer.from(encoded)
 }
 
 const utf8 = {
@@ -75,7 +80,7 @@ const utf8 = {
     return checkText('the value', value)
   },
   decode: text,
-  stored: (value) => value
+  stored: (encoded) => encoded
 }
 
 const json = {
@@ -99,7 +104,7 @@ const json = {
       throw invalid('the value is not JSON: read it through a bucket handle without codec')
     }
   },
-  stored: (value) => value
+  stored: (encoded) => JSON.parse(encoded)
 }
 
 const codecs = { bytes, utf8, json }
@@ -119,4 +124,4 @@ function decodedForError(codec, value) {
   }
 }
 
-module.exports = { codecNamed, bytes, json, checkBytes, decodedForError, finished, owned, shown, typeName }
+module.exports = { codecNamed, bytes, json, checkBytes, decodedForError, finished, isPromise, owned, shown, typeName }

@@ -173,4 +173,12 @@ function invalid(message, cause) {
   return new InvalidArgumentError(message, { cause })
 }
 
-module.exports = { ...classes, failure, invalid }
+/** Corrects the error of a repeated call. The first call may have taken effect, even if this one never began. */
+function afterRetry(error, retry) {
+  // A failed condition is the outcome of both calls.
+  const isUnknown = error instanceof RingkeepError && !(error instanceof ConditionFailedError)
+  if (retry === undefined || !isUnknown || error.request !== undefined) return error
+  return Object.assign(error, { maybeApplied: true, request: retry })
+}
+
+module.exports = { ...classes, afterRetry, failure, invalid }

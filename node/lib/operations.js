@@ -166,6 +166,7 @@ function canceled(signal, error) {
   return new CanceledError(error?.message ?? 'the signal was aborted before the operation began', {
     operation: error?.operation,
     maybe_applied: error?.maybeApplied,
+    request: error?.request,
     cause: signal.reason
   })
 }

@@ -19,14 +19,8 @@ class Transaction {
     this.#signal = signal
   }
 
-  /**
-   * Runs `fn` until its changes take effect. Returns the result of the last run. If `retry` names a call that has taken
-   * effect, only `present` runs.
-   */
-  static async run(native, codec, signal, retry, fn, present) {
-    if (retry !== undefined && !(await run((id) => native.retry(id, retry), signal))) {
-      return present(new Transaction(native, codec, signal))
-    }
+  /** Runs `fn` until its changes take effect. Returns the result of the last run. */
+  static async run(native, codec, signal, fn) {
     for (;;) {
       const transaction = new Transaction(native, codec, signal)
       let result

@@ -145,3 +145,19 @@ test('a_test_cluster_runs_as_long_as_one_of_its_handles_is_in_use', async () => 
     })()`
   await promisify(execFile)(process.execPath, ['--expose-gc', '-e', script], { timeout: 240_000 })
 })
+
+test('the_function_of_update_or_merge_may_reuse_its_result', async () => {
+  const [buffer, object, ids] = [Buffer.alloc(1), {}, Array.from({ length: 50 }, (_, i) => i)]
+  const codecs = [
+    ['bytes', (i) => buffer.fill(i), (i) => Buffer.of(i)],
+    ['json', (i) => Object.assign(object, { i }), (i) => ({ i })]
+  ]
+  for (const [name, call] of [['default', 'update'], ['carts', 'merge']]) {
+    for (const [codec, reused, fresh] of codecs) {
+      const [bucket, keys] = [db.bucket(name, { codec }), ids.map((i) => `reused:${codec}:${i}`)]
+      const results = await Promise.all(ids.map((i) => bucket[call](keys[i], () => reused(i), { timeout: 60_000 })))
+      assert.deepEqual(await bucket.getMany(keys), ids.map(fresh))
+      assert.deepEqual(results, ids.map(fresh))
+    }
+  }
+})

@@ -2,11 +2,12 @@
 // Tests of the package: installed from the source tree, packed, required and imported, and its types.
 
 const assert = require('node:assert/strict')
-const { execFileSync } = require('node:child_process')
+const { execFile, execFileSync } = require('node:child_process')
 const fs = require('node:fs')
 const os = require('node:os')
 const path = require('node:path')
 const { test } = require('node:test')
+const { promisify } = require('node:util')
 const ringkeep = require('..')
 const { fileName, load, platformName } = require('../lib/native.js')
 
@@ -93,4 +94,16 @@ test('the_quick_start_of_the_readme_runs', (t) => {
   fs.mkdirSync(path.join(dir, 'node_modules'))
   fs.symlinkSync(ROOT, path.join(dir, 'node_modules', 'ringkeep'))
   assert.equal(run(process.execPath, ['-e', script], dir), "Ada undefined\n1 9\nada [ 'eggs' ]\n")
+})
+
+test('the_command_of_ringkeep_lock_inherits_the_standard_streams', async (t) => {
+  const node = await ringkeep.open(undefined, { listen: '127.0.0.1:0', create: true })
+  t.after(() => node.close())
+  const args = [path.join(ROOT, 'bin', 'ringkeep.js'), 'lock', 'job', '--', 'sh', '-c', 'cat && echo error >&2']
+  const env = { ...process.env, RINGKEEP_CONNECT: `ringkeep://${node.address}` }
+  const running = promisify(execFile)(process.execPath, args, { env, timeout: 120_000 })
+  running.child.stdin.end('hello')
+  const { stdout, stderr } = await running
+  assert.equal(stdout, 'hello')
+  assert.match(stderr, /^error$/m)
 })

@@ -3,7 +3,7 @@
 
 const assert = require('node:assert/strict')
 const { after, before, describe, test } = require('node:test')
-const { ConditionFailedError, InvalidArgumentError, open } = require('..')
+const { ConditionFailedError, InvalidArgumentError, connect, open } = require('..')
 
 let db
 
@@ -154,4 +154,41 @@ test('a_run_that_would_see_two_states_is_repeated_whatever_it_does_with_the_erro
     })
     assert.deepEqual(result, ['new', undefined])
   }
+})
+
+describe('repeated calls', () => {
+  const retry = '1-2-3-4-5'
+  const calls = [
+    (store, o) => store.put('r', 'v', o),
+    (store, o) => store.delete('r', o),
+    (store, o) => store.incr('r', 1, o),
+    (store, o) => store.append('r', 'v', o),
+    (store, o) => store.update('r', () => 'v', o),
+    (store, o) => store.transaction(() => {}, o)
+  ]
+
+  test('a_call_that_cannot_begin_keeps_its_request', async () => {
+    const closed = await open()
+    await closed.close()
+    const cases = [[closed, {}], [db, { timeout: 0 }], [db, { timeout: -1 }], [db, { signal: AbortSignal.abort() }]]
+    for (const call of calls) {
+      for (const [store, o] of cases) {
+        await assert.rejects(call(store, { ...o, retry }), { maybeApplied: true, request: retry })
+        await assert.rejects(call(store, o), { maybeApplied: false, request: undefined })
+      }
+    }
+  })
+
+  test('a_call_that_is_aborted_in_flight_keeps_its_request', async (t) => {
+    const node = await open(undefined, { listen: '127.0.0.1:0', create: true })
+    const client = await connect(`ringkeep://${node.address}`)
+    t.after(() => client.close().then(() => node.close()))
+    for (const call of calls) {
+      const controller = new AbortController()
+      // The client must ask its node for this bucket, so the call cannot end at once.
+      const running = call(client.bucket('unknown'), { retry, signal: controller.signal })
+      controller.abort()
+      await assert.rejects(running, { maybeApplied: true, request: retry })
+    }
+  })
 })

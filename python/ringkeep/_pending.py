@@ -36,7 +36,12 @@ class Opening(Coroutine[Any, Any, S]):
     def __init__(self, kind: Callable[[N], S], start: Callable[[], N | Pending[N]]) -> None:
         async def open() -> S:
             outcome = start()
-            return kind(await end(outcome) if isinstance(outcome, Pending) else outcome)
+            try:
+                return kind(await end(outcome) if isinstance(outcome, Pending) else outcome)
+            finally:
+                # A cancellation may arrive together with the result. Its traceback refers to this frame, which
+                # would keep the lock held or the store open.
+                del outcome
 
         self._open = open
         self._coroutine: Coroutine[Any, Any, S] | None = None

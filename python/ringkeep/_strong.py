@@ -11,7 +11,7 @@ from ._callbacks import finished
 from ._pending import end
 from ._ringkeep import Pending
 from ._types import Key, Seconds
-from .errors import Error, InvalidArgument
+from .errors import ConditionFailed, Error, InvalidArgument
 
 T = TypeVar("T")
 R = TypeVar("R")
@@ -62,6 +62,24 @@ class Transaction(Generic[T]):
         if self._ended:
             message = "this run of the transaction has ended: its function must await everything that it starts"
             raise InvalidArgument(message)
+
+
+def mark_repeated(error: Error, retry: str | None, /) -> None:
+    """Corrects the error of a repeated call. The first call may have taken effect, even if this one never began."""
+    # A failed condition is the outcome of both calls.
+    if isinstance(retry, str) and error.request is None and not isinstance(error, ConditionFailed):
+        error.maybe_applied, error.request = True, retry
+
+
+def begin(
+    bucket: _ringkeep.AsyncBucket[T], timeout: Seconds | None, retry: str | None, /, *, is_update: bool
+) -> _ringkeep.AsyncTransaction[T]:
+    """Begins the transaction of a call, which may repeat an earlier one."""
+    try:
+        return bucket.begin(timeout, is_update)
+    except Error as error:
+        mark_repeated(error, retry)
+        raise
 
 
 async def is_left(native: _ringkeep.AsyncTransaction[T], retry: str | None, /) -> bool:

@@ -21,7 +21,7 @@ from ._callbacks import finished
 from ._pending import Opening, end
 from ._ringkeep import Context, Entry, Pending, Receipt, frozen_key
 from ._settings import client_options, node_settings, uris
-from ._strong import Lock, Transaction, commit, is_left
+from ._strong import Lock, Transaction, begin, commit, is_left, mark_repeated
 from ._types import (
     Config,
     ConnectOptions,
@@ -34,6 +34,7 @@ from ._types import (
     TlsConfig,
     WriteOptions,
 )
+from .errors import Error
 
 __all__ = [
     "Bucket",
@@ -81,14 +82,22 @@ class Bucket(Generic[T]):
         self, key: Key, value: T | str, /, *, context: Context | None = None, **options: Unpack[WriteOptions]
     ) -> Receipt:
         """Stores a value. In a strong bucket, `if_absent`, `if_present` or `if_match` makes this conditional."""
-        outcome = self._native.put(key, value, context=context, **options)
+        try:
+            outcome = self._native.put(key, value, context=context, **options)
+        except Error as error:
+            mark_repeated(error, options.get("retry"))
+            raise
         return await end(outcome) if isinstance(outcome, Pending) else outcome
 
     async def delete(
         self, key: Key, /, *, context: Context | None = None, **options: Unpack[WriteOptions]
     ) -> Receipt:
         """Deletes a key. Without a context, this also deletes siblings that the caller has not read."""
-        outcome = self._native.delete(key, context=context, **options)
+        try:
+            outcome = self._native.delete(key, context=context, **options)
+        except Error as error:
+            mark_repeated(error, options.get("retry"))
+            raise
         return await end(outcome) if isinstance(outcome, Pending) else outcome
 
     async def merge(
@@ -123,7 +132,11 @@ class Bucket(Generic[T]):
         retry: str | None = None,
     ) -> int:
         """Adds to a decimal integer and returns the sum. An absent key counts as 0. Only in strong buckets."""
-        outcome = self._native.incr(key, by, ttl=ttl, timeout=timeout, retry=retry)
+        try:
+            outcome = self._native.incr(key, by, ttl=ttl, timeout=timeout, retry=retry)
+        except Error as error:
+            mark_repeated(error, retry)
+            raise
         return await end(outcome) if isinstance(outcome, Pending) else outcome
 
     async def append(
@@ -137,7 +150,11 @@ class Bucket(Generic[T]):
         retry: str | None = None,
     ) -> int:
         """Appends to a value and returns its new length in bytes. Only in strong buckets."""
-        outcome = self._native.append(key, value, ttl=ttl, timeout=timeout, retry=retry)
+        try:
+            outcome = self._native.append(key, value, ttl=ttl, timeout=timeout, retry=retry)
+        except Error as error:
+            mark_repeated(error, retry)
+            raise
         return await end(outcome) if isinstance(outcome, Pending) else outcome
 
     async def update(
@@ -171,7 +188,7 @@ class Bucket(Generic[T]):
             # A transaction reads its own writes.
             return await transaction.get(key)
 
-        native = self._native.begin(timeout, True)
+        native = begin(self._native, timeout, retry, is_update=True)
         if not await is_left(native, retry):
             return await Transaction(native).get(key)
         return await commit(native, steps)
@@ -201,7 +218,7 @@ class Bucket(Generic[T]):
         `retry` repeats a failed call. If that has taken effect after all, `fn` is not called, and this returns
         None.
         """
-        native = self._native.begin(timeout, False)
+        native = begin(self._native, timeout, retry, is_update=False)
         return await commit(native, fn) if await is_left(native, retry) else None
 
     def lock(self, key: Key, /, *, ttl: Seconds = 10, wait: Seconds | None = None) -> Opening[Lock]:

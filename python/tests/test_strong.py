@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import asyncio
 import threading
+from functools import partial
 from typing import Any
 
 import pytest
@@ -298,5 +299,46 @@ def test_a_canceled_wait_for_a_lock_takes_none() -> None:
                         await db.lock("l", wait=3600)
             async with db.lock("l", wait=60):
                 pass
+
+    asyncio.run(main())
+
+
+def test_a_lock_that_is_granted_to_a_canceled_task_is_released() -> None:
+    async def main() -> None:
+        async with aio.open() as db:
+            held = await db.lock("l")
+            taking = db.lock("l", ttl=3600, wait=3600)
+            # This test acts as the task, to cancel it exactly between the grant and its next step.
+            granted = taking.send(None)
+            await held.release()
+            await asyncio.wait([granted])
+            del granted
+            with pytest.raises(asyncio.CancelledError) as canceled:
+                taking.throw(asyncio.CancelledError())
+            async with db.lock("l", wait=60):
+                assert canceled.tb is not None
+
+    asyncio.run(main())
+
+
+@pytest.mark.parametrize("timeout", [None, 0, -1])
+def test_a_repeated_aio_call_that_cannot_begin_keeps_its_request(timeout: float | None) -> None:
+    async def main() -> None:
+        async with aio.open() as db:
+            if timeout is None:
+                await db.close()
+            calls: list[Any] = [
+                partial(db.put, "k", "v"),
+                partial(db.delete, "k"),
+                partial(db.incr, "k"),
+                partial(db.append, "k", "v"),
+                partial(db.update, "k", lambda _: "v"),
+                partial(db.transaction, lambda t: t.get("k")),
+            ]
+            for call in calls:
+                for retry in ("1-2-3-4-5", None):
+                    with pytest.raises(errors.Error) as failed:
+                        await call(timeout=timeout, retry=retry)
+                    assert (failed.value.maybe_applied, failed.value.request) == (retry is not None, retry)
 
     asyncio.run(main())

@@ -125,7 +125,7 @@ pub(crate) fn bucket_begin(
     timeout_ms: Option<f64>,
 ) -> i64 {
     let operation = if is_update { "update" } else { "transaction" };
-    let begun = guard(|| bucket.bucket.begin(operation, arguments::timeout(timeout_ms)?));
+    let begun = guard(|| bucket.bucket.begin(operation, arguments::timeout(timeout_ms)?, None));
     bucket.local.reply(id, begun)
 }
 

@@ -128,7 +128,7 @@ impl AsyncBucket {
     ) -> PyResult<AsyncTransaction> {
         let operation = if is_update { "update" } else { "transaction" };
         Ok(AsyncTransaction {
-            steps: self.keyspace.begin(py, operation, timeout)?,
+            steps: self.keyspace.begin(py, operation, timeout, None)?,
             loops: Arc::clone(&self.loops),
         })
     }

@@ -144,7 +144,7 @@ impl Bucket {
         retry: Option<&Object<'_>>,
     ) -> PyResult<Py<PyAny>> {
         let (py, key) = (key.py(), &frozen_key(key)?);
-        let steps = self.0.begin(py, "update", timeout)?;
+        let steps = self.0.begin(py, "update", timeout, retry)?;
         if let Some(request) = retry
             && !call::wait(py, steps.retry(request)?)?
         {
@@ -183,7 +183,7 @@ impl Bucket {
         retry: Option<&Object<'_>>,
     ) -> PyResult<Py<PyAny>> {
         let py = r#fn.py();
-        let steps = self.0.begin(py, "transaction", timeout)?;
+        let steps = self.0.begin(py, "transaction", timeout, retry)?;
         if let Some(request) = retry
             && !call::wait(py, steps.retry(request)?)?
         {

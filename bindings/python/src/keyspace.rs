@@ -208,8 +208,13 @@ impl Keyspace {
         py: Python<'_>,
         operation: &'static str,
         limit: Option<&Object<'_>>,
+        retry: Option<&Object<'_>>,
     ) -> PyResult<Steps> {
-        let transaction = self.handle.begin(operation, timeout(limit)?).map_err(|error| raise(py, &error))?;
+        let retry = retry.map(|request| crate::options::text("retry", request)).transpose()?;
+        let transaction = self
+            .handle
+            .begin(operation, timeout(limit)?, retry.as_deref())
+            .map_err(|error| raise(py, &error))?;
         Ok(Steps { transaction, codec: self.codec })
     }
 

@@ -9,7 +9,7 @@ use ringkeep_base::error::{Error, Result};
 use ringkeep_store::{Bucket, Entry, ReadOptions, Receipt, ScanOptions, TimeLimit, WriteOptions};
 
 use crate::admin::text;
-use crate::op::{Kind, Op};
+use crate::op::{Kind, Op, repeated};
 use crate::scan::ScanHandle;
 use crate::store::Inner;
 use crate::strong::{LockHandle, LockOptions, TransactionHandle};
@@ -115,12 +115,15 @@ impl BucketHandle {
     ///
     /// # Errors
     /// `Closed`, `Forked`, and `InvalidArgument` if the timeout is out of range.
-    pub fn begin(&self, operation: &'static str, timeout: Option<Duration>) -> Result<TransactionHandle> {
+    pub fn begin(
+        &self,
+        operation: &'static str,
+        timeout: Option<Duration>,
+        retry: Option<&str>,
+    ) -> Result<TransactionHandle> {
         let begun = self.bucket().and_then(|bucket| bucket.begin(timeout));
-        Ok(TransactionHandle::new(
-            &self.inner,
-            begun.map_err(|error| error.during(operation))?.named(operation),
-        ))
+        let begun = begun.map_err(|error| repeated(retry, error).during(operation))?;
+        Ok(TransactionHandle::new(&self.inner, begun.named(operation)))
     }
 
     /// Takes a lock.

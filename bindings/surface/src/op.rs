@@ -269,7 +269,8 @@ impl<T> Op<T> {
     }
 }
 
-fn repeated(retry: Option<&str>, error: Error) -> Error {
+/// Corrects an error if its operation repeats an earlier call.
+pub(crate) fn repeated(retry: Option<&str>, error: Error) -> Error {
     retry.into_iter().fold(error, |error, request| ringkeep_store::after_retry(request, error))
 }
 

@@ -20,7 +20,7 @@ mod scope;
 mod tests;
 
 /// The charge for an open connection: its task, its smallest buffers and the state of TLS.
-pub const CONNECTION_BYTES: usize = 32 << 10;
+const CONNECTION_BYTES: usize = 32 << 10;
 /// The charge for a request in progress, without its keys and values.
 pub const REQUEST_BYTES: usize = 4 << 10;
 /// The charge for the structures around one key or argument.
@@ -54,6 +54,7 @@ struct Shared {
     reader_bytes: usize,
     writer_bytes: usize,
     requests_max: usize,
+    connections_max: usize,
     refused: AtomicU64,
 }
 
@@ -74,6 +75,7 @@ impl Accounts {
             reader_bytes: size(settings.limits.reader_bytes),
             writer_bytes: size(settings.limits.writer_bytes),
             requests_max: settings.limits.client_requests as usize,
+            connections_max: settings.limits.connections_per_address as usize,
             refused: AtomicU64::new(0),
         });
         Arc::new(Self { shared, table: Mutex::default() })
@@ -107,6 +109,7 @@ impl Accounts {
             input: AtomicUsize::new(0),
             results: AtomicUsize::new(0),
             requests: AtomicUsize::new(0),
+            connections: AtomicUsize::new(0),
             work: AtomicUsize::new(0),
             yielding: tokio::sync::Mutex::default(),
             waiting: tokio::sync::Mutex::default(),
@@ -138,6 +141,7 @@ pub struct Account {
     /// Bytes of results, from the read until the client has received them.
     results: AtomicUsize,
     requests: AtomicUsize,
+    connections: AtomicUsize,
     /// Bytes of work since the client last yielded.
     work: AtomicUsize,
     /// The queue of tasks whose turn is over.
@@ -152,6 +156,8 @@ enum Purpose {
     Input,
     /// Input that also counts towards `limits.client_requests`.
     Request,
+    /// Input that also counts towards `limits.connections_per_address`.
+    Connection,
     Results,
 }
 
@@ -206,13 +212,28 @@ impl Account {
         Some(charge)
     }
 
+    /// Returns the charge for a connection.
+    ///
+    /// # Errors
+    /// `Overloaded` if the account has no room, or as many connections as one address may have.
+    pub fn connection(self: &Arc<Self>) -> Result<Charge> {
+        let before = self.connections.fetch_add(1, Relaxed);
+        let mut charge = Charge { account: Arc::clone(self), purpose: Purpose::Connection, bytes: 0 };
+        if before >= self.shared.connections_max {
+            let text =
+                format!("this client has {before} connections (limits.connections_per_address): close some");
+            return Err(Error::new(ErrorKind::Overloaded, text));
+        }
+        charge.set(CONNECTION_BYTES).map(|()| charge)
+    }
+
     /// Whether a charge of `own` bytes may grow by `more`.
     fn has_room(&self, purpose: Purpose, own: usize, more: usize) -> bool {
         let (input, results, all) = (self.input.load(Relaxed), self.results.load(Relaxed), self.bytes_max());
         let most = if own + more > SMALL_BYTES { all - all / 16 } else { all };
         let fits = input + results + more <= most;
         match purpose {
-            Purpose::Input | Purpose::Request => fits && input + more <= most / 2,
+            Purpose::Input | Purpose::Request | Purpose::Connection => fits && input + more <= most / 2,
             // An operation that is alone always runs. Otherwise a page with a large value from each of many
             // members could never be read.
             Purpose::Results => fits || results.saturating_sub(own) <= all / 16,
@@ -332,6 +353,8 @@ impl Drop for Charge {
         self.force(0);
         if self.purpose == Purpose::Request {
             self.account.requests.fetch_sub(1, Relaxed);
+        } else if self.purpose == Purpose::Connection {
+            self.account.connections.fetch_sub(1, Relaxed);
         }
     }
 }

@@ -17,23 +17,21 @@ pub const TOLERANCE_MS: u64 = 1_000;
 pub struct TrustedClock {
     /// Its wall clock is the system clock.
     system: Env,
-    /// The cluster's time less the uptime, modulo 2^64.
+    /// The cluster's time less the uptime, modulo 2^64. 0 while there are no peers to compare with.
     origin: AtomicU64,
 }
 
 impl TrustedClock {
-    /// Creates a clock that starts at the system clock of this environment.
+    /// Creates a clock that shows the system clock of this environment.
     #[must_use]
     pub fn new(system: &Env) -> Arc<Self> {
-        let clock = Self { system: system.clone(), origin: AtomicU64::new(0) };
-        clock.follow(system.time());
-        Arc::new(clock)
+        Arc::new(Self { system: system.clone(), origin: AtomicU64::new(0) })
     }
 
-    /// Sets the cluster's time.
-    pub fn follow(&self, time: Time) {
+    /// Sets the cluster's time. With `None`, this clock shows the system clock, and each of its jumps at once.
+    pub fn follow(&self, time: Option<Time>) {
         let uptime = Time::from_duration(self.system.uptime());
-        self.origin.store(time.0.wrapping_sub(uptime.0), Ordering::Release);
+        self.origin.store(time.map_or(0, |time| time.0.wrapping_sub(uptime.0)), Ordering::Release);
     }
 
     /// The system clock, even if it is wrong.
@@ -53,7 +51,7 @@ impl WallClock for TrustedClock {
         let cluster = Time(origin.wrapping_add(Time::from_duration(self.system.uptime()).0));
         let system = self.system.time();
         let agrees = system.unix_ms().abs_diff(cluster.unix_ms()) <= TOLERANCE_MS;
-        if agrees || planted::is(Bug::JumpsBelieved) { system } else { cluster }
+        if agrees || origin == 0 || planted::is(Bug::JumpsBelieved) { system } else { cluster }
     }
 
     fn uptime(&self) -> Option<Duration> {
@@ -80,10 +78,11 @@ mod tests {
             let set = Arc::new(Set(AtomicU64::new(1_000_000)));
             let env = Env::new(tokio::runtime::Handle::current(), Arc::clone(&set) as _, 1, String::new());
             let clock = TrustedClock::new(&env);
+            clock.follow(Some(env.time()));
             set.0.store(jumped_ms, Ordering::Relaxed);
             env.sleep(Duration::from_secs(5)).await;
             assert_eq!((clock.unix_ms(), clock.system().unix_ms()), (1_005_000, jumped_ms));
-            clock.follow(Time::from_unix_ms(jumped_ms + 20));
+            clock.follow(Some(Time::from_unix_ms(jumped_ms + 20)));
             assert_eq!(clock.unix_ms(), jumped_ms);
         }
     }

@@ -18,7 +18,6 @@ use super::strong;
 use super::version::{Condition, Version};
 use ringkeep_base::env::BoxFuture;
 use ringkeep_base::error::{ErrorKind, Result};
-use ringkeep_base::ids::Time;
 use ringkeep_causality::{CausalContext, Record, encoding};
 use ringkeep_client::{ReadRequest, TransactRequest, WriteRequest, Written, record_of};
 use ringkeep_ring::{Consistency, Kind};
@@ -286,33 +285,7 @@ async fn fetch(
 }
 
 /// Writes a key and returns the receipt.
-fn store<'a>(
-    bucket: &'a Bucket,
-    key: &'a Bytes,
-    change: Change,
-    options: &'a WriteOptions,
-) -> impl Future<Output = Result<Receipt>> + 'a {
-    store_after(bucket.store.floor(), bucket, key, change, options)
-}
-
-/// Repeats a write that was refused because the store's latest time came from a wrong clock.
-fn store_again<'a>(
-    bucket: &'a Bucket,
-    key: &'a Bytes,
-    change: Change,
-    options: &'a WriteOptions,
-) -> BoxFuture<'a, Result<Receipt>> {
-    Box::pin(store_after(Time(0), bucket, key, change, options))
-}
-
-/// Writes a key. In an eventual bucket, the write gets a time after `floor`.
-async fn store_after(
-    floor: Time,
-    bucket: &Bucket,
-    key: &Bytes,
-    change: Change,
-    options: &WriteOptions,
-) -> Result<Receipt> {
+async fn store(bucket: &Bucket, key: &Bytes, change: Change, options: &WriteOptions) -> Result<Receipt> {
     bucket.check_key(key)?;
     if let Change::Value(value) = &change {
         bucket.check_value(value)?;
@@ -336,10 +309,11 @@ async fn store_after(
         None => None,
     };
     let (level, need) = resolved.write_level(options, bucket.store.defaults.consistency)?;
+    let floor = bucket.store.floor();
     let request = WriteRequest {
         bucket: resolved.id,
         key: key.clone(),
-        change: change.clone(),
+        change,
         expiry: expiry(options.ttl),
         context,
         level,
@@ -352,16 +326,12 @@ async fn store_after(
     };
     let span = tracing::debug_span!("write", trace = %request.trace, bucket = bucket.name());
     let (trace, writing) = (request.trace, Arc::clone(&bucket.store.backend).write(request).instrument(span));
-    let Written { dot, seen, owners, fallbacks, now } =
-        match timed(bucket, "write", (trace, deadline), writing).await {
-            Err(error)
-                if error.kind() == ErrorKind::ClockSkew && floor > Time(0) && !error.maybe_applied() =>
-            {
-                bucket.store.forget(floor);
-                return store_again(bucket, key, change, options).await;
-            }
-            written => written?,
-        };
+    let written = timed(bucket, "write", (trace, deadline), writing).await.inspect_err(|error| {
+        if error.kind() == ErrorKind::ClockSkew {
+            bucket.store.forget(floor);
+        }
+    });
+    let Written { dot, seen, owners, fallbacks, now } = written?;
     bucket.store.absorb(now);
     let seen = CausalContext { clock: seen, write: Some(dot) };
     Ok(Receipt {
@@ -370,6 +340,14 @@ async fn store_after(
         fallbacks,
         version: None,
     })
+}
+
+/// Returns the result of `store`. `None` if the write should be repeated once: the store may have sent a time
+/// from a wrong clock, which it has forgotten now. The callers repeat it, so that their futures stay small.
+fn unless_skewed(stored: Result<Receipt>) -> Option<Result<Receipt>> {
+    let is_skewed =
+        matches!(&stored, Err(error) if error.kind() == ErrorKind::ClockSkew && !error.maybe_applied());
+    (!is_skewed).then_some(stored)
 }
 
 impl Read {
@@ -391,7 +369,10 @@ where
         let (context, timeout) = (Some(entry.context().clone()), limit.left()?);
         let options =
             WriteOptions { context, timeout, ttl: self.options.ttl.or(entry.kept_ttl()), ..self.options };
-        store(&self.bucket, &self.key, change, &options).await?;
+        match unless_skewed(store(&self.bucket, &self.key, change.clone(), &options).await) {
+            Some(stored) => stored?,
+            None => store(&self.bucket, &self.key, change, &options).await?,
+        };
         Ok(value)
     }
 }
@@ -422,8 +403,14 @@ impl IntoFuture for Put {
     type IntoFuture = BoxFuture<'static, Self::Output>;
     fn into_future(self) -> Self::IntoFuture {
         Box::pin(async move {
-            let put = store(&self.bucket, &self.key, Change::Value(self.value), &self.options);
-            put.await.map_err(|error| self.options.after_retry(error).during("put"))
+            if let Some(stored) = unless_skewed(
+                store(&self.bucket, &self.key, Change::Value(self.value.clone()), &self.options).await,
+            ) {
+                return stored.map_err(|error| self.options.after_retry(error).during("put"));
+            }
+            store(&self.bucket, &self.key, Change::Value(self.value), &self.options)
+                .await
+                .map_err(|error| self.options.after_retry(error).during("put"))
         })
     }
 }
@@ -433,8 +420,14 @@ impl IntoFuture for Delete {
     type IntoFuture = BoxFuture<'static, Self::Output>;
     fn into_future(self) -> Self::IntoFuture {
         Box::pin(async move {
-            let delete = store(&self.bucket, &self.key, Change::Tombstone, &self.options);
-            delete.await.map_err(|error| self.options.after_retry(error).during("delete"))
+            if let Some(stored) =
+                unless_skewed(store(&self.bucket, &self.key, Change::Tombstone, &self.options).await)
+            {
+                return stored.map_err(|error| self.options.after_retry(error).during("delete"));
+            }
+            store(&self.bucket, &self.key, Change::Tombstone, &self.options)
+                .await
+                .map_err(|error| self.options.after_retry(error).during("delete"))
         })
     }
 }

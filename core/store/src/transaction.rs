@@ -303,7 +303,6 @@ impl Transaction {
         // A repeated call may have other steps, but its keys are in the same partition.
         let partition = steps.first().map(|step| topology.partition_of(resolved.id, step.key()));
         let Repeated { request: retry, canceled } = self.repeated.lock().clone();
-        let retry = retry.filter(|_| steps.iter().any(Step::writes));
         let canceled = canceled.map(Version::time);
         let new = TransactRequest::new(resolved.id, steps, self.deadline, self.bucket.env().trace());
         let request = TransactRequest { partition, retry, canceled, caller: Caller::EventLoop, ..new };

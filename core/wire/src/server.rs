@@ -18,7 +18,7 @@ use super::limits::Limits;
 use super::origin::{principal_at, principal_id};
 use super::response::Response;
 use super::transport::{Arriving, Duplex, FrameSender, Listener};
-use ringkeep_base::account::{CONNECTION_BYTES, Charge, Principal};
+use ringkeep_base::account::{Charge, Principal};
 use ringkeep_base::env::{BoxFuture, Env};
 use ringkeep_base::error::{Error, ErrorKind, Result};
 
@@ -169,9 +169,8 @@ fn charge(
         (Role::Client, None) => principal_at(address),
         _ => Principal { id: principal_id("member", theirs.id.as_bytes()), writes: true },
     });
-    let mut charge = account.input();
+    let charge = if theirs.role == Role::Client { account.connection()? } else { account.input() };
     if theirs.role == Role::Client {
-        charge.set(CONNECTION_BYTES)?;
         duplex.sender.charge_to(&account);
     }
     if theirs.role != Role::Member {

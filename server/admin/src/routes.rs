@@ -24,9 +24,11 @@ use super::{Peer, Shared, metrics, views};
 
 /// Maximum size of a request body. Bodies contain only the name of a bucket or member.
 const BODY_BYTES_MAX: usize = 4 << 10;
-/// The charge for a connection: its buffers and one response, which is sent before the next request is read. It
-/// also keeps a reader from taking all connections of this port.
+/// The charge for a connection: its buffers and one response, which is sent before the next request is read.
 const CONNECTION_BYTES: usize = 256 << 10;
+/// A connection with a token costs at least one part in this many of its account. Such connections are never
+/// evicted, so one token must not get all of this port's.
+const ACCOUNT_PARTS: usize = 256;
 /// The work of a request. A view of the whole cluster takes about as long as copying this many bytes.
 const REQUEST_WORK: usize = 256 << 10;
 /// Time limit for receiving a body.
@@ -185,7 +187,8 @@ async fn carry_out(shared: &Shared, peer: &Peer, request: Request<Incoming>) -> 
     }
     if peer.charge.get().is_none() {
         let mut charge = account.input();
-        charge.set(CONNECTION_BYTES)?;
+        let has_token = grant.as_ref().is_some_and(|grant| grant.token.is_some());
+        charge.set(CONNECTION_BYTES.max(if has_token { account.bytes_max() / ACCOUNT_PARTS } else { 0 }))?;
         peer.charge.get_or_init(|| charge);
     }
     let token = grant.and_then(|grant| grant.token);

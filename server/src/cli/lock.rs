@@ -10,6 +10,7 @@ use std::ffi::{OsStr, OsString};
 use std::fs::{self, File};
 use std::future::poll_fn;
 use std::io;
+use std::os::fd::AsFd;
 use std::os::unix::process::{CommandExt, ExitStatusExt};
 use std::process::{self, ExitStatus};
 use std::task::Poll;
@@ -35,6 +36,8 @@ const HELD: u8 = 4;
 /// Exit codes of shells for a command that cannot be executed or does not exist.
 const NOT_EXECUTABLE: u8 = 126;
 const NOT_FOUND: u8 = 127;
+/// The pause between attempts to connect.
+const CONNECT_PAUSE: Duration = Duration::from_millis(200);
 /// The longest time between SIGTERM and SIGKILL.
 const GRACE_MAX: Duration = Duration::from_secs(10);
 
@@ -60,7 +63,7 @@ pub(super) struct Lock {
 
 pub(super) fn run(wanted: &Lock) -> Outcome {
     Builder::new_current_thread().enable_all().build()?.block_on(async {
-        let client = connect(&wanted.client).await.map_err(|error| wanted.failed(error))?;
+        let client = wanted.connect().await.map_err(|error| wanted.failed(error))?;
         let lock = wanted.acquire(&client).await?;
         let ended = wanted.run_command(&lock, client.env()).await;
         if let Ok(None) = ended {
@@ -90,6 +93,18 @@ fn exit_code(status: ExitStatus) -> u8 {
 }
 
 impl Lock {
+    /// Connects to the cluster. With `--wait`, an outage may last that long.
+    async fn connect(&self) -> Result<Client, Error> {
+        let env = Env::system(tokio::runtime::Handle::current())?;
+        let waiting = env.deadline(self.wait.unwrap_or_default());
+        loop {
+            match connect(&self.client).await {
+                Err(error) if error.retryable() && !waiting.passed() => env.sleep(CONNECT_PAUSE).await,
+                connected => return connected,
+            }
+        }
+    }
+
     async fn acquire(&self, client: &Client) -> Result<ringkeep::Lock, Failure> {
         let lock = client.bucket(&self.bucket).lock(self.name.clone()).ttl(self.ttl);
         lock.wait(self.wait.unwrap_or(self.ttl)).await.map_err(|error| {
@@ -108,6 +123,10 @@ impl Lock {
             self.command.split_first().ok_or_else(|| Error::invalid("give a command to run"))?;
         let mut command = process::Command::new(program);
         command.args(arguments).env(FENCE, lock.fence().to_string());
+        // Node.js lets these be closed when a program is executed. A descriptor that is not open stays so.
+        for stream in [io::stdin().as_fd(), io::stdout().as_fd(), io::stderr().as_fd()] {
+            let _closed = rustix::io::fcntl_setfd(stream, rustix::io::FdFlags::empty());
+        }
         let foreground = is_foreground();
         // Before the command starts, so that no signal ends this program alone.
         let (mut signals, mut child_ended) = (Signals::new(foreground)?, signal(SignalKind::child())?);

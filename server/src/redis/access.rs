@@ -2,7 +2,7 @@
 
 use std::sync::Arc;
 
-use ringkeep_base::account::{Account, CONNECTION_BYTES, Charge, Principal};
+use ringkeep_base::account::{Account, Charge, Principal};
 use ringkeep_wire::{AccessLevel, Grant, Token};
 
 use super::command::Command;
@@ -28,9 +28,7 @@ pub(super) type Certified = Option<(AccessLevel, Principal)>;
 
 /// Charges a connection to an account.
 fn connect(account: &Arc<Account>) -> Result<Charge, Reply> {
-    let mut charge = account.input();
-    charge.set(CONNECTION_BYTES)?;
-    Ok(charge)
+    Ok(account.connection()?)
 }
 
 impl Access {

@@ -120,5 +120,5 @@ fn every_kind_of_fault_happens() {
     let kinds: std::collections::BTreeSet<String> = faults
         .map(|fault| format!("{fault:?}").split([' ', '{']).next().unwrap_or_default().to_owned())
         .collect();
-    assert_eq!(kinds.len(), 22, "{kinds:?}");
+    assert_eq!(kinds.len(), 23, "{kinds:?}");
 }

@@ -102,3 +102,16 @@ async fn many_tasks_of_a_client_get_one_turn_together() {
         assert!(done.load(Relaxed) <= before + 1, "{before}, then {done:?}");
     }
 }
+
+#[tokio::test]
+async fn a_client_has_no_more_connections_than_one_address() {
+    let mut settings = Settings::default();
+    settings.limits.connections_per_address = 2;
+    let accounts = Accounts::new(&Env::system(tokio::runtime::Handle::current()).unwrap(), &settings);
+    let connect = |id| accounts.of(Principal { id, writes: true }).connection();
+    let open = [connect(1).unwrap(), connect(1).unwrap()];
+    assert_eq!(connect(1).unwrap_err().kind(), ErrorKind::Overloaded);
+    connect(2).unwrap();
+    drop(open);
+    connect(1).unwrap();
+}

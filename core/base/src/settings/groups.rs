@@ -63,7 +63,8 @@ define_settings! {
         frame_bytes: u32 = 16 << 20, 1 << 20..=16 << 20;
         /// Maximum number of connections that a node accepts. Each needs a file descriptor and some memory.
         connections: u32 = 4_096, 1..=1 << 20;
-        /// Maximum number of connections from one address, so that one client cannot use up all of them.
+        /// Maximum number of connections from one address, token or certificate, so that one client cannot
+        /// use up all of them.
         connections_per_address: u32 = 2_048, 1..=1 << 20;
         /// Maximum size of the data that this node stores for unavailable owners. Beyond it, the node rejects
         /// new sloppy writes. Enough for hours of writes to a node that is down.

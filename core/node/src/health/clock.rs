@@ -18,8 +18,8 @@ use ringkeep_base::trusted::{TOLERANCE_MS, TrustedClock};
 use ringkeep_base::{Error, ErrorKind, Result};
 use ringkeep_membership::Clocks;
 
-/// Two years. Members do not adopt a logical time that is further ahead, so that it cannot reach its limit.
-const AHEAD_MS_MAX: u64 = 2 * 366 * 86_400_000;
+/// Ninety years. Members do not adopt a logical time that is further ahead, so that it cannot reach its limit.
+const AHEAD_MS_MAX: u64 = 90 * 366 * 86_400_000;
 
 /// This node's clock, and what it knows of its peers' clocks.
 #[derive(Debug)]
@@ -122,9 +122,9 @@ impl NodeClock {
         let (system, uptime_ms) = (self.trusted.system(), self.env.uptime_ms());
         let expected_ms = state.suspicion_ms.unwrap_or_else(|| self.env.unix_ms());
         let median_ms = state.peers.median_ms(system.unix_ms(), expected_ms, uptime_ms);
-        self.trusted.follow(Time::from_unix_ms(median_ms));
         let agrees = |(_, ms): &(NodeNumber, u64)| ms.abs_diff(median_ms) <= self.skew_ms_max;
         let peers = state.peers.at(uptime_ms).count();
+        self.trusted.follow(Some(Time::from_unix_ms(median_ms)).filter(|_| peers > 0));
         let is_wrong = system.unix_ms().abs_diff(median_ms) > self.skew_ms_max;
         if peers > 1 || !is_wrong && state.peers.at(uptime_ms).any(|peer| agrees(&peer)) {
             state.suspicion_ms = None;
@@ -190,7 +190,7 @@ impl NodeClock {
             return Some(format!("the clock of this machine is {seconds} s {how} the cluster's. Check NTP"));
         }
         self.check().err().map(|_| {
-            "this node once ran with a clock that was years ahead, so it coordinates no writes. Replace the node"
+            "this node once ran with a clock that was a century ahead, so it coordinates no writes. Replace the node"
                 .to_owned()
         })
     }

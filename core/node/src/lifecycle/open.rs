@@ -99,7 +99,7 @@ struct Loaded {
 async fn load(settings: &Settings, env: &Env, engine: &Arc<dyn Engine>) -> Result<Loaded> {
     let issued = Lease::load(engine.as_ref())?;
     let trusted = TrustedClock::new(env);
-    // Without a port there are no peers to compare the clock with.
+    // Without a port there are never peers to compare the clock with.
     let has_peers = settings.listen.is_some();
     let env = if has_peers { env.with_wall(Arc::clone(&trusted) as _) } else { env.clone() };
     let hlc = Arc::new(Hlc::above(issued));

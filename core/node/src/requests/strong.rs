@@ -60,7 +60,8 @@ impl NodeCore {
             })
         };
         let now = self.clock.trusted(replica.now());
-        self.router.transact(request, Some(&LocalReplica { number, now, answer: &answer })).await
+        // Boxed, so that the future of a local operation stays small.
+        Box::pin(self.router.transact(request, Some(&LocalReplica { number, now, answer: &answer }))).await
     }
 
     /// The shard of a transaction, if only this node owns it. `None` for writes that wait for the disk: they

@@ -179,7 +179,7 @@ impl Lock {
         }
         match holder.status() {
             Status::Lost(reason) => Err(lost(reason)),
-            _ => sent.map(drop),
+            _ => sent.map(drop).map_err(|error| error.maybe_applied_if(true)),
         }
         .map_err(|error| error.during("release"))
     }
@@ -345,8 +345,11 @@ impl Holder {
         };
         let Detail::ConditionFailed { found, .. } = error.detail() else {
             let name = error.request().map(str::to_owned);
+            // Another owner takes over from one with a bad disk or clock.
+            let passing =
+                [ErrorKind::Io, ErrorKind::StorageFull, ErrorKind::Corruption, ErrorKind::ClockSkew];
             return Reply::Failed {
-                retryable: error.retryable(),
+                retryable: error.retryable() || passing.contains(&error.kind()),
                 maybe_applied: error.maybe_applied(),
                 name,
             };

@@ -22,8 +22,9 @@ pub use values::{COUNTS_ONCE, EXPIRES_ON_TIME, SNAPSHOT, WORKS_AGAIN};
 
 const BUCKET: &str = "application";
 const DURATION_MS: u64 = 12_000;
-/// Clients in processes of their own. The answers to the first one get lost again and again.
-const CLIENTS: u32 = 3;
+/// Clients in processes of their own. The answers to the first one get lost again and again. With small numbers,
+/// a client could draw the same random id as a node.
+const CLIENTS: std::ops::Range<u32> = 100..103;
 
 /// The result of a run.
 #[derive(Debug)]
@@ -70,7 +71,7 @@ async fn start(world: &World) -> Result<Vec<ClientHost>> {
     world.cluster.start_all().await?;
     let settings = BucketSettings { kind: Kind::Strong, ..BucketSettings::named(BUCKET, Replicas::Count(3)) };
     world.cluster.node(0).create_bucket(settings).await?;
-    join_all((0..CLIENTS).map(|client| world.cluster.outside(client))).await.into_iter().collect()
+    join_all(CLIENTS.map(|client| world.cluster.outside(client))).await.into_iter().collect()
 }
 
 impl Run<'_> {
@@ -148,9 +149,9 @@ impl Run<'_> {
         while self.is_on() {
             let most_ms = if self.below(3) == 0 { 500 } else { 60 };
             self.sleep_ms(self.below(most_ms)).await;
-            cluster.numbers().for_each(|node| cluster.network().cut(&host(node), "c0"));
+            cluster.numbers().for_each(|node| cluster.network().cut(&host(node), "c100"));
             self.sleep_ms(self.below(300)).await;
-            cluster.numbers().for_each(|node| cluster.network().heal(&host(node), "c0"));
+            cluster.numbers().for_each(|node| cluster.network().heal(&host(node), "c100"));
         }
     }
 

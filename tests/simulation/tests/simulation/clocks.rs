@@ -144,14 +144,14 @@ fn a_lock_runs_down_while_its_only_owner_is_restarted_again_and_again() {
     });
 }
 
-/// In the second round, the nodes start from the times that they reserved with their wrong clocks.
+/// In every second round, the nodes start from the times that they reserved with their wrong clocks.
 #[test]
 fn a_rolling_reboot_with_wrong_clocks_does_no_harm() {
     play(3, async |world, strong, eventual| {
         for bucket in [&strong, &eventual] {
             bucket.put("session", "v").ttl(seconds(600)).await.unwrap();
         }
-        for ahead_ms in [HOUR_MS, 0] {
+        for ahead_ms in [HOUR_MS, 0, 14 * 8_760 * HOUR_MS, 0] {
             for node in world.cluster.numbers() {
                 world.cluster.apply(&Fault::Skew { node, ahead_ms });
                 restart(world, node).await;
@@ -178,7 +178,6 @@ fn the_first_write_after_a_clock_is_set_back_succeeds() {
             bucket.put("k", "ahead").await.unwrap();
             bucket.get("k").await.unwrap();
             world.cluster.apply(&Fault::Skew { node: 0, ahead_ms: 0 });
-            world.env.sleep(seconds(1)).await;
             bucket.put("k", "right").ttl(seconds(2)).await.unwrap();
             assert_eq!(bucket.get("k").await.unwrap().as_deref(), Some(&b"right"[..]));
             world.env.sleep(seconds(3)).await;
