@@ -237,6 +237,8 @@ struct View {
     merged: u64,
     /// Pending hints of the running nodes, and partitions that they still compare.
     hints_pending: u64,
+    /// Whether the status of each running node is `healthy`.
+    healthy: bool,
 }
 
 impl View {
@@ -251,19 +253,27 @@ impl View {
             orders: customers.orders.take(),
             carts: customers.carts.take(),
         };
+        let (mut hints_pending, mut healthy) = (0, true);
+        for node in nodes.iter().flatten() {
+            let status = node.status().await.ok();
+            let members = status.iter().flat_map(|status| &status.members);
+            hints_pending += members.map(|member| member.hints_pending).sum::<u64>();
+            healthy &= status.is_some_and(|status| status.health == "healthy");
+        }
         Self {
             nodes: nodes.iter().zip(&seen.customers).enumerate().map(view).collect(),
             given_twice: seen.twice.load(Ordering::Relaxed),
             conflicts: conflicts(&nodes).await,
             merged: seen.merged.load(Ordering::Relaxed),
-            hints_pending: nodes.iter().flatten().map(|node| node.unsettled() as u64).sum(),
+            hints_pending,
+            healthy,
         }
     }
 
     /// Explains the current state to the user.
     fn remark(&self) -> &'static str {
         let count = |state: &str| self.nodes.iter().filter(|node| node.state == state).count();
-        match (count(KILLED), count(CUT), self.hints_pending) {
+        match (count(KILLED), count(CUT), self.healthy && self.hints_pending == 0) {
             (2.., _, _) => {
                 "One of three is not a majority: it refuses orders, but changes carts. Press h to restore \
                 the others."
@@ -274,7 +284,7 @@ impl View {
             (1, ..) => {
                 "Two of three are a majority: orders go on once they have a new leader. Carts never stop."
             }
-            (_, _, 1..) => {
+            (_, _, false) => {
                 "Together again: the nodes exchange what they missed, and merge the carts that differ."
             }
             _ => "All three have everything. Kill one or cut one off, and compare the two kinds of buckets.",
