@@ -110,9 +110,14 @@ spec:
           ports:
             - name: ringkeep
               containerPort: 7400
+          # A rolling update and the disruption budget stop the next pod only when this says that they may. Clients
+          # are not affected, because the service also lists pods that are not ready.
           readinessProbe:
-            tcpSocket:
-              port: ringkeep
+            exec:
+              command: [ringkeep, wait, --timeout, 2s]
+            periodSeconds: 5
+            timeoutSeconds: 10
+            failureThreshold: 1
           lifecycle:
             preStop:
               exec:

@@ -74,11 +74,11 @@ pub enum Bug {
     DoubtedReplicasVote,
     /// An acknowledgement from before a read's arrival confirms the leader for this read.
     OldConfirmations,
-    /// A replica uses a full copy of which it has only the first page.
+    /// A replica counts as up to date after the first page of a catch-up.
     AdoptsPartOfACopy,
-    /// A replica uses a full copy although it has voted for another leader since.
-    AdoptsOldCopies,
-    /// A replica uses a full copy although the disk has lost a part of it since.
+    /// A replica that is partly updated becomes the leader.
+    PartialReplicasLead,
+    /// A catch-up continues although the disk has lost a part of its earlier pages.
     CopyOutlivesDamage,
     /// A restarted leader continues in its old term, although it may have lost batches.
     TermOutlivesRestart,
@@ -140,7 +140,7 @@ impl Bug {
         Self::DoubtedReplicasVote,
         Self::OldConfirmations,
         Self::AdoptsPartOfACopy,
-        Self::AdoptsOldCopies,
+        Self::PartialReplicasLead,
         Self::CopyOutlivesDamage,
         Self::TermOutlivesRestart,
         Self::MovesEarly,

@@ -33,7 +33,7 @@ pub struct Quarantine {
 }
 
 /// Handles lost ranges of engine keys that do not belong to an eventual bucket's copies. Returns
-/// the ranges that no other node has.
+/// the ranges that no other node has. Is called again, without ranges, once the engine goes on without them.
 type Handle = dyn Fn(&[Bounds]) -> Result<Vec<Bounds>> + Send + Sync;
 
 /// The handler for lost data of strong buckets, which this crate does not know.
@@ -87,6 +87,7 @@ impl Quarantine {
         let barrier = replica.engine().apply(Batch::new())?;
         replica.engine().synced(barrier).await?;
         replica.engine().accept_damage(self.older(&doubted, alone)?).await?;
+        (self.strong_damage.0)(&[])?;
         // Writes confirmed until now may rest on data that is lost.
         replica.copies().note_loss();
         for partition in doubted {

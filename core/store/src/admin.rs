@@ -27,7 +27,8 @@ pub struct MemberInfo {
 /// State of the cluster as one node sees it.
 #[derive(Clone, PartialEq, Debug, Serialize)]
 pub struct Status {
-    /// `healthy` if all members are up, `degraded` if all quorums are available, else `unavailable`.
+    /// `healthy` if all members are up and have their data, so that one may stop. Otherwise `degraded` if all quorums
+    /// are available, else `unavailable`.
     pub health: String,
     /// Whether every partition has enough owners for the r and w of every bucket.
     pub available: bool,
@@ -54,4 +55,6 @@ pub struct MemberStatus {
     pub done: Distribution,
     /// Number of failed operations.
     pub failed: u64,
+    /// Repairs, catch-ups and hints that the member has not finished.
+    pub unsettled: u32,
 }

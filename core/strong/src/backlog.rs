@@ -17,8 +17,8 @@ use ringkeep_wire::strong::{BatchInfo, Position};
 pub(crate) const STORED: usize = 128;
 /// The most batches that a leader keeps in memory for followers that lack them.
 pub(crate) const KEPT: usize = 1_024;
-/// Batches that are kept in memory while another replica is being copied.
-pub(crate) const KEPT_COPYING: usize = 1 << 16;
+/// The same between two pages of a catch-up.
+pub(crate) const KEPT_CATCHING_UP: usize = 1 << 16;
 /// Counts for each record and batch in addition to its bytes. It limits their number as well.
 pub(crate) const RECORD_BYTES: usize = 128;
 
@@ -35,9 +35,9 @@ pub(crate) struct Backlog {
 
 impl Backlog {
     /// Creates an empty backlog that continues after `base`. Number 0 is reserved for the very
-    /// first batch of a shard, so a loaded backlog that contains it is complete.
+    /// first batch of a shard, so a loaded backlog that contains it is complete. Number 1 marks the base.
     pub(crate) fn after(base: Position) -> Self {
-        Self { base, next: u64::from(base != Position::default()), ..Self::default() }
+        Self { base, next: if base == Position::default() { 0 } else { 2 }, ..Self::default() }
     }
 
     /// Builds the backlog from the entries found on disk, which may be in any order.
@@ -106,7 +106,7 @@ impl Backlog {
         (before.map_or(self.base, BatchInfo::position) == position).then_some(later)
     }
 
-    /// The last position of each term, the latest first.
+    /// The last position of each term, latest first.
     pub(crate) fn ends(&self) -> Vec<Position> {
         let mut ends: Vec<Position> = Vec::new();
         let known = self.batches.iter().rev().map(BatchInfo::position);
@@ -116,19 +116,6 @@ impl Backlog {
             }
         }
         ends
-    }
-
-    /// The latest position that this replica shares with another one, given the last position of
-    /// each of the other's terms. Replicas that share a batch share all batches before it.
-    pub(crate) fn common(&self, ends: &[Position]) -> Option<Position> {
-        let own = self.ends();
-        let shared = ends.iter().find_map(|end| {
-            let same = own.iter().find(|own| own.term == end.term)?;
-            Some(if same.version < end.version { *same } else { *end })
-        });
-        shared
-            .or_else(|| (self.base == Position::default()).then_some(self.base))
-            .filter(|position| self.since(*position).is_some())
     }
 
     /// The number of the next batch.
@@ -142,16 +129,29 @@ impl Backlog {
         self.next += 1;
     }
 
-    /// Drops old batches, but not the last `STORED`, and at a leader not those that a follower still lacks:
-    /// `kept` is the position of the follower that is furthest behind, and the most batches to keep for it.
-    pub(crate) fn trim(&mut self, kept: Option<(Position, usize)>) {
+    /// Drops old batches, but not the last `STORED`. `is_needed` gets the backlog and the position of its oldest
+    /// batch.
+    pub(crate) fn trim(&mut self, is_needed: impl Fn(&Self, Position) -> bool) {
         while self.batches.len() > STORED
             && let Some(oldest) = self.batches.front().map(BatchInfo::position)
-            && kept.is_none_or(|(known, most)| oldest <= known || self.batches.len() > most)
+            && !is_needed(self, oldest)
         {
             self.batches.pop_front();
             self.base = oldest;
         }
+        if self.batches.len() <= STORED && self.batches.capacity() >= KEPT {
+            self.batches.shrink_to(2 * STORED);
+        }
+    }
+
+    /// The number of batches.
+    pub(crate) fn len(&self) -> usize {
+        self.batches.len()
+    }
+
+    /// The batch that has this many later ones.
+    pub(crate) fn back(&self, later: usize) -> Option<&BatchInfo> {
+        self.batches.get(self.batches.len().checked_sub(later + 1)?)
     }
 
     /// Removes the batches after a position that `since` knows, and returns them.
@@ -207,30 +207,16 @@ mod tests {
     }
 
     #[test]
-    fn replicas_find_the_last_position_that_they_share() {
-        let leader = backlog(&[(1, 1), (1, 2), (3, 5), (3, 6)]);
-        let common = |batches: &[(u32, u64)]| leader.common(&backlog(batches).ends());
-        assert_eq!(common(&[(1, 1), (1, 2), (3, 5)]), Some(position(3, 5)));
-        assert_eq!(
-            common(&[(1, 1), (1, 2), (1, 3), (2, 4)]),
-            Some(position(1, 2)),
-            "3 and 4 were never committed"
-        );
-        assert_eq!(common(&[(1, 1)]), Some(position(1, 1)));
-        assert_eq!(common(&[]), Some(Position::default()), "the leader knows all batches");
-        assert_eq!(leader.since(position(1, 2)).unwrap().count(), 2);
-        assert!(leader.since(position(2, 2)).is_none() && leader.since(position(1, 4)).is_none());
-        let mut late = leader.clone();
+    fn a_backlog_knows_the_positions_of_its_last_batches() {
+        let mut late = backlog(&[(1, 1), (1, 2), (3, 5), (3, 6)]);
+        assert_eq!(late.ends(), [position(3, 6), position(1, 2)]);
+        assert_eq!(late.since(position(1, 2)).unwrap().count(), 2);
+        assert!(late.since(position(2, 2)).is_none() && late.since(position(1, 4)).is_none());
         (7..).take(STORED - 2).for_each(|version| late.push(info(3, version)));
-        late.trim(Some((position(1, 1), KEPT)));
-        assert_eq!(
-            late.common(&backlog(&[(1, 1)]).ends()),
-            Some(position(1, 1)),
-            "a follower lacks the rest"
-        );
-        late.trim(None);
-        assert_eq!(late.common(&backlog(&[(1, 1)]).ends()), None, "forgotten");
-        assert_eq!(late.common(&backlog(&[(1, 1), (1, 2), (3, 5)]).ends()), Some(position(3, 5)));
+        late.trim(|_, oldest| oldest > position(1, 1));
+        assert!(late.since(position(1, 1)).is_some(), "a follower lacks the rest");
+        late.trim(|_, _| false);
+        assert!(late.since(position(1, 1)).is_none(), "forgotten");
         assert_eq!(late.since(position(3, 5)).unwrap().count(), STORED - 1);
     }
 

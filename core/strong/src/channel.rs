@@ -17,8 +17,8 @@ pub(crate) enum Lane {
     Changes,
     /// The first updates of a leader. The follower syncs its promise to follow the term before it answers.
     Promises,
-    /// Full copies of shards, one page in each message.
-    Copies,
+    /// Catch-ups, one page in each message.
+    Pages,
 }
 
 /// A shard, and the term in which this node leads it. Entries of earlier terms are ignored.
@@ -36,7 +36,7 @@ impl Channel {
         self.insert(|shards| shards.push_back((shard, term)));
     }
 
-    /// Puts a shard first, so that its copy is completed before the next one begins.
+    /// Puts a shard first, so that its catch-up is completed before the next one begins.
     pub(crate) fn push_first(&self, shard: Arc<Shard>, term: Term) {
         self.insert(|shards| shards.push_front((shard, term)));
     }

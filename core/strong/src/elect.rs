@@ -17,10 +17,10 @@ use futures_util::stream::FuturesUnordered;
 use super::Strong;
 use super::backlog::Backlog;
 use super::execute::Changes;
-use super::keys::Notes;
+use super::keys::{self, Notes};
 use super::leading::Leading;
 use super::poll::{Electorate, Poll};
-use super::shard::{Answer, Shard, has_space};
+use super::shard::{Answer, Shard, State, has_space};
 use ringkeep_base::env::Deadline;
 use ringkeep_base::error::{Error, ErrorKind, Result};
 use ringkeep_base::ids::{Epoch, NodeNumber, Time};
@@ -41,6 +41,9 @@ const ELECTIONS: usize = 4;
 /// collide again.
 const PAUSE: Duration = Duration::from_millis(20);
 
+/// The most keys and bytes of a shard whose new owners count at once.
+const SMALL_SHARD: (usize, usize) = (256, 64 << 10);
+
 /// A leader that was found, and the time of the search.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct FoundLeader {
@@ -52,8 +55,8 @@ pub(crate) struct FoundLeader {
 pub(crate) struct Survey {
     /// No batch was ever committed. A majority of the owners also knows the current topology then.
     pub(crate) is_unused: bool,
-    /// An owner leads the shard in a term of the current owners.
-    pub(crate) has_leader: bool,
+    /// An owner leads the shard, and commits with a majority of both sets of owners.
+    pub(crate) is_joint: bool,
 }
 
 impl Strong {
@@ -78,7 +81,7 @@ impl Strong {
             let bucket = topology.buckets.get(&shard.id.bucket).ok_or_else(|| gone(shard.id.bucket))?;
             let electorate = Electorate::of(shard.id, &topology, bucket);
             let (epoch, owners) = (electorate.epoch, &electorate.owners);
-            if shard.state.lock().leading.as_ref().is_some_and(|leading| leading.term.epoch == epoch) {
+            if shard.state.lock().leading.as_ref().is_some_and(|leading| self.stays(leading, epoch)) {
                 return Ok(None);
             }
             if !owners.contains(&self.deps.number) {
@@ -99,7 +102,9 @@ impl Strong {
                 self.deps.source.refresh(newer, deadline).await?;
                 continue;
             }
-            let leader = poll.choose(self.deps.number)?;
+            // A leader that promotes its learners stays the leader.
+            let leads = poll.votes.get(&self.deps.number).is_some_and(|own| own.leads);
+            let leader = if leads { self.deps.number } else { poll.choose(self.deps.number)? };
             if leader != self.deps.number {
                 *turn = Some(FoundLeader { leader, at: self.deps.env.now() });
                 return Ok(Some(leader));
@@ -114,9 +119,14 @@ impl Strong {
         Err(Error::new(ErrorKind::QuorumUnavailable, "the owners of the key could not agree on a leader"))
     }
 
+    /// Whether a leader needs no new term: it is one of the current owners, and has no learners to promote.
+    pub(crate) fn stays(&self, leading: &Leading, epoch: Epoch) -> bool {
+        leading.term.epoch == epoch && !leading.may_promote(|node| self.deps.peers.is_healthy(node))
+    }
+
     /// Sends a ballot to the other owners: a trial that only reads their state, or a request for
     /// votes if `term` is set. Waits for all healthy owners, for at most `PATIENCE`.
-    async fn poll(
+    pub(crate) async fn poll(
         &self,
         shard: &Shard,
         topology: &Topology,
@@ -133,7 +143,7 @@ impl Strong {
         let mut poll = Poll { electorate: electorate.clone(), votes, failures };
         if owners.contains(&self.deps.number) {
             let mut own = shard.vote(&Ballot { trial: true, ..ballot }, epoch, self.engine())?.value;
-            own.can_lead &= !self.has_wrong_clock();
+            own.can_lead &= self.can_lead();
             poll.votes.insert(self.deps.number, own);
         }
         let others = owners.iter().filter(|node| **node != self.deps.number);
@@ -182,7 +192,8 @@ impl Strong {
             vote.position == Position::default() && vote.granted && vote.replica_state == ReplicaState::Whole
         };
         let is_unused = poll.votes.values().filter(unused).count() >= electorate.needed;
-        Ok(Survey { is_unused, has_leader: poll.votes.values().any(|vote| vote.leads) })
+        let is_joint = poll.votes.values().any(|vote| vote.leads && vote.promised.round >= Term::JOINT_ROUND);
+        Ok(Survey { is_unused, is_joint })
     }
 
     /// Requests votes in a new term and becomes the leader if a majority grants them.
@@ -196,11 +207,18 @@ impl Strong {
         let same =
             poll.votes.values().map(|vote| vote.promised).filter(|term| term.epoch == poll.electorate.epoch);
         let round = same.map(|term| term.round).max().unwrap_or(0).saturating_add(1);
-        let term = Term { epoch: poll.electorate.epoch, round, leader: self.deps.number };
+        let mut term = Term { epoch: poll.electorate.epoch, round, leader: self.deps.number };
         let promised = {
             let mut state = shard.writable()?;
+            if poll.electorate.is_moving && !self.needs_learners(shard.id, &state, &poll.electorate)? {
+                term.round = round.max(Term::JOINT_ROUND);
+            }
             let alone = poll.electorate.owners.len() == 1;
-            if state.notes.promised >= term || state.notes.replica_state == ReplicaState::Incomplete && !alone
+            if state.notes.promised >= term
+                || state.notes.replica_state == ReplicaState::Incomplete && !alone
+                || state.is_partial()
+                    && !poll.votes.get(&self.deps.number).is_some_and(|own| own.is_partial)
+                    && !planted::is(Bug::PartialReplicasLead)
             {
                 return Ok(false);
             }
@@ -223,6 +241,21 @@ impl Strong {
             }
         }
         self.begin(shard, &poll.electorate, term, deadline).await
+    }
+
+    /// Whether the new owners of a shard should be learners in the next term. Not if they have caught up, or
+    /// if one page brings them up to date. And only after a commit: the members may have agreed that an unused
+    /// shard needs no leader to pass to its next owners.
+    fn needs_learners(&self, id: ShardId, state: &State, electorate: &Electorate) -> Result<bool> {
+        let leading = state.leading.as_ref();
+        if leading.is_some_and(|leading| leading.term.epoch == electorate.epoch) {
+            return Ok(false);
+        }
+        let is_only_owner = electorate.owners.len() == 1 && !electorate.has_lost;
+        let is_used =
+            is_only_owner || state.committed.max(leading.map_or(Time(0), Leading::committed)) > Time(0);
+        let bounds = keys::records(id, state.notes.generation);
+        Ok(is_used && self.engine().scan(&bounds.from, &bounds.to, SMALL_SHARD.0, SMALL_SHARD.1)?.more)
     }
 
     /// Starts to lead by writing an empty batch. Once that is committed, so are all inherited
@@ -262,16 +295,15 @@ impl Strong {
         if state.notes.promised != term || damaged {
             return Ok(Begun::Deposed);
         }
-        if state.notes.replica_state == ReplicaState::Incomplete {
-            // The damage may have left gaps in the log. Start a new log, from which every other
-            // replica is copied.
-            let mut batch = Batch::new();
-            for number in 0..super::backlog::STORED as u64 {
-                batch.delete(super::keys::batch(shard.id, state.notes.generation, number));
-            }
-            self.engine().apply(batch)?;
+        if state.notes.replica_state == ReplicaState::Incomplete || state.is_partial() {
+            // The records belong to no position. Start a new log, so that all other replicas compare theirs.
             let version = self.deps.hlc.read(self.deps.env.reading()).max(state.backlog.position().version);
-            state.replace_log(Backlog::after(Position { term, version }));
+            state.replace_log(
+                shard.id,
+                Backlog::after(Position { term, version }),
+                Batch::new(),
+                self.engine(),
+            )?;
         }
         let before = state.backlog.position();
         let first = match self.next_version(before.version) {
@@ -282,7 +314,7 @@ impl Strong {
         if state.notes.replica_state != ReplicaState::Whole {
             let notes = Notes { replica_state: ReplicaState::Whole, ..state.notes };
             let mut batch = Batch::new();
-            batch.put(super::keys::notes(shard.id), notes.encode());
+            batch.put(keys::notes(shard.id), notes.encode());
             self.engine().apply(batch)?;
             state.notes = notes;
         }
@@ -291,7 +323,7 @@ impl Strong {
         sets.retain(|set| !set.is_empty());
         let mut leading = Leading::new(term, first, before, sets, self.deps.env.uptime_ms());
         leading.full = !has_space(self.engine());
-        state.leading = Some(leading);
+        (state.leading, state.is_current) = (Some(leading), true);
         let due_ms = state.next_expiry_ms();
         self.plan_sweep(shard.id, due_ms, due_ms);
         let written = self.write(shard.id, state, first, Changes::default(), None);
@@ -301,30 +333,6 @@ impl Strong {
             self.notify(shard, leading);
         }
         Ok(Begun::Leads(lsn, position))
-    }
-
-    /// Steps down where another owner should lead by now, because most disks have space again, or because this
-    /// node's disk hangs or its clock is wrong. This asks the owners without an election, which would need the disk itself.
-    pub(crate) async fn replace_impaired_leaders(self: &Arc<Self>, topology: &Topology) {
-        let is_unfit = self.deps.lease.runs_out() || self.has_wrong_clock();
-        let is_impaired = |shard: &Arc<Shard>| {
-            let mut state = shard.state.lock();
-            state.leading.as_mut().is_some_and(|one| one.full || is_unfit && !one.followers().is_empty())
-        };
-        let mut shards: Vec<_> =
-            self.shards.read().values().filter(|shard| is_impaired(shard)).cloned().collect();
-        shards.sort_unstable_by_key(|shard| shard.id);
-        for shard in shards {
-            let Some(bucket) = topology.buckets.get(&shard.id.bucket) else { continue };
-            let electorate = Electorate::of(shard.id, topology, bucket);
-            let deadline = self.deps.env.deadline(self.limits.peer_timeout);
-            let me = self.deps.number;
-            if let Ok(poll) = self.poll(&shard, topology, &electorate, None, deadline).await
-                && poll.choose(me).is_ok_and(|leader| leader != me)
-            {
-                shard.state.lock().leading = None;
-            }
-        }
     }
 
     /// Answers the ballot of a candidate.
@@ -344,7 +352,7 @@ impl Strong {
             self.engine().synced(synced).await?;
         }
         let reaches_majority = self.reaches_majority(ballot.shard, &topology);
-        Ok(Vote { reaches_majority, can_lead: !self.has_wrong_clock(), ..value })
+        Ok(Vote { reaches_majority, can_lead: self.can_lead(), ..value })
     }
 
     /// Whether a majority of a shard's owners answers the requests of this node.
@@ -366,9 +374,11 @@ impl Strong {
             shard.state.lock().leading.as_ref().is_some_and(|leading| leading.is_stuck(now, longest))
         };
         if shards.any(|shard| is_stuck(shard) && !self.reaches_majority(shard.id, &topology)) {
-            let mut loaded: Vec<_> = self.shards.read().values().cloned().collect();
-            loaded.sort_unstable_by_key(|shard| shard.id);
-            for shard in loaded.iter().filter(|shard| !self.reaches_majority(shard.id, &topology)) {
+            for shard in self
+                .loaded(|state| state.leading.is_some())
+                .iter()
+                .filter(|shard| !self.reaches_majority(shard.id, &topology))
+            {
                 shard.state.lock().leading = None;
             }
         }

@@ -2,17 +2,18 @@
 //! updates share one write to the engine, because each write costs a system call.
 
 use std::sync::Arc;
+use std::sync::atomic::Ordering;
 
 use parking_lot::MutexGuard;
 
 use super::Strong;
 use super::shard::{Shard, State};
-use ringkeep_base::error::{Error, Result};
+use ringkeep_base::error::{Error, ErrorKind, Result};
 use ringkeep_client::current;
 use ringkeep_ring::Topology;
 use ringkeep_storage::Engine;
 use ringkeep_storage::engine::{Batch, Lsn};
-use ringkeep_wire::strong::{Scope, Term, Update, Updated};
+use ringkeep_wire::strong::{Update, Updated};
 
 /// The answers to the updates so far.
 #[derive(Default)]
@@ -22,8 +23,6 @@ struct Applied {
     stored: Option<Lsn>,
     /// Always wait until this batch is on disk.
     synced: Option<Lsn>,
-    /// Full copies that are complete, with the indexes of their answers.
-    copies: Vec<(usize, Arc<Shard>, Term)>,
 }
 
 /// Updates that share the next write. Their shards stay locked until then.
@@ -39,10 +38,12 @@ impl<'a> Group<'a> {
     /// Adds an update if it only extends the log of its shard, or changes nothing.
     fn add(&mut self, shard: &'a Shard, update: &'a Update, applied: &mut Applied) -> bool {
         // Do not wait for a lock here: its owner may wait for a shard of this group.
-        let Some(state) = shard.state.try_lock() else { return false };
+        let Some(mut state) = shard.state.try_lock() else { return false };
+        state.hear(update);
         if !state.continues(update) {
             return false;
         }
+        state.is_current |= update.latest;
         applied.answers.push(Updated::Done);
         applied.synced = applied.synced.max(state.promise_lsn);
         if update.batches.is_empty() {
@@ -77,22 +78,14 @@ impl Strong {
     /// Errors from the storage engine if the first update fails.
     pub async fn update(&self, updates: &[Update]) -> Result<Vec<Updated>> {
         let (engine, began) = (self.engine(), self.deps.env.now());
-        let Applied { mut answers, mut stored, synced, copies } = self.apply(updates)?;
-        if updates.iter().any(|update| matches!(update.scope, Scope::Copy { .. })) {
+        let Applied { answers, stored, synced } = self.apply(updates)?;
+        if updates.iter().any(|update| update.page.as_ref().is_some_and(|page| !page.urgent)) {
             self.deps.throttle.rest(began).await;
         } else {
             self.deps.throttle.note_request();
         }
         if let Some(synced) = synced {
             engine.synced(synced).await?;
-        }
-        for (index, shard, term) in copies {
-            // The copy is on disk now, so the notes may switch to it.
-            let adopted = shard.adopt(term, engine)?;
-            stored = stored.max(adopted.stored);
-            if let Some(answer) = answers.get_mut(index) {
-                *answer = adopted.value;
-            }
         }
         if let Some(waiting) = stored.and_then(|stored| engine.acknowledged(stored)) {
             waiting.await?;
@@ -131,10 +124,16 @@ impl Strong {
             return Ok(());
         }
         group.write(applied, self.engine())?;
+        if update.page.is_some() && self.is_salvaging.load(Ordering::Acquire) {
+            return Err(Error::new(
+                ErrorKind::QuorumUnavailable,
+                "the disk is damaged, and not repaired yet",
+            ));
+        }
         let epoch = || Ok(self.owners_changed(update.shard, &*current(self.deps.source.as_ref())?));
         let answer = shard.update(update, epoch, self.engine())?;
-        if answer.value == Updated::Done && matches!(update.scope, Scope::Copy { to: None, .. }) {
-            applied.copies.push((applied.answers.len(), Arc::clone(shard), update.term));
+        if matches!(answer.value, Updated::CatchingUp(_)) && self.has_vote(update.shard, topology) {
+            self.incomplete.lock().insert(update.shard);
         }
         applied.stored = applied.stored.max(answer.stored);
         applied.synced = applied.synced.max(answer.synced);
@@ -148,7 +147,7 @@ impl Strong {
 mod tests {
     use bytes::Bytes;
     use ringkeep_base::ids::{NodeNumber, Time};
-    use ringkeep_wire::strong::{BatchInfo, Position, ShardId};
+    use ringkeep_wire::strong::{BatchInfo, Position, ShardId, Term};
 
     use super::super::tests::{alone, shard};
     use super::*;
@@ -169,7 +168,8 @@ mod tests {
             version: Time(version),
             latest: true,
             committed: Time(0),
-            scope: Scope::Whole,
+            replicated: Time(0),
+            page: None,
             batches: vec![BatchInfo::new(at(version), [key.clone()].iter(), None)],
             records: vec![(key, Some(Bytes::from_static(b"record")))],
         }

@@ -1,8 +1,6 @@
-//! The engine keys of a shard. Its records and its backlog form one key range per generation. To
-//! replace a damaged or outdated replica, a new copy is written as a new generation beside the
-//! current one. The notes are stored with the node's metadata.
-//!
-//! No generation is used twice, because an engine refuses writes to a range that was dropped.
+//! The engine keys of a shard. All data of a replica is in one key range, and its notes are stored with the node's
+//! metadata. A replica that is deleted and created again gets another range, its generation, because an engine
+//! refuses writes to a range that was dropped.
 
 use bytes::{Buf, BufMut, Bytes, BytesMut};
 
@@ -16,6 +14,9 @@ use ringkeep_wire::strong::{BatchInfo, ReplicaState, ShardId, Term};
 const BACKLOG: u8 = 0;
 const RECORDS: u8 = 1;
 const COMMITTED: u8 = 2;
+const SECTIONS: u8 = 4;
+const CHANGED_SPAN: u8 = 5;
+const CHANGED: u8 = 6;
 /// Bytes before the generation: space, partition and bucket.
 const SHARD_BYTES: usize = 1 + 2 + 4;
 /// Bytes before the user's key: those of the shard, the generation and the part.
@@ -97,6 +98,21 @@ pub(crate) fn committed(shard: ShardId, generation: u64) -> Bytes {
     Bytes::copy_from_slice(&prefix(shard, generation, COMMITTED))
 }
 
+/// The engine key of the sections of a replica that catches up.
+pub(crate) fn sections(shard: ShardId, generation: u64) -> Bytes {
+    Bytes::copy_from_slice(&prefix(shard, generation, SECTIONS))
+}
+
+/// The engine key of the part of the log that the list of changed keys covers.
+pub(crate) fn changed_span(shard: ShardId, generation: u64) -> Bytes {
+    Bytes::copy_from_slice(&prefix(shard, generation, CHANGED_SPAN))
+}
+
+/// The engine key of an entry in the list of changed keys.
+pub(crate) fn changed(shard: ShardId, generation: u64, user: &[u8]) -> Bytes {
+    [&prefix(shard, generation, CHANGED), user].concat().into()
+}
+
 /// The key range of one generation.
 pub(crate) fn generation(shard: ShardId, generation: u64) -> Bounds {
     let whole = prefix(shard, generation, BACKLOG);
@@ -125,25 +141,15 @@ pub(crate) fn first_generation(id: ShardId, engine: &dyn Engine) -> Result<Optio
     Ok(generation.map(|bytes| u64::from_be_bytes(*bytes)))
 }
 
-/// Deletes all generations of a shard before `end`, except `kept`.
+/// Deletes all generations of a shard before `end`.
 ///
 /// # Errors
 /// Errors from the storage engine.
-pub(crate) fn drop_generations(id: ShardId, kept: Option<u64>, end: u64, engine: &dyn Engine) -> Result<()> {
-    let end = generation(id, end).from;
-    let kept = kept.map(|kept| generation(id, kept)).filter(|kept| kept.from < end);
-    let (first, then) = match kept {
-        Some(kept) => (kept.from, kept.to),
-        None => (end.clone(), end.clone()),
-    };
-    for (from, to) in [(shard(id).from, first), (then, end)] {
-        // Each dropped range costs a little until its space has been reclaimed.
-        let is_empty = || engine.scan(&from, &to, 1, 1).is_ok_and(|page| page.items.is_empty());
-        if from < to && !is_empty() {
-            engine.drop_range(&from, &to)?;
-        }
-    }
-    Ok(())
+pub(crate) fn drop_generations(id: ShardId, end: u64, engine: &dyn Engine) -> Result<()> {
+    let (from, to) = (shard(id).from, generation(id, end).from);
+    // Each dropped range costs a little until its space has been reclaimed.
+    let is_empty = engine.scan(&from, &to, 1, 1).is_ok_and(|page| page.items.is_empty());
+    if is_empty { Ok(()) } else { engine.drop_range(&from, &to) }
 }
 
 const NOTES: &str = "strong/";

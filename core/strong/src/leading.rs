@@ -13,13 +13,13 @@ use bytes::Bytes;
 use smallvec::SmallVec;
 use tokio::sync::oneshot;
 
-use super::backlog;
+use super::backlog::{self, Backlog};
 use super::channel::Lane;
 use ringkeep_base::ids::{NodeNumber, Time};
 use ringkeep_base::planted::{self, Bug};
 use ringkeep_ring::majority;
 use ringkeep_ring::preference::Nodes;
-use ringkeep_wire::strong::{Position, Term};
+use ringkeep_wire::strong::{Position, Progress, Term};
 
 /// The leadership of one shard during one term.
 #[derive(Debug)]
@@ -37,9 +37,17 @@ pub(crate) struct Leading {
     pub(crate) announced: Time,
     /// Whether the shard waits for the next announcement of commits.
     pub(crate) is_unannounced: bool,
+    /// Set while the leader hands the shard over. Requests wait meanwhile.
+    pub(crate) is_paused: bool,
     /// A majority of each set must agree. There are two sets while the owners change (joint
     /// consensus).
     sets: SmallVec<[Nodes; 1]>,
+    /// The next owners, as long as they are learners: they receive all batches, but no majority of them is needed.
+    learners: Option<Nodes>,
+    /// The records of the batches that are not committed. With them, an update can end after any of these batches.
+    uncommitted: VecDeque<(Time, BatchRecords)>,
+    /// When a follower that commits depend on has last stored a page.
+    pub(crate) advanced: Option<tokio::time::Instant>,
     /// The version up to which the leader's own replica is durable.
     stored: Time,
     followers: SmallVec<[Follower; 2]>,
@@ -72,8 +80,23 @@ pub(crate) struct Follower {
     /// Keys that only the follower changed, in batches that were never committed. The leader must
     /// resend them.
     pub(crate) diverged: Vec<Bytes>,
-    /// While the follower receives a full copy: the first key that it still lacks.
-    pub(crate) copied: Option<Bytes>,
+    pub(crate) mode: Mode,
+    /// Whether a message has failed since the follower last reached a position.
+    pub(crate) is_failing: bool,
+}
+
+/// The records of one batch.
+pub(crate) type BatchRecords = SmallVec<[(Bytes, Option<Bytes>); 1]>;
+
+/// What the leader sends to a follower.
+#[derive(Debug)]
+pub(crate) enum Mode {
+    /// Updates that extend its log.
+    Following,
+    /// A question for its progress, because it needs a catch-up.
+    Asking,
+    /// The page that follows this progress.
+    CatchingUp(Box<Progress>),
 }
 
 #[derive(Debug)]
@@ -87,16 +110,30 @@ struct Waiting {
 impl Follower {
     /// The channel for the next update of this follower.
     pub(crate) fn lane(&self) -> Lane {
-        match self.copied {
-            Some(_) => Lane::Copies,
-            None if self.stored == Time(0) => Lane::Promises,
-            None => Lane::Changes,
+        match self.mode {
+            Mode::Following if self.stored == Time(0) => Lane::Promises,
+            Mode::Following => Lane::Changes,
+            _ => Lane::Pages,
         }
+    }
+
+    fn is_following(&self) -> bool {
+        matches!(self.mode, Mode::Following)
+    }
+
+    /// Whether the follower lacks more than the batches that are on their way to it.
+    pub(crate) fn is_behind(&self, position: Position) -> bool {
+        !self.is_following() || self.is_failing && self.stored < position.version
+    }
+
+    /// Whether the follower has confirmed this term, and keeps up.
+    fn is_in_sync(&self) -> bool {
+        self.is_following() && !self.is_failing && self.stored > Time(0)
     }
 
     /// Whether the follower lacks a batch, a ticket that a read waits for, or the announced commits.
     pub(crate) fn lacks(&self, position: Position, ticket: u64, announced: Time) -> bool {
-        self.copied.is_some()
+        !self.is_following()
             || !self.diverged.is_empty()
             || self.position != position
             || self.ticket < ticket
@@ -110,7 +147,7 @@ impl Leading {
         term: Term,
         first: Time,
         before: Position,
-        sets: SmallVec<[Nodes; 1]>,
+        mut sets: SmallVec<[Nodes; 1]>,
         elected_ms: u64,
     ) -> Self {
         let me = term.leader;
@@ -125,10 +162,13 @@ impl Leading {
                     ticket: 0,
                     busy: false,
                     diverged: Vec::new(),
-                    copied: None,
+                    mode: Mode::Following,
+                    is_failing: false,
                 });
             }
         }
+        let learners = if sets.len() > 1 && term.round < Term::JOINT_ROUND { sets.pop() } else { None };
+        let is_alone = sets.iter().flatten().all(|node| *node == me);
         Self {
             term,
             first,
@@ -136,11 +176,15 @@ impl Leading {
             full: false,
             announced: Time(0),
             is_unannounced: false,
+            is_paused: false,
             sets,
+            learners,
+            uncommitted: VecDeque::new(),
+            advanced: None,
             stored: Time(0),
             committed: Time(0),
             ticket: 0,
-            confirmed: if followers.is_empty() { u64::MAX } else { 0 },
+            confirmed: if is_alone { u64::MAX } else { 0 },
             probed: 0,
             followers,
             waiting: VecDeque::new(),
@@ -166,11 +210,72 @@ impl Leading {
         if self.committed >= self.first { self.committed } else { Time(0) }
     }
 
-    /// The position of the follower that is furthest behind, and the most batches to keep for it.
-    pub(crate) fn backlog_needed(&self) -> Option<(Position, usize)> {
-        let known = self.followers.iter().map(|follower| follower.position).min()?;
-        let copies = self.followers.iter().any(|follower| follower.copied.is_some());
-        Some((known, if copies { backlog::KEPT_COPYING } else { backlog::KEPT }))
+    /// The version up to which all owners have the batches. `own` is the leader's last one.
+    pub(crate) fn replicated(&self, own: Time) -> Time {
+        self.followers.iter().map(|follower| follower.stored).min().unwrap_or(own)
+    }
+
+    /// Whether to keep the oldest batch of the backlog: it is not committed, or a follower needs it next and is
+    /// not too far behind.
+    pub(crate) fn needs(&self, backlog: &Backlog, oldest: Position) -> bool {
+        let is_next = |follower: &Follower| match &follower.mode {
+            Mode::Following if !follower.is_failing => {
+                follower.position == backlog.base() && backlog.len() <= backlog::KEPT
+            }
+            Mode::Following | Mode::Asking => false,
+            Mode::CatchingUp(progress) => {
+                progress.sections.first().is_some_and(|first| first.position == Some(backlog.base()))
+                    && backlog.len() <= backlog::KEPT_CATCHING_UP
+            }
+        };
+        self.uncommitted.front().is_some_and(|(version, _)| *version <= oldest.version)
+            || self.followers.iter().any(is_next)
+    }
+
+    /// Keeps the records of a new batch until it is committed.
+    pub(crate) fn keep_uncommitted(&mut self, version: Time, records: BatchRecords) {
+        if !self.followers.is_empty() {
+            self.uncommitted.push_back((version, records));
+        }
+    }
+
+    /// The records of a batch that is not committed yet.
+    pub(crate) fn uncommitted(&self, version: Time) -> Option<&BatchRecords> {
+        let index = self.uncommitted.binary_search_by_key(&version, |(version, _)| *version).ok()?;
+        self.uncommitted.get(index).map(|(_, records)| records)
+    }
+
+    pub(crate) fn get(&self, node: NodeNumber) -> Option<&Follower> {
+        self.followers.iter().find(|follower| follower.node == node)
+    }
+
+    /// Whether an owner keeps up. The leader always does.
+    pub(crate) fn is_in_sync(&self, node: NodeNumber) -> bool {
+        self.get(node).is_none_or(Follower::is_in_sync)
+    }
+
+    fn has_majority_in_sync(&self, set: &Nodes) -> bool {
+        set.iter().filter(|node| self.is_in_sync(**node)).count() >= majority(set.len())
+    }
+
+    /// Whether nothing can be committed until this follower, or another one, has caught up.
+    pub(crate) fn depends_on(&self, node: NodeNumber) -> bool {
+        self.sets.iter().any(|set| set.contains(&node) && !self.has_majority_in_sync(set))
+    }
+
+    /// Whether there are learners, and all of them that are up have caught up.
+    pub(crate) fn may_promote(&self, is_up: impl Fn(NodeNumber) -> bool) -> bool {
+        self.learners.as_ref().is_some_and(|next| {
+            let is_new = |node: &&NodeNumber| !self.sets.iter().flatten().any(|owner| owner == *node);
+            let is_ready = |node: &NodeNumber| self.is_in_sync(*node) || !is_up(*node);
+            self.has_majority_in_sync(next) && next.iter().filter(is_new).all(is_ready)
+        })
+    }
+
+    /// Whether no request waits, and all followers that keep up have this version.
+    pub(crate) fn is_drained(&self, version: Time) -> bool {
+        let has_it = |follower: &Follower| follower.stored >= version || !follower.is_in_sync();
+        self.is_settled(version) && self.followers.iter().all(has_it)
     }
 
     /// The greatest value that a majority of each set has reached.
@@ -237,14 +342,27 @@ impl Leading {
         let Some(follower) = self.follower(node) else { return };
         follower.stored = follower.stored.max(position.version);
         follower.ticket = follower.ticket.max(ticket);
-        follower.position = position;
+        (follower.position, follower.is_failing) = (position, false);
         self.release();
     }
 
     /// Whether a request has waited for longer than `longest`. The leader then cannot reach a
-    /// majority, but another owner may be able to.
+    /// majority, but another owner may be able to. No other would do better while a catch-up advances.
     pub(crate) fn is_stuck(&self, now: tokio::time::Instant, longest: Duration) -> bool {
+        self.has_waited(now, longest) && !self.advances(now, longest)
+    }
+
+    /// Whether requests wait in vain for a follower that catches up.
+    pub(crate) fn awaits_catch_up(&self, now: tokio::time::Instant, longest: Duration) -> bool {
+        self.advances(now, longest) && self.has_waited(now, longest)
+    }
+
+    fn has_waited(&self, now: tokio::time::Instant, longest: Duration) -> bool {
         self.waiting.front().is_some_and(|one| now.saturating_duration_since(one.since) >= longest)
+    }
+
+    fn advances(&self, now: tokio::time::Instant, longest: Duration) -> bool {
+        self.advanced.is_some_and(|advanced| now.saturating_duration_since(advanced) < longest)
     }
 
     /// Completes all requests whose conditions are met. Versions and tickets rise along the queue.
@@ -252,6 +370,9 @@ impl Leading {
         let committed = self.agreed(self.stored, |follower| follower.stored);
         let confirmed = self.agreed(u64::MAX, |follower| follower.ticket);
         (self.committed, self.confirmed) = (committed, confirmed);
+        while self.uncommitted.front().is_some_and(|(version, _)| *version <= committed) {
+            self.uncommitted.pop_front();
+        }
         let is_committed = |version| version <= committed || planted::is(Bug::AnswersUncommitted);
         while self.waiting.front().is_some_and(|one| is_committed(one.version) && one.ticket <= confirmed) {
             if let Some(Waiting { done, .. }) = self.waiting.pop_front() {
@@ -267,8 +388,12 @@ mod tests {
     use super::*;
 
     fn leading(sets: &[&[u32]]) -> Leading {
+        leading_in(Term::JOINT_ROUND, sets)
+    }
+
+    fn leading_in(round: u32, sets: &[&[u32]]) -> Leading {
         let sets = sets.iter().map(|set| set.iter().map(|node| NodeNumber(*node)).collect()).collect();
-        let term = Term { leader: NodeNumber(1), ..Term::default() };
+        let term = Term { leader: NodeNumber(1), round, ..Term::default() };
         Leading::new(term, Time(1), Position::default(), sets, 0)
     }
 
@@ -287,6 +412,16 @@ mod tests {
         assert_eq!(joint.committed, Time(3));
         joint.followed(NodeNumber(3), at(4), 0);
         assert_eq!(joint.committed, Time(4));
+    }
+
+    #[test]
+    fn learners_count_only_after_their_promotion() {
+        let mut leading = leading_in(1, &[&[1], &[1, 2, 3]]);
+        leading.stored(Time(5));
+        assert!(leading.is_settled(Time(5)) && !leading.depends_on(NodeNumber(2)));
+        leading.followed(NodeNumber(2), Position { term: leading.term, version: Time(5) }, 0);
+        assert!(!leading.may_promote(|_| true), "the other learner is up, and lacks the data");
+        assert!(leading.may_promote(|node| node != NodeNumber(3)));
     }
 
     #[tokio::test]

@@ -9,11 +9,15 @@
 //! - `shard` is one replica: its log position, its vote, and how it follows a leader.
 //! - `execute` runs the steps of a transaction; `backlog` holds the recent batches. Both are pure.
 //! - `outcomes` recognises repeated requests, and `committed` tells which reads any replica may answer.
-//! - `maintain_leaders` elects leaders in the background after members have joined, left or failed.
+//! - `maintain_leaders` elects leaders in the background after members have joined, left or failed, and
+//!   `transfer` spreads them evenly.
+//! - `catch_up` brings replicas up to date that lack more than the backlog, with the keys that `changed` lists.
 //! - `transact` serves requests at the leader, `elect` finds or elects the leader, `replicate` sends
 //!   changes to the other owners, and `follow` applies them there.
 
 mod backlog;
+mod catch_up;
+mod changed;
 mod channel;
 mod committed;
 mod elect;
@@ -32,6 +36,7 @@ mod shard;
 mod stored;
 mod sweep;
 mod transact;
+mod transfer;
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -46,6 +51,7 @@ use channel::{Channel, Lane};
 use committed::Unannounced;
 use execute::reserve;
 use keys::Notes;
+pub use maintain::Lag;
 use outcomes::Outcomes;
 use ringkeep_base::Env;
 use ringkeep_base::error::{Error, Result};
@@ -60,7 +66,7 @@ use ringkeep_storage::Engine;
 use ringkeep_storage::engine::Cached;
 use ringkeep_storage::key::Bounds;
 use ringkeep_wire::strong::{FoundValue, Position, ReplicaState, ShardId, Step, UPDATE_PARTS_MAX};
-use shard::Shard;
+use shard::{Shard, State, load_sections};
 pub use stored::StoredShard;
 pub use transact::{Answer, Transaction};
 
@@ -77,9 +83,13 @@ pub struct Strong {
     unannounced: Unannounced,
     /// Shards without a working leader after the last background round.
     unsettled: AtomicUsize,
+    /// Those of them whose replica on this node may lack writes.
+    unconfirmed: AtomicUsize,
+    /// Whether the engine has found damage, and may still remove records because of it.
+    is_salvaging: AtomicBool,
+    is_closing: AtomicBool,
     agreed: Mutex<BTreeMap<PartitionId, Epoch>>,
-    /// Shards with a damaged local replica. Another owner has to lead them and copy them to this
-    /// node.
+    /// Shards with a damaged local replica. Another owner has to lead them and repair it.
     damaged_shards: Mutex<BTreeSet<ShardId>>,
     /// Shards whose local replica may lack data, and perhaps some that have become complete since.
     incomplete: Mutex<BTreeSet<ShardId>>,
@@ -113,7 +123,7 @@ pub struct StrongDeps {
     pub has_wrong_clock: Arc<AtomicBool>,
     /// Names the origin of `Env::uptime`: this node, and the boot of its machine.
     pub timer: String,
-    /// Sets the pace of full copies.
+    /// Sets the pace of catch-ups.
     pub throttle: Arc<Throttle>,
 }
 
@@ -154,6 +164,9 @@ impl Strong {
             shards: RwLock::default(),
             channels: RwLock::default(),
             unsettled: AtomicUsize::new(0),
+            unconfirmed: AtomicUsize::new(0),
+            is_salvaging: AtomicBool::new(false),
+            is_closing: AtomicBool::new(false),
             agreed: Mutex::default(),
             damaged_shards: Mutex::default(),
             incomplete: Mutex::default(),
@@ -168,28 +181,30 @@ impl Strong {
         for lost in strong.engine().lost_at_opening() {
             strong.damaged(&lost.ranges)?;
         }
+        strong.is_salvaging.store(false, Ordering::Release);
+        let topology = strong.deps.source.current();
+        let is_shared =
+            |id: &ShardId| topology.as_ref().is_some_and(|topology| strong.has_other_owners(*id, topology));
+        strong.unconfirmed.store(strong.stored()?.into_iter().filter(is_shared).count(), Ordering::Release);
         Ok(Arc::new(strong))
     }
 
     /// Records that the disk has lost data in these ranges. The affected replicas have no vote
-    /// until they have been copied from another owner. Returns the ranges of shards that have no
-    /// other owner; they continue with the remaining data.
+    /// until another owner has repaired them. Returns the ranges of shards that have no
+    /// other owner; they continue with the remaining data. Call it again without ranges once the engine has
+    /// accepted the damage: no repair begins before.
     ///
     /// # Errors
     /// Errors from the storage engine.
     pub fn damaged(&self, ranges: &[Bounds]) -> Result<Vec<Bounds>> {
+        self.is_salvaging.store(!ranges.is_empty(), Ordering::Release);
         let (topology, mut alone) = (self.deps.source.current(), Vec::new());
         for id in self.stored()? {
             let bounds = keys::shard(id);
             if !ranges.iter().any(|lost| lost.from < bounds.to && bounds.from < lost.to) {
                 continue;
             }
-            let others = topology.as_ref().is_some_and(|topology| {
-                let bucket = topology.buckets.get(&id.bucket);
-                let owners = bucket.map(|bucket| topology.leaders(id.partition, bucket)).unwrap_or_default();
-                owners.iter().any(|owner| *owner != self.deps.number)
-            });
-            if others {
+            if topology.as_ref().is_some_and(|topology| self.has_other_owners(id, topology)) {
                 {
                     // The write lock prevents that the replica is loaded meanwhile.
                     let shards = self.shards.write();
@@ -210,6 +225,26 @@ impl Strong {
     /// Whether this node should not lead, because of its clock.
     fn has_wrong_clock(&self) -> bool {
         self.deps.has_wrong_clock.load(Ordering::Acquire)
+    }
+
+    fn has_other_owners(&self, id: ShardId, topology: &Topology) -> bool {
+        let bucket = topology.buckets.get(&id.bucket);
+        let owners = bucket.map(|bucket| topology.leaders(id.partition, bucket)).unwrap_or_default();
+        owners.iter().any(|owner| *owner != self.deps.number)
+    }
+
+    /// Whether this node is among the owners that elect the leader of a shard.
+    fn has_vote(&self, id: ShardId, topology: &Topology) -> bool {
+        let bucket = topology.buckets.get(&id.bucket);
+        bucket.is_some_and(|bucket| topology.leaders(id.partition, bucket).contains(&self.deps.number))
+    }
+
+    /// The loaded replicas that fulfil a condition, in the order of their ids.
+    fn loaded(&self, condition: impl Fn(&mut State) -> bool) -> Vec<Arc<Shard>> {
+        let mut shards: Vec<_> = self.shards.read().values().cloned().collect();
+        shards.retain(|shard| condition(&mut shard.state.lock()));
+        shards.sort_unstable_by_key(|shard| shard.id);
+        shards
     }
 
     /// Whether a node owns a shard in the current topology.
@@ -264,7 +299,7 @@ impl Strong {
         let shard = self.shard(id)?;
         let state = shard.state.lock();
         let record = state.read(id, key, self.engine())?;
-        Ok((record.map(|record| record.found()), state.notes.replica_state != ReplicaState::Incomplete))
+        Ok((record.map(|record| record.found()), state.is_consistent()))
     }
 
     /// Reads keys from this node's replica, which may lack the latest writes. Returns `None` if the
@@ -288,7 +323,7 @@ impl Strong {
             reserve(&mut room, found.as_ref(), steps)?;
             results.push(found);
         }
-        let knows = state.notes.replica_state != ReplicaState::Incomplete
+        let knows = state.is_consistent()
             && state.backlog.position() != Position::default()
             && state.is_committed(steps, &results);
         Ok(knows.then_some(results))
@@ -323,13 +358,16 @@ impl Strong {
     }
 
     /// Whether the data of a replica is complete. Does not load the replica.
-    fn replica_state(&self, id: ShardId) -> Result<ReplicaState> {
+    fn is_whole(&self, id: ShardId) -> Result<bool> {
         let shards = self.shards.read();
         let Some(shard) = shards.get(&id).cloned() else {
-            return Ok(Notes::load(id, self.engine())?.replica_state);
+            let notes = Notes::load(id, self.engine())?;
+            let is_partial = !load_sections(id, &notes, self.engine())?.is_empty();
+            return Ok(notes.replica_state == ReplicaState::Whole && !is_partial);
         };
         drop(shards);
-        Ok(shard.state.lock().notes.replica_state)
+        let state = shard.state.lock();
+        Ok(state.notes.replica_state == ReplicaState::Whole && !state.is_partial())
     }
 
     /// Unloads the replicas that were not used since the last call. The next use loads them again.

@@ -5,13 +5,14 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
+use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 use futures_util::{StreamExt, stream};
 
 use super::Strong;
 use super::outcomes::KEPT_SECONDS;
-use super::shard::Shard;
+use super::shard::{Shard, State};
 use ringkeep_base::env::Deadline;
 use ringkeep_base::error::{Error, ErrorKind, Result};
 use ringkeep_base::ids::{Epoch, NodeNumber, PartitionId, Time, TraceId};
@@ -19,7 +20,7 @@ use ringkeep_base::planted::{self, Bug};
 use ringkeep_base::watched::Watched;
 use ringkeep_client::current;
 use ringkeep_ring::{BucketSettings, Departure, Kind, Stage, Topology};
-use ringkeep_wire::strong::{Ballot, Position, ReplicaState, RequestId, ShardId, Term, Vote};
+use ringkeep_wire::strong::{Ballot, Position, RequestId, ShardId, Term, Vote};
 use ringkeep_wire::{Request, Response, Route};
 
 use super::transact::{Answer, Transaction};
@@ -33,6 +34,8 @@ const PAGES: usize = 16;
 const UNLOAD: Duration = Duration::from_secs(KEPT_SECONDS as u64);
 /// How often leaders with a full disk look for a better one. Those whose disk hangs do so in each round.
 const REVIEW: Duration = Duration::from_secs(10);
+/// How often a replica that waits for its catch-up makes sure that the shard still has a leader.
+const REMINDER: Duration = Duration::from_secs(2);
 /// Shards to maintain concurrently.
 const TOGETHER: usize = 32;
 /// How long a small shard takes to reach a new owner.
@@ -58,6 +61,24 @@ impl ClusterView {
     }
 }
 
+/// Replicas that lack writes, as far as one node knows.
+#[derive(Clone, PartialEq, Eq, Default, Debug)]
+pub struct Lag {
+    /// Shards that this node leads, by the owner that is behind.
+    pub followers: BTreeMap<NodeNumber, usize>,
+    /// This node's own replicas that no leader has brought up to date yet.
+    pub own: usize,
+}
+
+/// The shards that still need maintenance.
+#[derive(Default)]
+struct Work {
+    /// Those that need it now.
+    due: BTreeSet<ShardId>,
+    /// Those whose replica on this node may lack writes, for example because the node has just started.
+    unconfirmed: BTreeSet<ShardId>,
+}
+
 fn behind() -> Error {
     Error::new(ErrorKind::QuorumUnavailable, "the shard has no leader yet, or is being copied")
 }
@@ -67,9 +88,11 @@ impl Strong {
     pub async fn maintain_leaders(self: Arc<Self>, topologies: Arc<Watched<Option<Arc<Topology>>>>) {
         self.deps.env.spawn(Arc::clone(&self.outcomes).expire(self.deps.env.clone()));
         self.deps.env.spawn(Arc::clone(&self).announce_commits());
+        self.deps.env.spawn(Arc::clone(&self).prune_changed_keys());
+        self.deps.env.spawn(Arc::clone(&self).balance_leaders());
         let (mut seen, mut agreed, mut latest) =
             (ClusterView::default(), ClusterView::default(), Epoch::default());
-        let (mut left, mut sweep) = (BTreeSet::new(), None);
+        let (mut work, mut sweep, mut reminder) = (Work::default(), None, self.deps.env.deadline(REMINDER));
         let mut unload = self.deps.env.deadline(UNLOAD);
         let mut review = self.deps.env.deadline(REVIEW);
         loop {
@@ -89,7 +112,7 @@ impl Strong {
             }
             self.checkpoint_locks(self.deps.env.uptime_ms()).await;
             let Ok(topology) = current(self.deps.source.as_ref()) else { continue };
-            if !topology.buckets.values().any(|bucket| bucket.kind == Kind::Strong) && left.is_empty() {
+            if !topology.buckets.values().any(|bucket| bucket.kind == Kind::Strong) && work.due.is_empty() {
                 continue;
             }
             if review.passed() || self.deps.lease.runs_out() || self.has_wrong_clock() {
@@ -102,20 +125,20 @@ impl Strong {
             if now != seen
                 && let Ok(stored) = self.stored()
             {
-                left.extend(stored.into_iter().filter(|shard| seen.concerns(&now, *shard, &topology)));
+                if seen == ClusterView::default() {
+                    work.unconfirmed.extend(&stored);
+                }
+                work.due.extend(stored.into_iter().filter(|shard| seen.concerns(&now, *shard, &topology)));
                 seen = now;
             }
-            left.append(&mut self.damaged_shards.lock());
-            let mut work = Vec::new();
-            for shard in std::mem::take(&mut left) {
-                let topology = &topology;
-                let strong = &self;
-                // Boxed, because there may be many shards, and few are looked after at a time.
-                work.push(async move { (shard, Box::pin(strong.maintain(shard, topology)).await) });
+            let damaged = std::mem::take(&mut *self.damaged_shards.lock());
+            work.unconfirmed.extend(&damaged);
+            work.due.extend(damaged);
+            if reminder.passed() {
+                work.due.extend(&work.unconfirmed);
+                reminder = self.deps.env.deadline(REMINDER);
             }
-            let done: Vec<_> = stream::iter(work).buffer_unordered(TOGETHER).collect().await;
-            left = done.into_iter().filter(|(_, done)| done.is_err()).map(|(shard, _)| shard).collect();
-            self.unsettled.store(left.len(), std::sync::atomic::Ordering::Release);
+            self.maintain_all(&mut work, &topology).await;
             if agreed != seen && self.agree_on_moves(&topology).await {
                 agreed = seen.clone();
             }
@@ -133,15 +156,33 @@ impl Strong {
             followers.unwrap_or(0)
         };
         let shards: Vec<_> = self.shards.read().values().cloned().collect();
-        self.unsettled.load(std::sync::atomic::Ordering::Acquire) + shards.iter().map(behind).sum::<usize>()
+        self.unsettled.load(Ordering::Acquire) + shards.iter().map(behind).sum::<usize>()
+    }
+
+    /// The replicas that this node knows to be behind. Batches that are on their way do not count.
+    #[must_use]
+    pub fn lag(&self) -> Lag {
+        let mut lag = Lag { own: self.unconfirmed.load(Ordering::Acquire), ..Lag::default() };
+        let Some(topology) = self.deps.source.current() else { return lag };
+        let shards: Vec<_> = self.shards.read().values().cloned().collect();
+        for shard in shards {
+            let State { leading: Some(leading), backlog, .. } = &mut *shard.state.lock() else { continue };
+            for follower in
+                leading.followers().iter().filter(|follower| follower.is_behind(backlog.position()))
+            {
+                if self.is_owner(follower.node, shard.id) && !topology.is_removed(follower.node) {
+                    *lag.followers.entry(follower.node).or_default() += 1;
+                }
+            }
+        }
+        lag
     }
 
     /// The partitions with a shard whose replica on this node may lack data.
     #[must_use]
     pub fn incomplete(&self) -> BTreeSet<PartitionId> {
         let mut incomplete = self.incomplete.lock();
-        let is_whole = |id: &ShardId| matches!(self.replica_state(*id), Ok(ReplicaState::Whole));
-        incomplete.retain(|id| !is_whole(id));
+        incomplete.retain(|id| !self.is_whole(*id).unwrap_or(false));
         incomplete.iter().map(|id| id.partition).collect()
     }
 
@@ -151,30 +192,48 @@ impl Strong {
         self.shards.read().values().filter(|shard| shard.state.lock().leading.is_some()).count()
     }
 
-    async fn maintain(self: &Arc<Self>, id: ShardId, topology: &Topology) -> Result<()> {
+    async fn maintain_all(self: &Arc<Self>, work: &mut Work, topology: &Topology) {
+        let mut tasks = Vec::new();
+        for id in std::mem::take(&mut work.due) {
+            let asks = work.unconfirmed.contains(&id) && !self.is_confirmed(id, topology);
+            // Boxed, because there may be many shards, and few are looked after at a time.
+            tasks.push(async move { (id, Box::pin(self.maintain(id, asks, topology)).await) });
+        }
+        let done: Vec<_> = stream::iter(tasks).buffer_unordered(TOGETHER).collect().await;
+        work.due = done.into_iter().filter(|(_, done)| done.is_err()).map(|(id, _)| id).collect();
+        work.unconfirmed.retain(|id| !self.is_confirmed(*id, topology));
+        self.unconfirmed.store(work.unconfirmed.len(), Ordering::Release);
+        self.unsettled.store(work.due.union(&work.unconfirmed).count(), Ordering::Release);
+    }
+
+    /// Whether a leader has brought this node's replica up to date since it was loaded or damaged. Also true if
+    /// none has to.
+    fn is_confirmed(&self, id: ShardId, topology: &Topology) -> bool {
+        let is_current =
+            || self.shards.read().get(&id).cloned().is_some_and(|shard| shard.state.lock().is_current);
+        let is_whole = self.is_whole(id).unwrap_or(false);
+        !self.is_owner(self.deps.number, id)
+            || is_whole && (is_current() || !self.has_other_owners(id, topology))
+            || planted::is(Bug::DoubtedReplicasWait) && self.engine().opening().may_have_lost()
+    }
+
+    /// Gives a shard a leader, or deletes a replica that is no longer needed. With `asks`, this node does so even
+    /// if it is not its turn: the other owners may not have noticed that it was gone.
+    async fn maintain(self: &Arc<Self>, id: ShardId, asks: bool, topology: &Topology) -> Result<()> {
         let Some(bucket) = topology.buckets.get(&id.bucket) else {
             return if topology.has_dropped(id.bucket) { self.drop_shard(id) } else { Ok(()) };
         };
         if !topology.owners(id.partition, bucket).contains(&self.deps.number) {
             return self.drop_shard(id);
         }
-        let lacks_vote = || {
-            self.replica_state(id).map(|replica_state| match replica_state {
-                ReplicaState::Whole => false,
-                ReplicaState::Doubted => !planted::is(Bug::DoubtedReplicasWait),
-                ReplicaState::Incomplete => true,
-            })
-        };
-        let asks = lacks_vote()?;
-        if asks {
+        if self.has_vote(id, topology) && !self.is_whole(id)? {
             self.incomplete.lock().insert(id);
         }
-        // The other owners may not have noticed that this node was gone, so it asks for its vote itself.
         if asks || self.turn(topology, id.partition, bucket) {
+            // The leader then sends an update to each follower.
             self.barrier(id, topology, self.deps.env.deadline(self.limits.peer_timeout)).await?;
         }
-        // The leader brings the replica up to date with its next update, or replaces it by a full copy.
-        if lacks_vote()? { Err(behind()) } else { Ok(()) }
+        Ok(())
     }
 
     /// Whether this node is the first healthy owner of the partition.
@@ -202,7 +261,7 @@ impl Strong {
     }
 
     /// Returns once the shard has a leader in the current epoch and all its batches are committed.
-    async fn barrier(
+    pub(crate) async fn barrier(
         self: &Arc<Self>,
         shard: ShardId,
         topology: &Topology,
@@ -230,8 +289,8 @@ impl Strong {
     }
 
     /// Ensures that new owners of a partition can take over. While the owners change, every strong
-    /// shard in the partition needs a leader that commits with a majority of both the old and the
-    /// new owners, and copies the shard to the new ones. This node checks all shards of the partition if
+    /// shard in the partition needs a leader that copies it to the new owners, and then commits with a
+    /// majority of both sets. This node checks all shards of the partition if
     /// it is the first healthy owner in any of the buckets, and reports the result for all of them.
     /// Returns whether all checks succeeded.
     async fn agree_on_moves(self: &Arc<Self>, topology: &Topology) -> bool {
@@ -269,26 +328,31 @@ impl Strong {
         bucket: &BucketSettings,
     ) -> Result<()> {
         let deadline = self.deps.env.deadline(self.limits.peer_timeout);
-        let survey = self.survey(id, topology, bucket, deadline).await?;
+        let mut survey = self.survey(id, topology, bucket, deadline).await?;
         if survey.is_unused || planted::is(Bug::MovesEarly) {
             // A majority already knows the new topology, so the first leader will use it, too.
             return Ok(());
         }
-        let since = topology.changed_for(id.partition, bucket);
-        let votes = self.votes_of_new_owners(id, topology, bucket, deadline).await?;
-        let is_copied = |vote: &Vote| vote.promised.epoch >= since && vote.position.term.epoch < since;
-        if survey.has_leader && votes.iter().any(is_copied) {
+        if !survey.is_joint {
+            // This elects a leader, or lets it promote its learners once they have caught up.
+            self.barrier(id, topology, deadline).await?;
+            survey = self.survey(id, topology, bucket, deadline).await?;
+        }
+        if !survey.is_joint {
             return Err(behind());
         }
+        // All later leaders are joint, too.
         self.barrier(id, topology, deadline).await?;
-        let has_copy = |vote: &Vote| vote.position.term.epoch >= since;
-        if votes.iter().all(has_copy) {
-            return Ok(());
+        let since = topology.changed_for(id.partition, bucket);
+        for _ in 0..2 {
+            let votes = self.votes_of_new_owners(id, topology, bucket, deadline).await?;
+            if votes.iter().all(|vote| vote.position.term.epoch >= since && !vote.is_partial) {
+                return Ok(());
+            }
+            // A small shard is copied by then.
+            self.deps.env.sleep(COPY_TIME).await;
         }
-        // A small shard is copied by now.
-        self.deps.env.sleep(COPY_TIME).await;
-        let votes = self.votes_of_new_owners(id, topology, bucket, deadline).await?;
-        if votes.iter().all(has_copy) { Ok(()) } else { Err(behind()) }
+        Err(behind())
     }
 
     /// Asks the owners that a move adds to a shard about their replicas. A former owner deletes its replica

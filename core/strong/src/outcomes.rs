@@ -17,7 +17,7 @@ use super::backlog::Backlog;
 use ringkeep_base::Env;
 use ringkeep_base::ids::Time;
 use ringkeep_base::planted::{self, Bug};
-use ringkeep_wire::strong::{BatchInfo, RequestId};
+use ringkeep_wire::strong::{BatchInfo, Position, RequestId};
 
 /// How long an outcome is kept. Callers must repeat a request within this time.
 pub(crate) const KEPT_SECONDS: u32 = 120;
@@ -216,6 +216,22 @@ impl ShardOutcomes {
             self.forgotten = self.forgotten.max(version);
             self.seconds.pop_front();
         }
+    }
+
+    /// The outcomes up to a version, latest first, in entries without keys.
+    pub(crate) fn until(&self, version: Time) -> impl Iterator<Item = BatchInfo> {
+        let mut found = Vec::new();
+        for (token, outcomes) in &self.all.0.lock().tokens {
+            let own =
+                outcomes.latest.iter().filter(|(_, entry)| entry.log == self.log && entry.version <= version);
+            found.extend(own.map(|(&(client, slot), entry)| {
+                let id = RequestId { token: *token, client, slot, number: entry.number };
+                let position = Position { version: entry.version, ..Position::default() };
+                BatchInfo::new(position, [].iter(), Some((id, &entry.outcome)))
+            }));
+        }
+        found.sort_by_key(BatchInfo::position);
+        found.into_iter().rev()
     }
 
     /// Removes the outcome of a batch that was never committed. `backlog` has the batches that remain.

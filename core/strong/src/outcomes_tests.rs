@@ -46,6 +46,17 @@ fn a_repeated_request_is_recognised_or_refused() {
 }
 
 #[test]
+fn a_replica_that_has_caught_up_knows_the_outcomes_of_its_leader() {
+    let (all, mut leader) = empty();
+    leader.note(&batch(5, id(0, 1, 5)));
+    all.of(&Backlog::default()).note(&batch(6, id(0, 2, 1)));
+    let mut follower = Outcomes::new(BUDGET).of(&Backlog::after(at(9)));
+    leader.until(Time(9)).for_each(|info| follower.note(&info));
+    assert_eq!(follower.recognise(id(0, 1, 5), Time(0), true), done(5));
+    assert_eq!(follower.recognise(id(0, 2, 1), Time(0), true), Unknown, "it ran in another shard");
+}
+
+#[test]
 fn a_batch_that_was_taken_back_has_no_outcome() {
     let (_, mut shard) = empty();
     let (request, mut backlog) = (id(0, 1, 5), Backlog::default());

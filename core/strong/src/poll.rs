@@ -18,6 +18,10 @@ pub(crate) struct Electorate {
     pub(crate) owners: Nodes,
     /// The number of owners that must vote for a candidate.
     pub(crate) needed: usize,
+    /// Whether the owners change, so that there is a second set.
+    pub(crate) is_moving: bool,
+    /// Whether an owner was removed as dead.
+    pub(crate) has_lost: bool,
 }
 
 impl Electorate {
@@ -32,7 +36,8 @@ impl Electorate {
         let complete = all + 1 - majority(all);
         let needed = votes.max(complete).min(owners.len());
         let epoch = topology.changed_for(id.partition, bucket);
-        Self { epoch, needed, owners }
+        let is_moving = topology.sets(id.partition, bucket).len() > 1;
+        Self { epoch, needed, is_moving, has_lost: owners.len() < all, owners }
     }
 }
 
@@ -68,7 +73,8 @@ impl Poll {
         }
     }
 
-    fn candidate(&self) -> Result<NodeNumber> {
+    /// The owner that should be elected.
+    pub(crate) fn candidate(&self) -> Result<NodeNumber> {
         let Electorate { owners, needed, .. } = &self.electorate;
         let most = majority(owners.len());
         if self.votes.len() < most {
@@ -95,10 +101,22 @@ impl Poll {
             .filter(|(_, vote)| wins(vote))
             // An owner with a wrong clock leads only if no other has all data. It brings them up to date.
             .max_by_key(|(_, vote)| {
-                (vote.reaches_majority, vote.can_lead, vote.has_space == has_space, vote.position)
+                (
+                    !vote.is_partial,
+                    vote.reaches_majority,
+                    vote.can_lead,
+                    vote.has_space == has_space,
+                    vote.position,
+                )
             });
         match best {
-            Some((node, _)) if counted >= *needed => Ok(*node),
+            // A replica that is partly updated leads only if the owners with more were removed.
+            Some((node, vote))
+                if counted >= *needed && (!vote.is_partial || all && self.electorate.has_lost) =>
+            {
+                Ok(*node)
+            }
+            Some((_, vote)) if vote.is_partial => Err(self.unavailable(*needed, counted.min(needed - 1))),
             _ => Err(self.unavailable(*needed, counted)),
         }
     }
@@ -109,6 +127,9 @@ impl Poll {
             let reason = match vote.replica_state {
                 ReplicaState::Doubted => "it lost power and waits for all other owners of the key",
                 ReplicaState::Incomplete => "its data is damaged",
+                ReplicaState::Whole if vote.is_partial => {
+                    "it is catching up, and needs an owner that has all data"
+                }
                 ReplicaState::Whole if !vote.can_lead => "its clock is wrong",
                 ReplicaState::Whole if !vote.has_space => "its disk accepts no writes",
                 ReplicaState::Whole => continue,

@@ -3,11 +3,10 @@
 //! All shards share one queue per peer. Each message takes all updates that are queued at that
 //! time, so the number of messages does not grow with the load. An update contains the current
 //! records of all keys that changed since the follower's last known position. If the backlog no
-//! longer reaches back to that position, the follower receives a full copy in pages, which replaces
-//! its present data when complete. Copies have a queue of their own, so that no request waits for
-//! them, and the node's throttle sets their pace.
+//! longer reaches back to that position, the follower catches up in pages (`catch_up`). Pages have a
+//! queue of their own, so that no request waits for them. The node's throttle sets their pace, unless
+//! the shard cannot commit without them.
 
-use std::collections::BTreeSet;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -16,17 +15,16 @@ use hashbrown::HashMap;
 use rustc_hash::FxBuildHasher;
 
 use super::Strong;
-use super::backlog::{self, Backlog};
+use super::backlog;
 use super::channel::{Channel, Lane, Queued};
 use super::keys;
-use super::leading::{Follower, Leading};
+use super::leading::{Follower, Leading, Mode};
 use super::shard::{Shard, State};
 use ringkeep_base::error::Result;
 use ringkeep_base::ids::{NodeNumber, Time};
 use ringkeep_base::planted::{self, Bug};
 use ringkeep_storage::Engine;
-use ringkeep_storage::key::after;
-use ringkeep_wire::strong::{BatchInfo, Position, Scope, ShardId, Term, Update, Updated};
+use ringkeep_wire::strong::{BatchInfo, Page, Position, ShardId, Term, Update, Updated};
 use ringkeep_wire::{Request, Response};
 
 /// Messages that may be in flight to one peer.
@@ -34,9 +32,9 @@ const MESSAGES: usize = 2;
 /// The most updates in one message.
 const UPDATES_MAX: usize = 4_096;
 /// A message is sent once its updates exceed this size.
-const MESSAGE_BYTES: usize = 256 << 10;
-/// The most keys and bytes in a page of a full copy: few enough not to delay other requests.
-const PAGE: (usize, usize) = (256, 128 << 10);
+pub(crate) const MESSAGE_BYTES: usize = 256 << 10;
+/// How long a page waits for the commit of its records.
+const COMMIT_WAIT: Duration = Duration::from_millis(100);
 /// The first and the longest pause after a peer failed to answer. The pause doubles each time.
 const PAUSES: (Duration, Duration) = (Duration::from_millis(20), Duration::from_secs(1));
 
@@ -52,8 +50,8 @@ struct Sent {
     since: Position,
     /// The follower's position after it has applied the update.
     position: Position,
-    /// During a full copy: the first key that the follower still lacks after the update.
-    copied: Option<Bytes>,
+    /// Whether the follower becomes partial by it.
+    is_first_page: bool,
 }
 
 impl Strong {
@@ -84,10 +82,10 @@ impl Strong {
     /// Sends updates to one peer for as long as the node runs.
     async fn send(self: Arc<Self>, node: NodeNumber, lane: Lane, channel: Arc<Channel>) {
         let mut pause = PAUSES.0;
-        let most = if lane == Lane::Copies { 1 } else { UPDATES_MAX };
+        let most = if lane == Lane::Pages { 1 } else { UPDATES_MAX };
         loop {
             let taken = channel.take(most).await;
-            let failed = self.send_message(node, lane, taken, &channel).await;
+            let failed = self.send_message(node, taken, &channel).await;
             if failed.is_empty() {
                 pause = PAUSES.0;
             } else {
@@ -103,7 +101,6 @@ impl Strong {
     async fn send_message(
         self: &Arc<Self>,
         node: NodeNumber,
-        lane: Lane,
         shards: Vec<Queued>,
         channel: &Channel,
     ) -> Vec<Queued> {
@@ -112,8 +109,18 @@ impl Strong {
         if sent.is_empty() || !self.write_batches(&sent) {
             return failed;
         }
-        if lane == Lane::Copies {
-            self.deps.throttle.rest(began).await;
+        for (one, update) in sent.iter().zip(&updates) {
+            if update.page.as_ref().is_some_and(|page| !page.urgent) {
+                self.deps.throttle.rest(began).await;
+                self.await_commit(one).await;
+            }
+        }
+        // A power failure must not leave a partial replica with the latest position.
+        if sent.iter().any(|one| one.is_first_page)
+            && self.engine().synced(self.engine().stats().applied).await.is_err()
+        {
+            failed.extend(sent.into_iter().map(|one| (one.shard, one.term)));
+            return failed;
         }
         let changed = updates.iter().map(|update| update.term.epoch).max().unwrap_or_default();
         let topology = self.deps.source.current();
@@ -130,16 +137,41 @@ impl Strong {
         };
         let mut sent = sent.into_iter();
         for (one, answer) in sent.by_ref().take(answers.len()).zip(answers) {
+            let was_page = matches!(answer, Updated::CatchingUp(_));
             match self.answered(node, &one, answer) {
-                Some(Lane::Copies) => self.channel(node, Lane::Copies).push_first(one.shard, one.term),
+                Some(Lane::Pages) if was_page => {
+                    self.channel(node, Lane::Pages).push_first(one.shard, one.term)
+                }
                 Some(lane) => self.channel(node, lane).push(one.shard, one.term),
                 None => {}
             }
         }
         // Put the refused update last, so that the others are not delayed by it again.
         let refused = sent.next();
-        failed.extend(sent.chain(refused).map(|one| (one.shard, one.term)));
+        for one in sent.chain(refused) {
+            let mut state = one.shard.state.lock();
+            if let Some(follower) = state.leading.as_mut().and_then(|leading| leading.follower(node)) {
+                follower.is_failing = true;
+                // The follower may have stored the page. And the backlog must not grow while it is away.
+                if matches!(follower.mode, Mode::CatchingUp(_)) {
+                    follower.mode = Mode::Asking;
+                }
+            }
+            drop(state);
+            failed.push((one.shard, one.term));
+        }
         failed
+    }
+
+    /// Waits a moment for the commit of what a page has read. If a later leader lacked one of these batches, it
+    /// would have to compare all keys of the earlier pages.
+    async fn await_commit(&self, sent: &Sent) {
+        let version = sent.position.version;
+        let committed = match &mut sent.shard.state.lock().leading {
+            Some(leading) if !leading.is_settled(version) => leading.wait(version, self.deps.env.now()),
+            _ => return,
+        };
+        let _committed = self.deps.env.deadline(COMMIT_WAIT).limit(committed).await;
     }
 
     /// Prepares the updates that fit into one message, and queues the other shards again. Also returns the
@@ -185,67 +217,79 @@ impl Strong {
     }
 
     /// Prepares the next update of a shard for one follower. `None` if this node no longer leads the
-    /// shard, if the follower needs none any more, or if it needs a full copy, which is then queued.
+    /// shard, if the follower needs none any more, or if it needs a catch-up, which is then queued.
     fn prepare(
         self: &Arc<Self>,
         shard: &Arc<Shard>,
         term: Term,
         node: NodeNumber,
     ) -> Result<Option<(Sent, Update)>> {
-        let id = shard.id;
         let mut guard = shard.state.lock();
-        let State { notes, backlog, leading, .. } = &mut *guard;
-        let Some(leading) = leading.as_mut().filter(|leading| leading.term == term) else { return Ok(None) };
+        let state = &mut *guard;
+        let latest = state.backlog.position();
+        let Some(leading) = state.leading.as_mut().filter(|leading| leading.term == term) else {
+            return Ok(None);
+        };
         let (ticket, awaited, announced) = (leading.ticket(), leading.awaited_ticket(), leading.announced);
+        state.replicated = state.replicated.max(leading.replicated(latest.version));
         let Some(follower) = leading.follower(node) else { return Ok(None) };
-        follower.busy = follower.lacks(backlog.position(), awaited, announced);
+        follower.busy = follower.lacks(latest, awaited, announced);
         if !follower.busy {
             return Ok(None);
         }
-        let source = Source { id, generation: notes.generation, backlog, engine: self.engine() };
-        let part = match &follower.copied {
-            None => match source.changes(follower, self.limits.update_bytes_max)? {
-                Some(part) => part,
-                None => {
-                    follower.copied = Some(Bytes::new());
-                    self.channel(node, Lane::Copies).push(Arc::clone(shard), term);
-                    return Ok(None);
-                }
-            },
-            Some(from) => source.page(follower, from.clone(), self.limits.update_bytes_max)?,
+        let is_consistent =
+            matches!(&follower.mode, Mode::CatchingUp(progress) if progress.sections.len() == 1);
+        let source =
+            Source { id: shard.id, state, engine: self.engine(), bytes_max: self.limits.update_bytes_max };
+        let Some(Part { since, position, page, batches, records }) = source.next(node)? else {
+            if let Some(follower) = state.leading.as_mut().and_then(|leading| leading.follower(node)) {
+                follower.mode = Mode::Asking;
+            }
+            self.channel(node, Lane::Pages).push(Arc::clone(shard), term);
+            return Ok(None);
         };
-        let Part { since, scope, batches, records } = part;
-        let position = batches.last().map_or(since, BatchInfo::position);
-        let (version, latest) = (position.version, position == backlog.position());
+        let (version, latest, replicated) = (position.version, position == latest, state.replicated);
         drop(guard);
-        let (copied, committed) = match &scope {
-            Scope::Copy { to, .. } => (to.clone(), Time(0)),
-            Scope::Whole => (None, announced.min(version)),
+        let is_first_page = is_consistent && page.as_ref().is_some_and(|page| page.to.is_some());
+        let committed = if page.is_some() { Time(0) } else { announced.min(version) };
+        let update = Update {
+            shard: shard.id,
+            term,
+            since,
+            version,
+            latest,
+            committed,
+            replicated,
+            page,
+            batches,
+            records,
         };
-        let update = Update { shard: id, term, since, version, latest, committed, scope, batches, records };
         Ok(Some((
-            Sent { shard: Arc::clone(shard), term, ticket, committed, since, position, copied },
+            Sent { shard: Arc::clone(shard), term, ticket, committed, since, position, is_first_page },
             update,
         )))
     }
 
     /// Processes a follower's answer. Returns where to queue the next update, if the follower needs one.
-    fn answered(&self, node: NodeNumber, sent: &Sent, answer: Updated) -> Option<Lane> {
+    fn answered(self: &Arc<Self>, node: NodeNumber, sent: &Sent, answer: Updated) -> Option<Lane> {
         let mut guard = sent.shard.state.lock();
+        let common = if let Updated::Behind { ends } = &answer { guard.common(ends) } else { None };
         let State { backlog, leading, .. } = &mut *guard;
         let current = leading.as_mut().filter(|leading| leading.term == sent.term)?;
         let follower = current.follower(node)?;
         match answer {
             Updated::Done | Updated::Doubted => {
-                (follower.copied, follower.committed) = (sent.copied.clone(), sent.committed);
-                if follower.copied.is_none() {
-                    follower.diverged.clear();
-                }
+                let mode = std::mem::replace(&mut follower.mode, Mode::Following);
+                (follower.position, follower.committed) = (sent.position, sent.committed);
+                follower.diverged.clear();
                 // A replica that may have lost batches does not count towards a majority.
-                if follower.copied.is_none() && answer == Updated::Done {
+                if answer == Updated::Done {
                     current.followed(node, sent.position, sent.ticket);
-                } else {
-                    follower.position = sent.position;
+                }
+                if !matches!(mode, Mode::Following) {
+                    // The other followers can stop noting changed keys.
+                    current.probe();
+                    self.notify(&sent.shard, current);
                 }
             }
             // A former owner has deleted its replica. It stays busy, so it gets no more updates.
@@ -254,12 +298,19 @@ impl Strong {
                 *leading = None;
                 return None;
             }
-            Updated::Diverged { keys } => follower.diverged = keys,
+            // These come on top: the follower only names those that the last update lacked.
+            Updated::Diverged { keys } => follower.diverged.extend(keys),
             Updated::Behind { ends } => {
-                let common = backlog.common(&ends).filter(|common| *common != sent.since);
-                match common {
-                    Some(common) if follower.copied.is_none() => follower.position = common,
-                    _ => follower.copied = Some(Bytes::new()),
+                // An empty log continues at the first position, which the backlog of a new shard still has.
+                let common = common.or(ends.is_empty().then(Position::default));
+                let common = common.filter(|common| *common != sent.since);
+                follower.mode = if common.is_some() { Mode::Following } else { Mode::Asking };
+                follower.position = common.unwrap_or_default();
+            }
+            Updated::CatchingUp(progress) => {
+                follower.mode = Mode::CatchingUp(progress);
+                if current.depends_on(node) {
+                    current.advanced = Some(self.deps.env.now());
                 }
             }
         }
@@ -271,37 +322,93 @@ impl Strong {
 }
 
 /// The leader's replica, from which updates are built.
-struct Source<'a> {
-    id: ShardId,
-    generation: u64,
-    backlog: &'a Backlog,
-    engine: &'a dyn Engine,
+pub(crate) struct Source<'a> {
+    pub(crate) id: ShardId,
+    pub(crate) state: &'a State,
+    pub(crate) engine: &'a dyn Engine,
+    /// Most bytes of one update that is not a single record.
+    pub(crate) bytes_max: usize,
 }
 
 /// An update without its shard and term.
-struct Part {
-    since: Position,
-    scope: Scope,
-    batches: Vec<BatchInfo>,
-    records: Records,
+pub(crate) struct Part {
+    pub(crate) since: Position,
+    /// The position whose records it has.
+    pub(crate) position: Position,
+    pub(crate) page: Option<Box<Page>>,
+    pub(crate) batches: Vec<BatchInfo>,
+    pub(crate) records: Records,
 }
 
-type Records = Vec<(Bytes, Option<Bytes>)>;
+impl Part {
+    /// An update that extends a log.
+    fn extending(since: Position, batches: Vec<BatchInfo>, records: Records) -> Self {
+        Self {
+            since,
+            position: batches.last().map_or(since, BatchInfo::position),
+            page: None,
+            batches,
+            records,
+        }
+    }
+}
+
+pub(crate) type Records = Vec<(Bytes, Option<Bytes>)>;
 
 impl Source<'_> {
+    /// The next update for a follower. `None` if it needs a catch-up first.
+    fn next(&self, node: NodeNumber) -> Result<Option<Part>> {
+        let Some((leading, follower)) =
+            self.state.leading.as_ref().and_then(|one| Some((one, one.get(node)?)))
+        else {
+            return Ok(None);
+        };
+        let since = follower.position;
+        match &follower.mode {
+            Mode::Following if self.state.backlog.back(1).is_some_and(|last| last.position() == since) => {
+                self.uncommitted(leading, follower)
+                    .map_or_else(|| self.changes(follower), |part| Ok(Some(part)))
+            }
+            Mode::Following => Ok(self.changes(follower)?.or_else(|| self.uncommitted(leading, follower))),
+            Mode::Asking => {
+                let page =
+                    Page { to: Some(Bytes::new()), urgent: leading.depends_on(node), ..Page::default() };
+                Ok(Some(Part {
+                    page: Some(Box::new(page)),
+                    ..Part::extending(since, Vec::new(), Vec::new())
+                }))
+            }
+            Mode::CatchingUp(progress) => self.page(progress, since, leading.depends_on(node)).map(Some),
+        }
+    }
+
+    /// The current record of a key.
+    pub(crate) fn read(&self, key: &[u8]) -> Result<(Bytes, Option<Bytes>)> {
+        let stored = keys::record(self.id, self.state.notes.generation, key);
+        Ok((Bytes::copy_from_slice(key), self.engine.get(&stored)?))
+    }
+
     /// Adds the current record of a key, and its size to `bytes`.
     fn add(&self, key: &[u8], records: &mut Records, bytes: &mut usize) -> Result<()> {
-        let stored = keys::record(self.id, self.generation, key);
-        let record = (Bytes::copy_from_slice(key), self.engine.get(&stored)?);
+        let record = self.read(key)?;
         *bytes += bytes_of(&record);
         records.push(record);
         Ok(())
     }
 
+    /// The follower's next batch, if it is not committed yet. So a follower that has all committed batches never
+    /// needs a catch-up, however large the later ones are.
+    fn uncommitted(&self, leading: &Leading, follower: &Follower) -> Option<Part> {
+        let next =
+            self.state.backlog.since(follower.position)?.next().filter(|_| follower.diverged.is_empty())?;
+        let records = leading.uncommitted(next.position().version)?.to_vec();
+        Some(Part::extending(follower.position, vec![next.clone()], records))
+    }
+
     /// The changes since the follower's position. If they are large, only the first part of them.
-    /// `None` if the follower needs a full copy.
-    fn changes(&self, follower: &Follower, bytes_max: usize) -> Result<Option<Part>> {
-        let Some(since) = self.backlog.since(follower.position) else { return Ok(None) };
+    /// `None` if the follower needs a catch-up.
+    fn changes(&self, follower: &Follower) -> Result<Option<Part>> {
+        let Some(since) = self.state.backlog.since(follower.position) else { return Ok(None) };
         let mut later = since.clone();
         if let (Some(info), None, true) = (later.next(), later.next(), follower.diverged.is_empty()) {
             // The usual case.
@@ -309,8 +416,8 @@ impl Source<'_> {
             for key in info.keys() {
                 self.add(key, &mut records, &mut bytes)?;
             }
-            let batches = vec![info.clone()];
-            return Ok(Some(Part { since: follower.position, scope: Scope::Whole, batches, records }));
+            let fits = bytes <= self.bytes_max || records.len() == 1;
+            return Ok(fits.then(|| Part::extending(follower.position, vec![info.clone()], records)));
         }
         // Only looked up by key: the order of this map is never used.
         let mut last: HashMap<&[u8], usize, FxBuildHasher> = HashMap::default();
@@ -325,7 +432,7 @@ impl Source<'_> {
             open = open.max(last.remove(&**key).unwrap_or(0));
             self.add(key, &mut records, &mut bytes)?;
         }
-        if bytes > bytes_max && records.len() > 1 {
+        if bytes > self.bytes_max && records.len() > 1 {
             return Ok(None);
         }
         for (number, info) in since.enumerate() {
@@ -343,7 +450,7 @@ impl Source<'_> {
             if bytes > MESSAGE_BYTES && end.is_some() {
                 break;
             }
-            if bytes > bytes_max {
+            if bytes > self.bytes_max {
                 return Ok(None);
             }
         }
@@ -351,50 +458,11 @@ impl Source<'_> {
             batches.truncate(ends);
             records.truncate(kept);
         }
-        Ok(Some(Part { since: follower.position, scope: Scope::Whole, batches, records }))
-    }
-
-    /// The next page of a full copy, plus the keys of earlier pages that have changed since.
-    fn page(&self, follower: &Follower, from: Bytes, bytes_max: usize) -> Result<Part> {
-        let since = if from.is_empty() { self.backlog.tail(MESSAGE_BYTES) } else { follower.position };
-        let Some(later) = self.backlog.since(since) else {
-            // The backlog no longer reaches back to the last page, so the copy starts again.
-            return self.page(follower, Bytes::new(), bytes_max);
-        };
-        let (mut batches, mut changed, mut records, mut bytes) = (Vec::new(), BTreeSet::new(), Vec::new(), 0);
-        for info in later {
-            if bytes > bytes_max / 2 {
-                // The changes fill this page. The next one continues at the same key.
-                let scope = Scope::Copy { to: Some(from.clone()), from };
-                return Ok(Part { since, scope, batches, records });
-            }
-            for key in info.keys().filter(|key| **key < *from) {
-                if changed.insert(key) {
-                    self.add(key, &mut records, &mut bytes)?;
-                }
-            }
-            bytes += backlog::bytes_of(info);
-            batches.push(info.clone());
-            if bytes > bytes_max + bytes_max / 2 && !from.is_empty() {
-                // The values of one batch have grown so much since that they do not fit into a message.
-                return self.page(follower, Bytes::new(), bytes_max);
-            }
-        }
-        if bytes > bytes_max / 2 && !from.is_empty() {
-            let scope = Scope::Copy { to: Some(from.clone()), from };
-            return Ok(Part { since, scope, batches, records });
-        }
-        let bounds = keys::records(self.id, self.generation);
-        let first = keys::record(self.id, self.generation, &from);
-        let page = self.engine.scan(&first, &bounds.to, PAGE.0, PAGE.1.min(bytes_max))?;
-        let last = page.items.last().map(|(key, _)| keys::user_key(after(key)));
-        records.extend(page.items.into_iter().map(|(key, record)| (keys::user_key(key), Some(record))));
-        let to = last.filter(|_| page.more && !planted::is(Bug::AdoptsPartOfACopy));
-        Ok(Part { since, scope: Scope::Copy { from, to }, batches, records })
+        Ok(Some(Part::extending(follower.position, batches, records)))
     }
 }
 
 /// The approximate size of a record in a message.
-fn bytes_of((key, record): &(Bytes, Option<Bytes>)) -> usize {
+pub(crate) fn bytes_of((key, record): &(Bytes, Option<Bytes>)) -> usize {
     backlog::RECORD_BYTES + key.len() + record.as_ref().map_or(0, Bytes::len)
 }

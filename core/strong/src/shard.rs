@@ -8,8 +8,10 @@ use std::sync::atomic::AtomicBool;
 
 use bytes::Bytes;
 use parking_lot::{Mutex, MutexGuard};
+use smallvec::SmallVec;
 
 use super::backlog::{self, Backlog};
+use super::changed::ChangedKeys;
 use super::committed;
 use super::elect::FoundLeader;
 use super::keys::{self, Notes};
@@ -23,9 +25,10 @@ use ringkeep_base::settings::Durability;
 use ringkeep_storage::engine::{Batch, Engine, Lsn};
 use ringkeep_storage::key::after;
 use ringkeep_wire::strong::{
-    Ballot, BatchInfo, Position, ReplicaState, Scope, ShardId, Term, Update, Updated, Vote,
+    Ballot, BatchInfo, Position, ReplicaState, Section, ShardId, Term, Update, Updated, Vote,
 };
 
+mod catching_up;
 mod following;
 
 /// A replica of one shard.
@@ -49,8 +52,14 @@ pub(crate) struct State {
     pub(crate) committed: Time,
     /// Set while this node leads the shard.
     pub(crate) leading: Option<Leading>,
-    /// Set while the replica receives a full copy from the leader.
-    copying: Option<Copying>,
+    /// All owners have the batches up to this version.
+    pub(crate) replicated: Time,
+    pub(crate) changed: ChangedKeys,
+    /// Whether the replica has had all batches of a leader at some time since it was loaded.
+    pub(crate) is_current: bool,
+    /// What the replica has so far, while it is partial. Otherwise empty.
+    sections: Vec<Section>,
+    reported: Option<catching_up::Reported>,
     /// Unix milliseconds at which the next value expires, or 0 if unknown.
     pub(crate) due_ms: u64,
     /// The same for values that were written since the last scan for expired values began.
@@ -65,24 +74,13 @@ pub(crate) struct State {
     dropped: bool,
 }
 
-/// A full copy in progress, which becomes the next generation of the replica.
-#[derive(Debug)]
-struct Copying {
-    generation: u64,
-    term: Term,
-    backlog: Backlog,
-    /// The first key that is still missing. `None` if the copy is complete.
-    to: Option<Bytes>,
-}
-
 /// A replica's answer, and the engine batches that must be durable before it is sent.
 #[derive(Debug)]
 pub(crate) struct Answer<T> {
     pub(crate) value: T,
     /// Wait for this batch according to the node's durability setting.
     pub(crate) stored: Option<Lsn>,
-    /// Always wait until this batch is on disk: it contains a promised term or the data of a
-    /// complete copy.
+    /// Always wait until this batch is on disk: it contains a promised term or a page of a catch-up.
     pub(crate) synced: Option<Lsn>,
 }
 
@@ -104,13 +102,21 @@ impl Shard {
         }
         let backlog = load_backlog(id, &notes, engine)?;
         let is_empty = backlog.position() == Position::default();
+        let changed = match notes.replica_state {
+            ReplicaState::Incomplete => ChangedKeys::default(),
+            _ => ChangedKeys::load(id, notes.generation, backlog.base(), engine)?,
+        };
         let state = State {
+            sections: load_sections(id, &notes, engine)?,
             notes,
             outcomes: outcomes.of(&backlog),
             committed: if is_empty { Time(0) } else { committed::load(id, notes.generation, engine)? },
             backlog,
             leading: None,
-            copying: None,
+            replicated: Time(0),
+            changed,
+            is_current: false,
+            reported: None,
             due_ms: 0,
             noted_ms: u64::MAX,
             checkpoints: BTreeMap::new(),
@@ -130,7 +136,7 @@ impl Shard {
         // Keep the replica loaded until its batches are on disk. After a reload, it would answer
         // without waiting for them.
         let is_durable = state.promise_lsn.max(state.written) <= Some(synced);
-        !was_used && is_durable && state.leading.is_none() && state.copying.is_none()
+        !was_used && is_durable && state.leading.is_none()
     }
 
     /// Locks the state for a change that is written to disk.
@@ -162,7 +168,7 @@ impl Shard {
         let mut batch = Batch::new();
         batch.put(keys::notes(id), notes.encode());
         engine.apply(batch)?;
-        keys::drop_generations(id, None, generation, engine)?;
+        keys::drop_generations(id, generation, engine)?;
         let mut batch = Batch::new();
         batch.delete(keys::notes(id));
         engine.apply(batch).map(drop)
@@ -176,6 +182,7 @@ impl Shard {
         let notes = Notes { replica_state: ReplicaState::Incomplete, ..Notes::load(id, engine)? };
         let mut batch = Batch::new();
         batch.put(keys::notes(id), notes.encode());
+        batch.delete(keys::sections(id, notes.generation));
         engine.apply(batch).map(drop)
     }
 
@@ -198,6 +205,7 @@ impl Shard {
                 ReplicaState::Doubted if planted::is(Bug::DoubtedReplicasVote) => ReplicaState::Whole,
                 replica_state => replica_state,
             },
+            is_partial: state.is_partial() && !planted::is(Bug::PartialReplicasLead),
             has_space: has_space(engine),
             can_lead: true,
             reaches_majority: true,
@@ -234,49 +242,21 @@ impl Shard {
             return Ok(Answer::now(Updated::Refused { promised }));
         }
         state.promise(self.id, update.term, engine)?;
-        let value = match &update.scope {
-            Scope::Whole => {
-                let value = state.follow(self.id, update, engine)?;
-                if value == Updated::Done {
-                    state.commit(self.id, update.committed.min(update.version), engine);
-                }
-                value
-            }
-            Scope::Copy { from, to } => {
-                let value = state.copy(self.id, update, from, to.as_ref(), engine)?;
-                // All of the copy must be on disk before it replaces the present data. Each page waits for
-                // this, so that a slow disk slows down the copy instead of other writes.
-                return Ok(Answer { value, stored: None, synced: state.promise_lsn.max(state.written) });
-            }
-        };
+        state.hear(update);
+        if let Some(page) = &update.page {
+            let value = state.catch_up(self.id, update, page, engine)?;
+            state.is_current |= value == Updated::Done;
+            // Pages wait for the disk, so that a slow disk slows down the catch-up instead of other writes.
+            let written = state.written.filter(|_| !update.records.is_empty());
+            return Ok(Answer { value, stored: state.written, synced: state.promise_lsn.max(written) });
+        }
+        let value = state.follow(self.id, update, engine)?;
+        if value == Updated::Done {
+            state.is_current |= update.latest;
+            state.commit(self.id, update.committed.min(update.version), engine);
+        }
         // This also holds for a repeated update: the first one may not be on disk yet.
         Ok(Answer { value, stored: state.written, synced: state.promise_lsn })
-    }
-
-    /// Replaces the replica's data by a copy that is complete and on disk.
-    ///
-    /// # Errors
-    /// Errors from the storage engine.
-    pub(crate) fn adopt(&self, term: Term, engine: &dyn Engine) -> Result<Answer<Updated>> {
-        let mut state = self.writable()?;
-        if state.notes.promised != term && !planted::is(Bug::AdoptsOldCopies) {
-            // This replica has since voted for another leader, based on its old data. So it must
-            // not adopt the copy.
-            return Ok(Answer::now(Updated::Refused { promised: state.notes.promised }));
-        }
-        let complete = |copying: &mut Copying| copying.to.is_none() && copying.term == term;
-        let Some(Copying { generation, backlog, .. }) = state.copying.take_if(complete) else {
-            return Ok(Answer::now(Updated::Behind { ends: state.backlog.ends() }));
-        };
-        let notes = Notes { generation, replica_state: ReplicaState::Whole, ..state.notes };
-        let mut batch = Batch::new();
-        batch.put(keys::notes(self.id), notes.encode());
-        let lsn = engine.apply(batch)?;
-        (state.notes, state.written) = (notes, Some(lsn));
-        state.replace_log(backlog);
-        state.due_ms = 0;
-        keys::drop_generations(self.id, None, generation, engine)?;
-        Ok(Answer { value: Updated::Done, stored: Some(lsn), synced: None })
     }
 
     /// Records that the replica may have lost acknowledged batches (`Doubted`) or any data
@@ -287,12 +267,15 @@ impl Shard {
     pub(crate) fn doubt(&self, replica_state: ReplicaState, engine: &dyn Engine) -> Result<Lsn> {
         let mut state = self.writable()?;
         state.leading = None;
-        state.copying = state.copying.take().filter(|_| planted::is(Bug::CopyOutlivesDamage));
         if state.notes.replica_state != ReplicaState::Incomplete {
             state.notes.replica_state = replica_state;
         }
         let mut batch = Batch::new();
         batch.put(keys::notes(self.id), state.notes.encode());
+        if replica_state == ReplicaState::Incomplete && !planted::is(Bug::CopyOutlivesDamage) {
+            (state.sections, state.reported) = (Vec::new(), None);
+            batch.delete(keys::sections(self.id, state.notes.generation));
+        }
         engine.apply(batch)
     }
 }
@@ -328,31 +311,47 @@ impl State {
         engine: &dyn Engine,
     ) -> Result<Lsn> {
         let generation = self.notes.generation;
-        let (mut batch, mut frees) = (Batch::new(), true);
+        let (mut batch, mut frees, mut records) = (Batch::new(), true, SmallVec::new());
+        let has_followers = self.leading.as_mut().is_some_and(|leading| !leading.followers().is_empty());
         for (key, record) in changes {
             self.note_expiry(record.as_ref());
             frees &= record.is_none();
-            keys::put_record(&mut batch, id, generation, &key, record.as_ref().map(Record::encode));
+            let record = record.as_ref().map(Record::encode);
+            keys::put_record(&mut batch, id, generation, &key, record.clone());
+            if has_followers {
+                records.push((key, record));
+            }
         }
+        let (before, version) = (self.backlog.position(), info.position().version);
+        let replicated = self.leading.as_ref().map_or(Time(0), |leading| leading.replicated(before.version));
+        self.replicated = self.replicated.max(replicated);
+        let noted = self.note_changes(id, before, std::slice::from_ref(&info), &mut batch);
         keys::put_entry(&mut batch, id, generation, self.backlog.next(), &info);
         // A full disk still accepts deletes. The batch entry overwrites an old one, so it needs no
         // new space.
         let batch = if frees { batch.freeing_space() } else { batch };
         // No request is answered before the next message to a follower, or before the next sync. Both write
         // the buffer.
-        let has_followers = self.leading.as_mut().is_some_and(|leading| !leading.followers().is_empty());
         let is_buffered = has_followers || engine.durability() == Durability::Sync;
         let lsn = engine.apply(if is_buffered { batch.buffered() } else { batch })?;
         self.outcomes.note(&info);
         self.backlog.push(info);
-        self.backlog.trim(self.leading.as_ref().and_then(Leading::backlog_needed));
+        self.changed.add(noted);
+        if let Some(leading) = &mut self.leading {
+            leading.keep_uncommitted(version, records);
+            self.backlog.trim(|backlog, oldest| leading.needs(backlog, oldest));
+        }
         Ok(lsn)
     }
 
-    /// Continues with a log that does not extend the present one.
-    pub(crate) fn replace_log(&mut self, backlog: Backlog) {
-        self.outcomes.replace(&backlog);
-        (self.backlog, self.committed) = (backlog, Time(0));
+    /// Notes what an update tells about the other owners.
+    pub(crate) fn hear(&mut self, update: &Update) {
+        self.replicated = self.replicated.max(update.replicated);
+    }
+
+    /// Whether the replica has all records of one position.
+    pub(crate) fn is_consistent(&self) -> bool {
+        self.notes.replica_state != ReplicaState::Incomplete && !self.is_partial()
     }
 
     /// When the next value expires, in Unix milliseconds. 0 if unknown, `u64::MAX` if none does.
@@ -395,6 +394,14 @@ pub(crate) fn load_backlog(id: ShardId, notes: &Notes, engine: &dyn Engine) -> R
             _ => return Backlog::load(entries.into_iter()),
         }
     }
+}
+
+/// Reads the sections of a replica. It has none unless it is partial.
+///
+/// # Errors
+/// `Corruption`, and errors from the storage engine.
+pub(crate) fn load_sections(id: ShardId, notes: &Notes, engine: &dyn Engine) -> Result<Vec<Section>> {
+    engine.get(&keys::sections(id, notes.generation))?.map_or(Ok(Vec::new()), Section::decode_all)
 }
 
 /// Whether the disk accepts writes.

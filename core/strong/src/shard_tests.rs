@@ -1,11 +1,11 @@
-//! Tests of a single replica: full copies, replicas that may have lost data, and durability before
+//! Tests of a single replica: catch-ups, replicas that may have lost data, and durability before
 //! answers.
 
 use super::*;
 use ringkeep_base::ids::{BucketId, NodeNumber, PartitionId, Time};
 use ringkeep_base::settings::{Durability, Settings};
 use ringkeep_storage::{DiskEngine, DiskSettings, MemoryDisk, MemoryEngine};
-use ringkeep_wire::strong::Position;
+use ringkeep_wire::strong::{Page, Position, Progress};
 
 fn term(round: u32) -> Term {
     Term { epoch: Epoch::default(), round, leader: NodeNumber(round) }
@@ -31,7 +31,7 @@ fn empty() -> (Shard, MemoryEngine) {
 }
 
 /// An update from the leader of term 1 with one batch of this version.
-fn update(shard: &Shard, since: Position, version: u64, scope: Scope) -> Update {
+fn update(shard: &Shard, since: Position, version: u64, page: Option<Page>) -> Update {
     let info = BatchInfo::new(at(version), [Bytes::from_static(b"k")].iter(), None);
     Update {
         shard: shard.id,
@@ -40,93 +40,124 @@ fn update(shard: &Shard, since: Position, version: u64, scope: Scope) -> Update 
         version: Time(version),
         latest: true,
         committed: Time(0),
-        scope,
+        replicated: Time(0),
+        page: page.map(Box::new),
         batches: vec![info],
         records: vec![(Bytes::from_static(b"k"), None)],
     }
 }
 
-/// A replica that has received a full copy, in one page, from the leader of term 1.
-fn copied() -> (Shard, MemoryEngine) {
-    let (shard, engine) = empty();
-    let update = update(&shard, at(4), 5, Scope::Copy { from: Bytes::new(), to: None });
-    assert_eq!(shard.update(&update, first_epoch, &engine).unwrap().value, Updated::Done);
-    (shard, engine)
+/// Asks a replica for its progress, as a leader does that shares no batch with it.
+fn progress(shard: &Shard, engine: &dyn Engine) -> Progress {
+    let page = Page { to: Some(Bytes::new()), ..Page::default() };
+    match shard.update(&update(shard, Position::default(), 0, Some(page)), first_epoch, engine).unwrap().value
+    {
+        Updated::CatchingUp(progress) => *progress,
+        other => panic!("{other:?}"),
+    }
+}
+
+/// Sends the page that brings the keys before `to` to a version.
+fn page(shard: &Shard, token: u64, to: Option<&'static str>, version: u64, engine: &dyn Engine) -> Updated {
+    let page = Page { token, to: to.map(Bytes::from), ..Page::default() };
+    shard.update(&update(shard, at(version - 1), version, Some(page)), first_epoch, engine).unwrap().value
+}
+
+fn next_page(shard: &Shard, to: Option<&'static str>, version: u64, engine: &dyn Engine) -> Updated {
+    page(shard, progress(shard, engine).token, to, version, engine)
+}
+
+fn sections(shard: &Shard, engine: &dyn Engine) -> Vec<(Bytes, Option<u64>)> {
+    let short = |section: Section| (section.from, section.position.map(|position| position.version.0));
+    progress(shard, engine).sections.into_iter().map(short).collect()
 }
 
 #[test]
-fn a_complete_copy_takes_the_place_of_the_replica() {
-    let (shard, engine) = copied();
-    assert_eq!(shard.adopt(term(1), &engine).unwrap().value, Updated::Done);
-    assert_eq!(shard.state.lock().backlog.position().version, Time(5));
+fn a_catch_up_continues_after_a_restart() {
+    let (shard, engine) = empty();
+    next_page(&shard, Some("m"), 5, &engine);
+    next_page(&shard, Some("c"), 7, &engine);
+    let shard = load(shard.id, &engine);
+    assert_eq!(
+        sections(&shard, &engine),
+        [("".into(), Some(7)), ("c".into(), Some(5)), ("m".into(), Some(0))]
+    );
+    next_page(&shard, Some("m"), 8, &engine);
+    assert_eq!(sections(&shard, &engine), [("".into(), Some(8)), ("m".into(), Some(0))]);
+    assert_eq!(next_page(&shard, None, 9, &engine), Updated::Done);
+    let shard = load(shard.id, &engine);
+    let state = shard.state.lock();
+    assert_eq!((state.is_partial(), state.backlog.base(), state.backlog.position()), (false, at(8), at(9)));
+}
+
+#[test]
+fn a_partial_replica_votes_by_its_old_position_and_takes_no_other_update() {
+    let (shard, engine) = empty();
+    shard.update(&update(&shard, Position::default(), 2, None), first_epoch, &engine).unwrap();
+    next_page(&shard, Some("m"), 5, &engine);
+    let next = shard.update(&update(&shard, at(2), 3, None), first_epoch, &engine).unwrap();
+    assert_eq!(next.value, Updated::Behind { ends: Vec::new() });
+    let vote = |position| {
+        let ballot =
+            Ballot { epoch: Epoch::default(), shard: shard.id, term: term(2), position, trial: true };
+        shard.vote(&ballot, Epoch::default(), &engine).unwrap().value
+    };
+    assert!(vote(at(2)).granted && vote(at(2)).is_partial && !vote(at(1)).granted);
+}
+
+#[test]
+fn a_page_from_before_damage_is_not_applied() {
+    let (shard, engine) = empty();
+    next_page(&shard, Some("m"), 5, &engine);
+    let token = progress(&shard, &engine).token;
+    shard.doubt(ReplicaState::Incomplete, &engine).unwrap();
+    assert_eq!(sections(&shard, &engine), [("".into(), None)]);
+    assert!(matches!(page(&shard, token, None, 6, &engine), Updated::CatchingUp(_)));
+    assert_eq!(sections(&load(shard.id, &engine), &engine), [("".into(), None)]);
+}
+
+#[test]
+fn interruptions_leave_a_bounded_number_of_sections() {
+    let (shard, engine) = empty();
+    for (version, at) in (2..).zip((0..26).rev()) {
+        next_page(&shard, Some(&"abcdefghijklmnopqrstuvwxyz"[at..=at]), version, &engine);
+    }
+    let sections = sections(&shard, &engine);
+    assert_eq!((sections.len(), sections[0].1, sections[1].1), (16, Some(27), None));
 }
 
 /// The disk engine refuses writes to ranges that were dropped.
 #[test]
-fn a_replica_on_disk_can_be_copied_and_deleted_again_and_again() {
+fn a_replica_on_disk_can_be_deleted_again_and_again() {
     let directory = tempfile::tempdir().unwrap();
     let engine = DiskEngine::open(directory.path(), DiskSettings::new(&Settings::default(), "")).unwrap();
     let id = ShardId { partition: PartitionId(1), bucket: BucketId(1) };
-    let shard = load(id, &engine);
-    for version in [5, 7] {
-        // The first copy ends after one page. The leader begins again.
-        for to in [Some(Bytes::from_static(b"m")), None] {
-            let page = update(&shard, at(version), version + 1, Scope::Copy { from: Bytes::new(), to });
-            assert_eq!(shard.update(&page, first_epoch, &engine).unwrap().value, Updated::Done);
-        }
-        assert_eq!(shard.adopt(term(1), &engine).unwrap().value, Updated::Done);
-        let next = update(&shard, at(version + 1), version + 2, Scope::Whole);
-        assert_eq!(shard.update(&next, first_epoch, &engine).unwrap().value, Updated::Done);
-    }
-    assert_eq!(load(id, &engine).state.lock().backlog.position(), at(9));
+    next_page(&load(id, &engine), Some("m"), 5, &engine);
     for _ in 0..2 {
         Shard::delete(id, &engine).unwrap();
         let shard = load(id, &engine);
         assert_eq!(shard.state.lock().backlog.position(), Position::default());
-        let first = update(&shard, Position::default(), 5, Scope::Whole);
+        let first = update(&shard, Position::default(), 5, None);
         assert_eq!(shard.update(&first, first_epoch, &engine).unwrap().value, Updated::Done);
     }
-}
-
-#[test]
-fn a_copy_is_not_acknowledged_after_a_vote_for_another_leader() {
-    let (shard, engine) = copied();
-    let ballot = Ballot {
-        epoch: Epoch::default(),
-        shard: shard.id,
-        term: term(2),
-        position: Position::default(),
-        trial: false,
-    };
-    assert!(shard.vote(&ballot, Epoch::default(), &engine).unwrap().value.granted);
-    let refused = Updated::Refused { promised: term(2) };
-    assert_eq!(shard.adopt(term(1), &engine).unwrap().value, refused);
-}
-
-#[test]
-fn a_copy_with_damage_is_made_anew() {
-    let (shard, engine) = copied();
-    shard.doubt(ReplicaState::Incomplete, &engine).unwrap();
-    assert!(matches!(shard.adopt(term(1), &engine).unwrap().value, Updated::Behind { .. }));
-    assert_eq!(shard.state.lock().notes.replica_state, ReplicaState::Incomplete);
 }
 
 #[test]
 fn only_the_latest_position_ends_doubt() {
     let (shard, engine) = empty();
     shard.doubt(ReplicaState::Doubted, &engine).unwrap();
-    let part = Update { latest: false, ..update(&shard, Position::default(), 5, Scope::Whole) };
+    let part = Update { latest: false, ..update(&shard, Position::default(), 5, None) };
     let result = |update| shard.update(update, first_epoch, &engine).unwrap().value;
     assert_eq!(result(&part), Updated::Doubted);
     assert_eq!(shard.state.lock().notes.replica_state, ReplicaState::Doubted);
-    assert_eq!(result(&update(&shard, at(5), 6, Scope::Whole)), Updated::Done);
+    assert_eq!(result(&update(&shard, at(5), 6, None)), Updated::Done);
     assert_eq!(shard.state.lock().notes.replica_state, ReplicaState::Whole);
 }
 
 #[test]
 fn a_repeated_update_is_answered_once_the_first_is_on_disk() {
     let (shard, engine) = empty();
-    let update = update(&shard, Position::default(), 5, Scope::Whole);
+    let update = update(&shard, Position::default(), 5, None);
     let first = shard.update(&update, first_epoch, &engine).unwrap();
     let again = shard.update(&update, first_epoch, &engine).unwrap();
     assert_eq!((again.value, again.stored), (Updated::Done, first.stored));
@@ -139,7 +170,7 @@ fn an_update_is_answered_once_the_vote_for_its_leader_is_on_disk() {
     let (epoch, position) = (Epoch::default(), Position::default());
     let ballot = Ballot { epoch, shard: shard.id, term: term(1), position, trial: false };
     let vote = shard.vote(&ballot, epoch, &engine).unwrap();
-    let update = update(&shard, position, 5, Scope::Whole);
+    let update = update(&shard, position, 5, None);
     let answer = shard.update(&update, || Ok(epoch), &engine).unwrap();
     assert!(vote.synced.is_some() && vote.synced == answer.synced);
 }
@@ -148,7 +179,7 @@ fn an_update_is_answered_once_the_vote_for_its_leader_is_on_disk() {
 fn a_deleted_replica_takes_no_update() {
     let (shard, engine) = empty();
     shard.end();
-    let update = update(&shard, Position::default(), 5, Scope::Whole);
+    let update = update(&shard, Position::default(), 5, None);
     assert!(shard.update(&update, first_epoch, &engine).unwrap_err().retryable());
 }
 
@@ -161,13 +192,4 @@ fn a_replica_is_unloaded_only_once_its_promise_is_on_disk() {
     let ballot = Ballot { epoch, shard: shard.id, term: term(1), position, trial: false };
     let promised = shard.vote(&ballot, epoch, &engine).unwrap().synced.unwrap();
     assert!(!shard.is_idle(Lsn(promised.0 - 1)) && shard.is_idle(promised));
-}
-
-#[test]
-fn a_replica_stays_loaded_until_it_uses_its_copy() {
-    let (mut shard, engine) = copied();
-    let synced = Lsn(u64::MAX);
-    assert!(!shard.is_idle(synced) && !shard.is_idle(synced));
-    shard.adopt(term(1), &engine).unwrap();
-    assert!(shard.is_idle(synced));
 }

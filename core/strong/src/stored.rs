@@ -4,7 +4,7 @@ use bytes::Bytes;
 
 use super::keys::{self, Notes};
 use super::record::Record;
-use super::shard::load_backlog;
+use super::shard::{load_backlog, load_sections};
 use ringkeep_base::error::Result;
 use ringkeep_storage::Engine;
 use ringkeep_storage::key::after;
@@ -32,11 +32,11 @@ impl StoredShard {
     pub fn list(engine: &dyn Engine) -> Result<Vec<Self>> {
         let load = |id| {
             let notes = Notes::load(id, engine)?;
-            Ok(Self {
-                id,
-                position: load_backlog(id, &notes, engine)?.position(),
-                generation: notes.generation,
-            })
+            // A replica that catches up may hold half a transaction, so any other one is better.
+            let is_partial = !load_sections(id, &notes, engine)?.is_empty();
+            let position =
+                if is_partial { Position::default() } else { load_backlog(id, &notes, engine)?.position() };
+            Ok(Self { id, position, generation: notes.generation })
         };
         keys::stored(engine)?.into_iter().map(load).collect()
     }

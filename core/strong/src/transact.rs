@@ -147,8 +147,15 @@ impl Strong {
         // After a change of the owners, the present leader serves requests until the next one is elected.
         // Only an empty transaction, with which `maintain_leaders` starts the election, needs the next one.
         let epoch = topology.changed_for(shard.id.partition, bucket);
-        let leads = |leading: &&Leading| !request.steps.is_empty() || leading.term.epoch == epoch;
+        let leads = |leading: &&Leading| {
+            !leading.is_paused && (!request.steps.is_empty() || self.stays(leading, epoch))
+        };
         let Some(leading) = state.leading.as_ref().filter(leads) else { return Ok(Started::Follows) };
+        if leading.awaits_catch_up(now.instant, self.limits.peer_timeout) {
+            let text =
+                "most owners of the key are down or catching up: it works again once one has caught up";
+            return Err(Error::new(ErrorKind::QuorumUnavailable, text));
+        }
         let (expiry_policy, writes) =
             (self.expiry_policy(leading, now), request.steps.iter().any(Step::writes));
         if let (Some(leading), []) = (&mut state.leading, request.steps) {

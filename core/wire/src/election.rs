@@ -31,7 +31,7 @@ pub enum ReplicaState {
     /// The machine lost power, so the replica may lack the last batches that it acknowledged. Its
     /// vote counts only if all other owners vote, too.
     Doubted = 1,
-    /// Any data may be missing. The replica has no vote until it has been copied from the leader.
+    /// Any data may be missing. The replica has no vote until it has caught up with a leader.
     Incomplete = 2,
 }
 
@@ -44,6 +44,8 @@ pub struct Vote {
     pub leads: bool,
     /// Whether the owner's data is complete.
     pub replica_state: ReplicaState,
+    /// Whether the owner is in the middle of a catch-up. It votes with its position from before, but cannot lead.
+    pub is_partial: bool,
     /// Whether the owner's disk accepts writes.
     pub has_space: bool,
     /// Whether the owner's clock allows it to lead.
@@ -94,6 +96,7 @@ impl Vote {
             u8::from(self.granted),
             u8::from(self.leads),
             self.replica_state as u8,
+            u8::from(self.is_partial),
             u8::from(self.has_space),
             u8::from(self.can_lead),
             u8::from(self.reaches_majority),
@@ -108,6 +111,7 @@ impl Vote {
             granted: reader.bool()?,
             leads: reader.bool()?,
             replica_state: ReplicaState::decode(reader.u8()?)?,
+            is_partial: reader.bool()?,
             has_space: reader.bool()?,
             can_lead: reader.bool()?,
             reaches_majority: reader.bool()?,

@@ -4,6 +4,7 @@
 
 mod access_level;
 mod admin;
+mod catch_up;
 mod codec;
 mod connection;
 mod connection_limit;

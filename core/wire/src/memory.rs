@@ -33,6 +33,8 @@ pub struct LinkQuality {
     pub lost_per_million: u32,
     /// Whether frames of a connection may overtake each other.
     pub reorder: bool,
+    /// Further delay for each megabyte of a frame.
+    pub delay_per_mb: Duration,
 }
 
 /// The fate of one frame, for logs.
@@ -198,7 +200,7 @@ impl Net {
     }
 
     /// Decides the fate of a frame between two hosts. `dialed` says whether the sender opens the connection.
-    fn fate(&self, from: &str, to: &str, dialed: bool) -> Fate {
+    fn fate(&self, from: &str, to: &str, dialed: bool, bytes: usize) -> Fate {
         let mut state = self.state.lock();
         let link = link(from, to);
         if state.cut.contains(&link) || dialed && state.blocked.contains(&link) {
@@ -212,7 +214,11 @@ impl Net {
         }
         let jitter = u64::try_from(quality.jitter.as_nanos()).unwrap_or(u64::MAX);
         let jitter = if jitter == 0 { 0 } else { state.random.next_u64() % jitter };
-        Fate::Arrives { after: quality.delay + Duration::from_nanos(jitter), reorder: quality.reorder }
+        let transfer = quality.delay_per_mb * u32::try_from(bytes).unwrap_or(u32::MAX) / 1_000_000;
+        Fate::Arrives {
+            after: quality.delay + transfer + Duration::from_nanos(jitter),
+            reorder: quality.reorder,
+        }
     }
 
     fn log(&self, delivery: impl FnOnce() -> Delivery) {
@@ -249,7 +255,7 @@ impl fmt::Debug for MemoryTransport {
 
 impl MemoryTransport {
     async fn cross(&self, from: &str, to: &str) {
-        match self.net.fate(from, to, from == self.host) {
+        match self.net.fate(from, to, from == self.host, 0) {
             // Nobody answers. The caller's deadline ends the attempt.
             Fate::Lost => std::future::pending().await,
             Fate::Arrives { after, .. } if after.is_zero() => {}

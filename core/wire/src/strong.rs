@@ -13,6 +13,7 @@ use super::transaction::FLAG_TOKEN;
 use ringkeep_base::error::{Error, Result};
 use ringkeep_base::ids::{BucketId, Epoch, NodeNumber, PartitionId, Time};
 
+pub use super::catch_up::{Digest, Page, Progress, Section};
 pub use super::election::{Ballot, ReplicaState, Vote};
 pub use super::transaction::{Expected, FoundValue, Outcome, RequestId, STEPS_MAX, Step};
 
@@ -42,7 +43,7 @@ pub struct ShardId {
 pub struct Term {
     /// The epoch that last changed the shard's owners.
     pub epoch: Epoch,
-    /// Number of elections since then.
+    /// Increases with each election since then. See also `JOINT_ROUND`.
     pub round: u32,
     /// The leader.
     pub leader: NodeNumber,
@@ -67,21 +68,6 @@ pub struct BatchInfo {
     encoded: SmallVec<[u8; 112]>,
 }
 
-/// Whether an update extends a replica's log or is part of a full copy.
-#[derive(Clone, PartialEq, Eq, Debug)]
-pub enum Scope {
-    /// An incremental update of the whole shard.
-    Whole,
-    /// One page of a full copy, which replaces the replica's data. The update contains all keys
-    /// from `from` to `to`, and the changes of keys before `from`.
-    Copy {
-        /// The first key of the page. Empty for the first page.
-        from: Bytes,
-        /// The first key that is still missing after this page. `None` if the copy is complete.
-        to: Option<Bytes>,
-    },
-}
-
 /// Takes a replica from one log position to another. An update without changes only asks whether
 /// the replica still follows this leader.
 #[derive(Clone, PartialEq, Eq, Debug)]
@@ -98,8 +84,11 @@ pub struct Update {
     pub latest: bool,
     /// The leader's batches up to this version are committed.
     pub committed: Time,
-    /// Whether this is an incremental update or part of a full copy.
-    pub scope: Scope,
+    /// All owners have the leader's batches up to this version.
+    pub replicated: Time,
+    /// Set if the update does not extend the replica's log, but is a page of a catch-up. Only the last page has
+    /// batches.
+    pub page: Option<Box<Page>>,
     /// The batches between the two positions.
     pub batches: Vec<BatchInfo>,
     /// The current records of all keys that these batches changed. `None` if the key was deleted.
@@ -130,12 +119,13 @@ pub enum Updated {
         /// The keys to send.
         keys: Vec<Bytes>,
     },
+    /// The replica needs another page.
+    CatchingUp(Box<Progress>),
 }
 
 const FLAG_SAME_TERM: u8 = 1;
-const FLAG_COPY: u8 = 2;
-const FLAG_COMPLETE: u8 = 4;
-const FLAG_LATEST: u8 = 8;
+const FLAG_PAGE: u8 = 2;
+const FLAG_LATEST: u8 = 4;
 
 impl ShardId {
     pub(super) fn put(self, out: &mut Vec<u8>) {
@@ -149,6 +139,10 @@ impl ShardId {
 }
 
 impl Term {
+    /// While the owners change, leaders from this round on commit with a majority of both sets. In earlier
+    /// rounds the new owners are learners.
+    pub const JOINT_ROUND: u32 = 1 << 31;
+
     pub(super) fn put(self, out: &mut Vec<u8>) {
         put_epoch(out, self.epoch);
         out.put_u32_le(self.round);
@@ -161,6 +155,27 @@ impl Term {
 }
 
 impl Position {
+    /// Encodes a list of positions.
+    #[must_use]
+    pub fn encode_all(positions: &[Self]) -> Bytes {
+        let mut out = Vec::new();
+        put_count(&mut out, positions.len());
+        positions.iter().for_each(|position| position.put(&mut out));
+        out.into()
+    }
+
+    /// Decodes what `encode_all` returned.
+    ///
+    /// # Errors
+    /// `Corruption` if the bytes are invalid.
+    pub fn decode_all(bytes: Bytes) -> Result<Vec<Self>> {
+        Self::read_all(&mut Reader::new(bytes))
+    }
+
+    fn read_all(reader: &mut Reader) -> Result<Vec<Self>> {
+        read_list(reader, UPDATE_PARTS_MAX, 28, Self::read)
+    }
+
     pub(super) fn put(self, out: &mut Vec<u8>) {
         self.term.put(out);
         out.put_u64_le(self.version.0);
@@ -260,10 +275,7 @@ impl Update {
     /// Encodes everything except the last record, which it returns.
     pub(super) fn put(&self, out: &mut Vec<u8>) -> &Bytes {
         let same_term = self.since.term == self.term;
-        let mut flags = if same_term { FLAG_SAME_TERM } else { 0 };
-        if let Scope::Copy { to, .. } = &self.scope {
-            flags |= if to.is_none() { FLAG_COPY | FLAG_COMPLETE } else { FLAG_COPY };
-        }
+        let flags = flag(same_term, FLAG_SAME_TERM) | flag(self.page.is_some(), FLAG_PAGE);
         out.put_u8(flags | flag(self.latest, FLAG_LATEST));
         self.shard.put(out);
         self.term.put(out);
@@ -273,12 +285,9 @@ impl Update {
         out.put_u64_le(self.since.version.0);
         out.put_u64_le(self.version.0);
         out.put_u64_le(self.committed.0);
-        if let Scope::Copy { from, to } = &self.scope {
-            put_short_bytes(out, from);
-            to.iter().for_each(|to| put_short_bytes(out, to));
-        }
-        put_count(out, self.batches.len());
-        self.batches.iter().for_each(|batch| out.put_slice(&batch.encoded));
+        out.put_u64_le(self.replicated.0);
+        self.page.iter().for_each(|page| page.put(out));
+        put_batches(out, &self.batches);
         put_count(out, self.records.len());
         let Some((last, others)) = self.records.split_last() else { return &EMPTY };
         for record in others {
@@ -289,22 +298,12 @@ impl Update {
     }
 
     pub(super) fn read(reader: &mut Reader) -> Result<Self> {
-        let flags = read_flags(reader, FLAG_SAME_TERM | FLAG_COPY | FLAG_COMPLETE | FLAG_LATEST)?;
-        if flags & FLAG_COPY == 0 && flags & FLAG_COMPLETE != 0 {
-            return Err(Error::corrupt("an update ends a copy that it does not belong to"));
-        }
+        let flags = read_flags(reader, FLAG_SAME_TERM | FLAG_PAGE | FLAG_LATEST)?;
         let (shard, term) = (ShardId::read(reader)?, Term::read(reader)?);
         let since_term = if flags & FLAG_SAME_TERM == 0 { Term::read(reader)? } else { term };
         let since = Position { term: since_term, version: reader.time()? };
-        let (version, committed) = (reader.time()?, reader.time()?);
-        let scope = if flags & FLAG_COPY == 0 {
-            Scope::Whole
-        } else {
-            let from = reader.short_bytes(KEY_BYTES_MAX + 1)?;
-            let to =
-                if flags & FLAG_COMPLETE == 0 { Some(reader.short_bytes(KEY_BYTES_MAX + 1)?) } else { None };
-            Scope::Copy { from, to }
-        };
+        let (version, committed, replicated) = (reader.time()?, reader.time()?, reader.time()?);
+        let page = if flags & FLAG_PAGE == 0 { None } else { Some(Box::new(Page::read(reader)?)) };
         Ok(Self {
             shard,
             term,
@@ -312,11 +311,30 @@ impl Update {
             version,
             latest: flags & FLAG_LATEST != 0,
             committed,
-            scope,
-            batches: read_list(reader, UPDATE_PARTS_MAX, INFO_BYTES_MIN, BatchInfo::read)?,
+            replicated,
+            page,
+            batches: read_batches(reader)?,
             records: read_list(reader, UPDATE_PARTS_MAX, 3, read_record)?,
         })
     }
+}
+
+pub(super) fn put_batches(out: &mut Vec<u8>, batches: &[BatchInfo]) {
+    put_count(out, batches.len());
+    batches.iter().for_each(|batch| out.put_slice(&batch.encoded));
+}
+
+pub(super) fn read_batches(reader: &mut Reader) -> Result<Vec<BatchInfo>> {
+    read_list(reader, UPDATE_PARTS_MAX, INFO_BYTES_MIN, BatchInfo::read)
+}
+
+pub(super) fn put_keys(out: &mut Vec<u8>, keys: &[Bytes]) {
+    put_count(out, keys.len());
+    keys.iter().for_each(|key| put_short_bytes(out, key));
+}
+
+pub(super) fn read_keys(reader: &mut Reader) -> Result<Vec<Bytes>> {
+    read_list(reader, UPDATE_PARTS_MAX, 2, |reader| reader.short_bytes(KEY_BYTES_MAX))
 }
 
 fn put_record<'a>(out: &mut Vec<u8>, (key, record): &'a (Bytes, Option<Bytes>)) -> &'a Bytes {
@@ -344,7 +362,7 @@ pub(super) fn put_updates<'a>(head: &mut Vec<u8>, updates: &'a [Update]) -> &'a 
 }
 
 pub(super) fn read_updates(reader: &mut Reader) -> Result<Vec<Update>> {
-    read_list(reader, UPDATE_PARTS_MAX, 59, Update::read)
+    read_list(reader, UPDATE_PARTS_MAX, 67, Update::read)
 }
 
 impl Updated {
@@ -357,15 +375,17 @@ impl Updated {
             }
             Self::Behind { ends } => {
                 out.put_u8(2);
-                put_count(out, ends.len());
-                ends.iter().for_each(|end| end.put(out));
+                out.put_slice(&Position::encode_all(ends));
             }
             Self::Diverged { keys } => {
                 out.put_u8(3);
-                put_count(out, keys.len());
-                keys.iter().for_each(|key| put_short_bytes(out, key));
+                put_keys(out, keys);
             }
             Self::Doubted => out.put_u8(4),
+            Self::CatchingUp(progress) => {
+                out.put_u8(5);
+                progress.put(out);
+            }
         }
     }
 
@@ -373,11 +393,10 @@ impl Updated {
         match reader.u8()? {
             0 => Ok(Self::Done),
             1 => Ok(Self::Refused { promised: Term::read(reader)? }),
-            2 => Ok(Self::Behind { ends: read_list(reader, UPDATE_PARTS_MAX, 28, Position::read)? }),
-            3 => Ok(Self::Diverged {
-                keys: read_list(reader, UPDATE_PARTS_MAX, 2, |reader| reader.short_bytes(KEY_BYTES_MAX))?,
-            }),
+            2 => Ok(Self::Behind { ends: Position::read_all(reader)? }),
+            3 => Ok(Self::Diverged { keys: read_keys(reader)? }),
             4 => Ok(Self::Doubted),
+            5 => Ok(Self::CatchingUp(Box::new(Progress::read(reader)?))),
             other => Err(Error::corrupt(format!("an update has the unknown answer {other}"))),
         }
     }

@@ -43,6 +43,7 @@ enum Endpoint {
     File(&'static str, &'static str),
     Health,
     Ready,
+    Healthy,
     Metrics,
     Overview,
     Ring,
@@ -96,6 +97,7 @@ pub const ROUTES: &[Route] = &[
     document("/docs/operations.txt", include_str!("../../../docs/OPERATIONS.md")),
     get("/health", Right::Probe, Endpoint::Health),
     get("/ready", Right::Probe, Endpoint::Ready),
+    get("/healthy", Right::Probe, Endpoint::Healthy),
     get("/metrics", Right::Watch, Endpoint::Metrics),
     get("/api/v1/status", Right::Watch, Endpoint::Overview),
     get("/api/v1/ring", Right::Watch, Endpoint::Ring),
@@ -267,6 +269,13 @@ async fn show(shared: &Shared, endpoint: Endpoint, query: &Query) -> Result<Answ
         Endpoint::Page => shared.document.answer(),
         Endpoint::File(content, text) => answer::of(ok, content, text),
         Endpoint::Ready => ready(node),
+        // Probes need no token, so this does not show the notes.
+        Endpoint::Healthy => match node.status().await?.health.as_str() {
+            "healthy" => answer::line(ok, "healthy"),
+            health => {
+                answer::line(StatusCode::SERVICE_UNAVAILABLE, &format!("{health}: see \"ringkeep status\""))
+            }
+        },
         Endpoint::Metrics => {
             let text = metrics::text(node, &node.status().await?, &shared.refusals);
             answer::of(ok, "text/plain; version=0.0.4; charset=utf-8", text)

@@ -81,6 +81,8 @@ pub(super) enum RingCommand {
     Explain(Explain),
     /// Show the members and the health of the cluster.
     Status(ClientOptions),
+    /// Wait until the cluster is healthy, so that any one node may stop.
+    Wait(ClientOptions),
     /// Watch members, pending hints, moving partitions and latency.
     Top(Top),
     /// Show the owners of each partition, and its leader in a strong bucket.
@@ -137,6 +139,7 @@ impl RingCommand {
             | Self::Scan(Scan { client, .. })
             | Self::Explain(Explain { client, .. })
             | Self::Status(client)
+            | Self::Wait(client)
             | Self::Top(Top { client, .. })
             | Self::Ring(Ring { client, .. })
             | Self::Recover(client)
@@ -167,7 +170,7 @@ pub(super) struct ClientOptions {
         global = true
     )]
     pub(super) connect: String,
-    /// Time limit of each request, such as 500ms, 2s or 1m. Also how long to wait for repair, leave, remove
+    /// Time limit of each request, such as 500ms, 2s or 1m. Also that of wait, and of repair, leave, remove
     /// and drop, which then continue in the background.
     #[arg(long, value_parser = duration::parse, value_name = "TIME", global = true)]
     pub(super) timeout: Option<Duration>,

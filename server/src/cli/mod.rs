@@ -25,6 +25,7 @@ mod settings;
 mod shell;
 mod terminal;
 mod top;
+mod wait;
 mod watchdog;
 
 use std::ffi::OsString;
@@ -73,6 +74,10 @@ fn carry_out(command: Command) -> Outcome {
             };
             runtime.enable_all().build()?.block_on(async {
                 let options = command.client();
+                if let RingCommand::Wait(options) = &command {
+                    // The node may not have started yet.
+                    return wait::run(None, Output::new(options.json), options).await;
+                }
                 let (client, out) = (connect(options).await?, Output::new(options.json));
                 let ends_in_order = match &command {
                     RingCommand::Export(export) => export.file.as_deref().is_some_and(Replacement::suits),
@@ -121,6 +126,7 @@ async fn ask(client: Client, out: Output, command: RingCommand) -> Outcome {
         RingCommand::Scan(scan) => keys::scan(client, out, scan).await,
         RingCommand::Explain(key) => cluster::explain(client, out, &key).await,
         RingCommand::Status(_) => cluster::status(client, out).await,
+        RingCommand::Wait(options) => wait::run(Some(client), out, &options).await,
         RingCommand::Top(top) => top::run(client, out, &top).await,
         RingCommand::Ring(ring) => cluster::ring(client, out, &ring).await,
         RingCommand::Events(events) => cluster::events(client, out, &events).await,

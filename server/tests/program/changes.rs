@@ -72,3 +72,15 @@ fn a_bucket_is_cleared_and_stays_with_its_rules() {
     assert_eq!((nowhere.code, nowhere.err.lines().count()), (2, 1), "{nowhere:?}");
     contains(&nowhere.err, &["\"nowhere\" does not exist"]);
 }
+
+#[test]
+fn wait_returns_once_any_node_may_stop() {
+    let first = Serving::start(&["--create"]);
+    first.run(&["put", "k", "v"]).ok();
+    let mut others = [(); 2].map(|()| Serving::start(&["--seeds", &first.address]));
+    assert_eq!(first.run(&["wait"]).ok(), "healthy\n");
+    assert_eq!(first.run(&["status", "--json"]).json()["partitions_moving"], 0);
+    others[0].terminate();
+    let refused = first.run(&["wait", "--timeout", "1s"]);
+    assert!(refused.code == 3 && refused.err.contains("not healthy"), "{refused:?}");
+}

@@ -50,6 +50,7 @@ impl Cluster {
                     jitter: Duration::from_millis(*jitter_ms),
                     lost_per_million: *lost_per_million,
                     reorder: *reorder,
+                    ..LinkQuality::default()
                 });
             }
             Fault::Link { from, to, delay_ms, lost_per_million } => {

@@ -1,6 +1,7 @@
 //! Runs a seed on a strong bucket: clients send transactions during faults, and the results must be
 //! linearizable.
 
+use std::collections::BTreeSet;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
@@ -9,7 +10,7 @@ use bytes::Bytes;
 use parking_lot::Mutex;
 use rand::rngs::SmallRng;
 use rand::{RngCore, SeedableRng};
-use ringkeep::{BucketSettings, Kind, Replicas, Result};
+use ringkeep::{BucketSettings, Kind, Replicas, Result, Settings};
 use ringkeep_base::env::Env;
 use ringkeep_base::settings::Durability;
 use ringkeep_client::TransactRequest;
@@ -92,6 +93,23 @@ impl Book {
 /// Runs a seed on this thread, in simulated time.
 #[must_use]
 pub fn run(seed: u64) -> Report {
+    let plan = plan(seed);
+    run_with(plan, &schedule(seed, extent(&plan)))
+}
+
+/// Like `run`, but further clients write so much to the same shards that replicas catch up in several pages.
+#[must_use]
+pub fn run_with_ballast(seed: u64) -> Report {
+    // Even seeds have few groups.
+    let tune = |settings: &mut Settings| {
+        (settings.limits.frame_bytes, settings.limits.value_bytes) = (1 << 20, 1 << 18)
+    };
+    let plan = Plan { seed: 2 * seed, tune, ..plan(seed) };
+    let faults = schedule(seed, extent(&Plan { seed, ..plan }));
+    World::run(plan, async |world| simulate(&world, &faults, true).await)
+}
+
+fn plan(seed: u64) -> Plan {
     let durability = if seed % 3 == 2 { Durability::Interval } else { Durability::Sync };
     let (nodes, regions) = if seed % 7 == 2 {
         (6, 3)
@@ -101,17 +119,16 @@ pub fn run(seed: u64) -> Report {
     } else {
         (3, 1)
     };
-    let plan = Plan { regions, ..Plan::new(seed, nodes, durability) };
-    run_with(plan, &schedule(seed, extent(&plan)))
+    Plan { regions, ..Plan::new(seed, nodes, durability) }
 }
 
 /// Like `run`, but with these machines and faults.
 #[must_use]
 pub fn run_with(plan: Plan, faults: &[Timed]) -> Report {
-    World::run(plan, async |world| simulate(&world, faults).await)
+    World::run(plan, async |world| simulate(&world, faults, false).await)
 }
 
-async fn simulate(world: &World, faults: &[Timed]) -> Report {
+async fn simulate(world: &World, faults: &[Timed], has_ballast: bool) -> Report {
     let World { plan, env, cluster, recorder, .. } = world;
     let count = if plan.seed.is_multiple_of(2) { GROUPS.0 } else { GROUPS.1 };
     let groups = vec![Vec::new(); usize::try_from(count).unwrap_or(1)];
@@ -121,10 +138,14 @@ async fn simulate(world: &World, faults: &[Timed]) -> Report {
     if let Err(error) = start(cluster).await {
         violations.push(Violation { promise: "a cluster comes up", found: error.to_string() });
     } else {
+        for number in (0..4 * count).filter(|_| has_ballast) {
+            env.spawn(write_ballast(number, number % count, cluster.clone(), env.clone()));
+        }
         disturb(plan, env, cluster, &book, faults).await;
         book.recorder.note("heal");
         violations.extend(settle(world).await);
         violations.extend(votes_return(world).await);
+        violations.extend(differences(cluster, count).await);
         let host = cluster.inside(0);
         for group in 0..count {
             // This final read shows whether unanswered writes took effect.
@@ -178,6 +199,52 @@ async fn disturb(plan: &Plan, env: &Env, cluster: &Cluster, book: &Book, faults:
     }
     let wait = DURATION_MS.saturating_sub(began.elapsed_ms()) + 5_000;
     env.sleep(Duration::from_millis(wait)).await;
+}
+
+/// The keys that lie between those of a group's transactions.
+const BALLAST: [&str; 6] = ["0a", "0b", "1a", "1b", "2a", "2b"];
+
+/// Writes many batches to the shard of a group, and now and then a large value or a deletion.
+async fn write_ballast(number: u64, group: u64, cluster: Cluster, env: Env) {
+    let (began, machines) = (Stopwatch::start(&env), cluster.numbers().count() as u64);
+    while began.elapsed_ms() < DURATION_MS {
+        env.sleep(Duration::from_millis(10)).await;
+        let Some(host) =
+            cluster.inside(u32::try_from((number + began.elapsed_ms() / 1_000) % machines).unwrap_or(0))
+        else {
+            continue;
+        };
+        let random = env.random_below(200);
+        let name = BALLAST.get(usize::try_from(random).unwrap_or(0) % BALLAST.len()).unwrap_or(&"");
+        let (key, expires) = (Bytes::from(format!("{{g{group}}}{name}")), Expiry::Never);
+        let step = match random {
+            0..6 => Sent::Put { key, expires, value: vec![0; 140_000].into() },
+            6..8 => Sent::Delete { key },
+            _ => Sent::Add { key: format!("{{g{group}}}count").into(), expires, by: 1 },
+        };
+        let _ended = host.pause_switch.hold(transact(&host, vec![step])).await;
+    }
+}
+
+/// Checks that all replicas of a settled cluster have the same version of each key.
+async fn differences(cluster: &Cluster, groups: u64) -> Option<Violation> {
+    let bucket = cluster.live(0)?.bucket(BUCKET);
+    for group in 0..groups {
+        for name in BALLAST.into_iter().chain(["0", "1", "2", "count"]) {
+            let key = format!("{{g{group}}}{name}");
+            let replicas = bucket.explain(key.clone()).await.ok()?.replicas;
+            let counted = replicas.iter().filter(|replica| replica.counts);
+            let hashes: BTreeSet<_> =
+                counted.map(|one| one.record.as_ref().map(|record| &record.hash)).collect();
+            if hashes.len() > 1 {
+                return Some(Violation {
+                    promise: "replicas converge",
+                    found: format!("{key}: {replicas:?}"),
+                });
+            }
+        }
+    }
+    None
 }
 
 /// Limits for the faults of a seed.

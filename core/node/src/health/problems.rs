@@ -17,6 +17,7 @@ use ringkeep_base::events::{EventKind, Events};
 use ringkeep_client::{Peers, TopologySource};
 use ringkeep_ring::Topology;
 use ringkeep_storage::Engine;
+use ringkeep_strong::Lag;
 
 /// How long contact with another cluster counts as a problem. It is renewed as long as the contact continues.
 const FOREIGN_REMEMBERED: Duration = Duration::from_secs(30);
@@ -37,6 +38,8 @@ pub(crate) enum ProblemKind {
     ClockWrong,
     /// Some partitions have fewer complete copies than their buckets require.
     ReplicasMissing,
+    /// Replicas of strong buckets lack writes: this node's own, or those of shards that it leads.
+    ReplicasBehind,
     /// Some partitions lost all replicas when members were removed.
     DataLost,
     /// A restore runs or was interrupted, so keys may be missing.
@@ -53,12 +56,13 @@ pub(crate) enum ProblemKind {
 
 impl ProblemKind {
     /// All kinds.
-    pub(super) const ALL: [Self; 11] = [
+    pub(super) const ALL: [Self; 12] = [
         Self::DiskFull,
         Self::DiskFailing,
         Self::DiskHanging,
         Self::ClockWrong,
         Self::ReplicasMissing,
+        Self::ReplicasBehind,
         Self::DataLost,
         Self::RestoreUnfinished,
         Self::DescriptorsLow,
@@ -75,6 +79,7 @@ impl ProblemKind {
             Self::DiskHanging => "disk_hanging",
             Self::ClockWrong => "clock_wrong",
             Self::ReplicasMissing => "replicas_missing",
+            Self::ReplicasBehind => "replicas_behind",
             Self::DataLost => "data_lost",
             Self::RestoreUnfinished => "restore_unfinished",
             Self::DescriptorsLow => "descriptors_low",
@@ -151,6 +156,8 @@ impl ProblemMonitor {
         }
         if let Some(topology) = self.topology.current() {
             self.add_common(&topology, &mut found);
+            let lag = self.serving.get().map(|serving| serving.strong.lag()).unwrap_or_default();
+            found.extend(lag_text(&lag, &topology).map(|text| (ProblemKind::ReplicasBehind, text)));
         }
         if self.peers.pool().lacks_descriptors() {
             let text = "the process has few file descriptors left and refuses connections: raise its limit (ulimit -n)";
@@ -226,7 +233,9 @@ impl ProblemMonitor {
 
     /// Logs and publishes the problems that began or ended since the last call.
     pub(crate) fn publish_changes(&self) {
-        let now = self.current();
+        let mut now = self.current();
+        // This is normal after each start and each join, and ends by itself.
+        now.remove(&ProblemKind::ReplicasBehind);
         let me = self.topology.number();
         let before = std::mem::replace(&mut *self.published.lock(), now.clone());
         for (kind, text) in now.iter().filter(|(kind, _)| !before.contains_key(kind)) {
@@ -245,6 +254,19 @@ impl ProblemMonitor {
 pub(crate) fn shared_problems(mut problems: Problems) -> Vec<String> {
     problems.retain(|kind, _| !kind.is_common());
     problems.into_values().collect()
+}
+
+/// Describes the replicas that are behind, if there are any.
+fn lag_text(lag: &Lag, topology: &Topology) -> Option<String> {
+    let own = (lag.own > 0).then(|| format!("{} on this node", lag.own));
+    let others = lag.followers.iter().map(|(number, count)| {
+        let id = topology.members.get(number).map_or("", |member| member.id.as_str());
+        format!("{count} on {id} (n{number})")
+    });
+    let places: Vec<_> = own.into_iter().chain(others).collect();
+    (!places.is_empty()).then(|| {
+        format!("replicas are behind: {}. Run \"ringkeep wait\" before you stop a node", places.join(", "))
+    })
 }
 
 /// Counts partitions that gain owners in a move and do not have them yet.

@@ -70,12 +70,15 @@ impl NodeCore {
         let available = partitions_available == topology.partitions;
         let all_up = members.iter().all(|member| matches!(member.state.as_str(), "up" | "leaving"));
         let mut notes = self.problem_notes(&members);
-        let health = match (all_up && notes.is_empty(), available) {
+        let moving = topology.moving();
+        let health = match (all_up && notes.is_empty() && moving == 0, available) {
             (true, true) => "healthy",
             (_, true) => "degraded",
             (_, false) => "unavailable",
         };
-        let moving = topology.moving();
+        if moving > 0 && topology.departing.is_empty() && topology.relocating.is_empty() {
+            notes.push(format!("{moving} partitions still have to move to their new owners"));
+        }
         for (number, departure) in &topology.departing {
             let id = topology.members.get(number).map(|member| member.id.as_str()).unwrap_or_default();
             let what = match departure {

@@ -43,6 +43,7 @@ impl NodeCore {
             // If this fails, the next leaders count from an earlier checkpoint.
             let limit = deadline.min(self.env.deadline(ANSWERS_TAKEN));
             let _stored = limit.limit(serving.strong.checkpoint_locks(u64::MAX)).await;
+            let _resigned = limit.limit(serving.strong.resign()).await;
         }
         let patience = deadline.min(self.env.deadline(ANSWERS_TAKEN));
         let _answered = patience.limit(self.answered()).await;

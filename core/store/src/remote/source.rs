@@ -289,6 +289,7 @@ impl FetchedTopology {
         match self.ask_each(vec![address], &status, || deadline).await? {
             Kind::StatusReply(reply) => Ok(MemberStatus {
                 done: Distribution::from_counts(&reply.operations_done),
+                unsettled: reply.unsettled,
                 failed: reply.operations_failed,
                 cluster: status_of(reply),
             }),

@@ -1,21 +1,22 @@
-//! How a replica stores the updates of its leader: changes that continue its log, and the pages of a full copy.
+//! How a replica stores the updates of its leader that continue its log.
 
 use bytes::Bytes;
 
-use super::{Copying, State};
-use crate::backlog::{self, Backlog};
+use super::State;
+use crate::backlog;
 use crate::keys::{self, Notes};
 use ringkeep_base::error::Result;
 use ringkeep_base::planted::{self, Bug};
 use ringkeep_storage::engine::{Batch, Engine, Lsn};
-use ringkeep_wire::strong::{BatchInfo, Position, ReplicaState, Scope, ShardId, Update, Updated};
+use ringkeep_wire::strong::{BatchInfo, Position, ReplicaState, ShardId, Update, Updated};
 
 impl State {
-    /// Applies an update that is no part of a full copy, or answers what this replica lacks.
+    /// Applies an update that is no page of a catch-up, or answers what this replica lacks.
     pub(super) fn follow(&mut self, id: ShardId, update: &Update, engine: &dyn Engine) -> Result<Updated> {
         let position = self.backlog.position();
         let has_it = position.term == update.term && position.version >= update.version;
         match self.notes.replica_state {
+            _ if self.is_partial() => return Ok(Updated::Behind { ends: Vec::new() }),
             ReplicaState::Incomplete => return Ok(Updated::Behind { ends: Vec::new() }),
             ReplicaState::Whole if has_it => return Ok(Updated::Done),
             _ => {}
@@ -66,8 +67,10 @@ impl State {
             batch.delete(keys::batch(id, generation, number));
         }
         put_update(id, generation, first, update, &mut batch);
+        let noted = self.note_changes(id, update.since, &update.batches, &mut batch);
         let frees = update.records.iter().all(|(_, record)| record.is_none());
         let lsn = engine.apply(if frees { batch.freeing_space() } else { batch })?;
+        self.changed.add(noted);
         for taken in self.backlog.truncate(update.since) {
             self.outcomes.take_back(&taken, &self.backlog);
         }
@@ -84,12 +87,13 @@ impl State {
         let confirms = update.records.is_empty() && position.term == update.term;
         !self.dropped
             && self.notes.replica_state == ReplicaState::Whole
-            && update.scope == Scope::Whole
+            && !self.is_partial()
+            && update.page.is_none()
             && update.term == self.notes.promised
             && position != Position::default()
             && update.since == position
             && update.committed <= self.committed
-            && if update.batches.is_empty() { confirms } else { extends }
+            && if update.batches.is_empty() { confirms } else { extends && !self.must_note(&update.batches) }
     }
 
     /// Adds an update that `continues` the log to an engine batch.
@@ -107,41 +111,7 @@ impl State {
             self.outcomes.note(info);
             self.backlog.push(info.clone());
         }
-        self.backlog.trim(None);
-    }
-
-    /// Stores the next page of a full copy.
-    pub(super) fn copy(
-        &mut self,
-        id: ShardId,
-        update: &Update,
-        from: &Bytes,
-        to: Option<&Bytes>,
-        engine: &dyn Engine,
-    ) -> Result<Updated> {
-        if from.is_empty() {
-            let generation = keys::new_generation(engine);
-            // An interrupted copy may have left some data.
-            keys::drop_generations(id, Some(self.notes.generation), generation, engine)?;
-            let backlog = Backlog::after(update.since);
-            self.copying = Some(Copying { generation, term: update.term, backlog, to: Some(Bytes::new()) });
-        }
-        let fits = |copying: &&mut Copying| {
-            copying.term == update.term
-                && copying.to.as_ref() == Some(from)
-                && copying.backlog.position() == update.since
-        };
-        let Some(copying) = self.copying.as_mut().filter(fits) else {
-            return Ok(Updated::Behind { ends: self.backlog.ends() });
-        };
-        let mut batch = Batch::new();
-        put_update(id, copying.generation, copying.backlog.next(), update, &mut batch);
-        self.written = Some(engine.apply(batch)?);
-        update.batches.iter().for_each(|info| copying.backlog.push(info.clone()));
-        // The replica gets its outcomes from these batches.
-        copying.backlog.trim(Some((Position::default(), backlog::KEPT)));
-        copying.to = to.cloned();
-        Ok(Updated::Done)
+        self.backlog.trim(|_, _| false);
     }
 }
 

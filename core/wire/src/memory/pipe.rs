@@ -70,7 +70,8 @@ fn duplex(out: &Arc<Pipe>, into: &Arc<Pipe>) -> Duplex {
 impl Pipe {
     /// Queues a frame, or the end of the stream. Returns false if it is lost.
     fn put(&self, flow: &mut Flow, item: Option<Frame>) -> bool {
-        let Fate::Arrives { after, reorder } = self.net.fate(&self.from, &self.to, self.dialed) else {
+        let bytes = item.as_ref().map_or(0, |frame| frame.body.len());
+        let Fate::Arrives { after, reorder } = self.net.fate(&self.from, &self.to, self.dialed, bytes) else {
             return false;
         };
         let mut at = self.net.env.now() + after;

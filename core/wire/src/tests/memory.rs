@@ -113,7 +113,13 @@ async fn a_lossy_link_loses_about_its_share() {
 async fn deliveries(seed: u64) -> Vec<Delivery> {
     let env = env();
     let (network, connection) = two_hosts(&env, seed).await;
-    let quality = LinkQuality { delay: MS, jitter: MS * 30, lost_per_million: 100_000, reorder: true };
+    let quality = LinkQuality {
+        delay: MS,
+        jitter: MS * 30,
+        lost_per_million: 100_000,
+        reorder: true,
+        ..LinkQuality::default()
+    };
     network.set_usual(quality);
     network.record();
     for n in 0..200_u64 {

@@ -6,8 +6,8 @@ use rand::{Rng, SeedableRng};
 
 use crate::listing::{Listed, Listing};
 use crate::strong::{
-    Ballot, BatchInfo, Expected, FoundValue, Outcome, Position, ReplicaState, RequestId, Scope, ShardId,
-    Step, Term, Update, Updated, Vote,
+    Ballot, BatchInfo, Digest, Expected, FoundValue, Outcome, Page, Position, Progress, ReplicaState,
+    RequestId, Section, ShardId, Step, Term, Update, Updated, Vote,
 };
 use crate::{Expiry, Request, Response, Route};
 use ringkeep_base::ids::{BucketId, Epoch, NodeNumber, PartitionId, Time};
@@ -44,11 +44,11 @@ fn batch(version: u64) -> BatchInfo {
     BatchInfo::new(at(version), [bytes("user:1")].iter(), Some((ID, b"done")))
 }
 
-fn update(since: Position, scope: Scope) -> Update {
+fn update(since: Position, page: Option<Page>) -> Update {
     let records = vec![(bytes("user:1"), Some(bytes("record"))), (bytes("user:2"), None)];
-    let (batches, latest) = (vec![batch(78)], scope == Scope::Whole);
-    let (version, committed) = (Time(78), Time(76));
-    Update { shard: SHARD, term: TERM, since, version, latest, committed, scope, batches, records }
+    let (batches, latest) = (vec![batch(78)], page.is_none());
+    let (version, committed, replicated, page) = (Time(78), Time(76), Time(75), page.map(Box::new));
+    Update { shard: SHARD, term: TERM, since, version, latest, committed, replicated, page, batches, records }
 }
 
 /// Returns one request of every kind.
@@ -56,9 +56,9 @@ pub(super) fn requests(route: Route) -> Vec<(&'static str, Request)> {
     let (again, forward, seen) = (true, true, Time(77));
     let transact =
         Request::Transact { route, id: ID, again, forward, seen, timeout_ms: 5_000, steps: steps() };
-    let copy = Scope::Copy { from: bytes("user:0"), to: Some(bytes("user:9")) };
-    let last = Scope::Copy { from: bytes("user:9"), to: None };
-    let updates = vec![update(at(77), Scope::Whole), update(Position::default(), copy), update(at(77), last)];
+    let copy = Some(Page { token: 3, to: Some(bytes("user:9")), compare: true, ..Page::default() });
+    let last = Some(Page { token: 4, urgent: true, outcomes: vec![batch(70)], ..Page::default() });
+    let updates = vec![update(at(77), None), update(Position::default(), copy), update(at(77), last)];
     let listing = Listing {
         epoch: route.epoch,
         trace: route.trace,
@@ -92,11 +92,21 @@ pub(super) fn responses() -> Vec<(&'static str, Response)> {
         Updated::Refused { promised: TERM },
         Updated::Behind { ends: vec![at(77)] },
         Updated::Diverged { keys: vec![bytes("user:1")] },
+        Updated::CatchingUp(Box::new(Progress {
+            token: 3,
+            sections: vec![
+                Section { from: Bytes::new(), position: Some(at(77)) },
+                Section { from: bytes("user:5"), position: None },
+            ],
+            diverged: vec![bytes("user:7")],
+            digest: Some(Digest { from: bytes("user:5"), hashes: vec![(bytes("user:6"), 99)], more: true }),
+        })),
     ];
     let vote = Vote {
         granted: true,
         leads: false,
         replica_state: ReplicaState::Doubted,
+        is_partial: false,
         has_space: true,
         can_lead: true,
         reaches_majority: true,

@@ -143,6 +143,7 @@ async fn a_node_is_ready_once_it_serves_its_quorums() {
     };
     let waiting = Served::open(nowhere).await;
     assert_eq!(waiting.get("/health").await.status, 200);
+    assert_eq!((alone.get("/healthy").await.status, waiting.get("/healthy").await.status), (200, 503));
     let ready = waiting.get("/ready").await;
     assert_eq!(ready.status, 503, "{ready:?}");
     assert!(ready.body.starts_with("not ready: "), "{ready:?}");

@@ -27,9 +27,9 @@ impl World {
     /// Whether these nodes suffice to commit a batch of this leader, or to confirm that it still
     /// leads.
     fn suffices(&self, leader: &Leader, nodes: Set) -> bool {
-        let Stage { present, next, removed, .. } = *self.stage(leader.stage);
+        let Stage { present, next, removed, learning, .. } = *self.stage(leader.stage);
         let agrees = |set: Set| count(nodes & set & !removed) >= majority(count(set & !removed));
-        agrees(present) && (next == 0 || self.flaw == Flaw::OneSetCommits || agrees(next))
+        agrees(present) && (next == 0 || learning || self.flaw == Flaw::OneSetCommits || agrees(next))
     }
 
     fn is_committed(&self, state: &State, leader: &Leader, batch: u8) -> bool {

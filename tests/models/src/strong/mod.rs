@@ -45,11 +45,15 @@ pub(crate) enum Flaw {
     /// The refusal of a retried request is not stored, so its late first attempt can still take
     /// effect.
     ForgetsRefusals,
-    /// A replica adopts a copy with a missing page.
+    /// A replica counts as up to date after the first page of a catch-up.
     AdoptsPartOfACopy,
-    /// A replica adopts a copy although it has since promised to follow another leader.
-    AdoptsOldCopies,
-    /// Damage to a copy that is not in use yet is ignored.
+    /// A replica that is partly updated becomes the leader.
+    PartialReplicasLead,
+    /// A replica that is partly updated votes as if it had no batches.
+    PartialReplicasForget,
+    /// A new leader continues a catch-up without replacing what came from uncommitted batches.
+    UncommittedPagesStay,
+    /// A catch-up continues although its earlier pages were damaged.
     CopyOutlivesDamage,
     /// A candidate whose replica was damaged during the election becomes the leader.
     DamagedCandidateLeads,
@@ -68,6 +72,10 @@ pub(crate) enum Flaw {
     MajorityLosesPower,
     /// The next owners take over before a leader has committed with both sets.
     MovesEarly,
+    /// A leader whose next owners are learners confirms that they can take over.
+    LearnersTakeOver,
+    /// The next owners are learners although the shard may count as unused.
+    LearnersOfUnusedShards,
     /// A leader from before the move confirms that both sets commit.
     OldLeadersAgree,
     /// Owners that do not know of the move confirm that the shard was never used.
@@ -119,13 +127,12 @@ pub(crate) enum Action {
         leader: usize,
         node: usize,
     },
-    /// A replica receives the last page of a full copy.
-    Copy {
+    /// A replica receives a page of a catch-up: the first key, or both.
+    Page {
         leader: usize,
         node: usize,
+        is_last: bool,
     },
-    /// A replica replaces its data by the copy.
-    Adopt(usize),
     Execute {
         leader: usize,
         op: usize,
@@ -169,8 +176,7 @@ impl Model for World {
             Action::Vote { candidate, voter } => self.vote(&mut state, candidate, voter),
             Action::Follow { node, term, last } => self.follow(&mut state, node, term, last),
             Action::Acknowledge { leader, node } => self.acknowledge(&mut state, leader, node),
-            Action::Copy { leader, node } => self.copy(&mut state, leader, node),
-            Action::Adopt(node) => self.adopt(&mut state, node),
+            Action::Page { leader, node, is_last } => self.page(&mut state, leader, node, is_last),
             Action::Execute { leader, op, attempt } => self.execute(&mut state, leader, op, attempt),
             Action::Damage(node) => self.damage(&mut state, node),
             Action::Sync(node) => self.sync(&mut state, node),
@@ -184,6 +190,10 @@ impl Model for World {
             return None;
         }
         self.answer(&mut state);
+        if state.committed == 0 && self.stages.iter().any(|stage| stage.learning) {
+            let leader = state.leaders.iter().find(|leader| self.has_committed(&state, leader));
+            state.committed = leader.map_or(0, |leader| state::numbered(leader.term, 1));
+        }
         self.tidy(&mut state);
         self.represent(&mut state);
         (state != *last).then_some(state)

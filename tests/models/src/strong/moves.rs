@@ -10,7 +10,8 @@ impl World {
     pub(super) fn agree(&self, state: &mut State) {
         let stage = self.stage(state.stage);
         let agrees = |leader: &Leader| {
-            let present = leader.term >> 4 == stage.epoch || self.flaw == Flaw::OldLeadersAgree;
+            let learns = self.stage(leader.stage).learning && self.flaw == Flaw::LearnersTakeOver;
+            let present = leader.term >> 4 == stage.epoch || learns || self.flaw == Flaw::OldLeadersAgree;
             present && self.has_committed(state, leader)
         };
         let unused = count(state.unused) >= stage.votes_needed(self.flaw);
@@ -27,7 +28,8 @@ impl World {
         if asked && data.last == 0 && data.replica_state == ReplicaState::Whole {
             state.unused |= 1 << node;
             if self.flaw != Flaw::UnawareOwnersAgree {
-                self.promise(state, node, promised.max(stage.epoch << 4));
+                let first = self.stages.iter().find(|stage| stage.learning).unwrap_or(stage);
+                self.promise(state, node, promised.max(first.epoch << 4));
             }
         }
     }

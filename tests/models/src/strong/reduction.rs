@@ -36,8 +36,12 @@ impl World {
         let mut keep = |state: &State, last: u8| {
             state.between(0, last).for_each(|batch| kept |= 1 << batch);
         };
-        for Replica { data, disk, copy, .. } in &state.replicas {
-            [data.last, disk.last, copy.last].into_iter().for_each(|last| keep(state, last));
+        for Replica { data, disk, .. } in &state.replicas {
+            [data.last, disk.last]
+                .into_iter()
+                .chain(data.partial)
+                .chain(disk.partial)
+                .for_each(|last| keep(state, last));
         }
         for term in state.begun() {
             let newest = state.newest(term);

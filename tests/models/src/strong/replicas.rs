@@ -1,8 +1,7 @@
-//! Actions of replicas: promise, vote, follow a leader, receive a full copy, and lose data.
+//! Actions of replicas: promise, vote, follow a leader, catch up in pages, and lose data.
 
 use super::Flaw;
-use super::history::Pair;
-use super::state::{Batch, Data, NODES, PendingCopy, Replica, ReplicaState, State, Term, has};
+use super::state::{Batch, Data, NODES, Replica, ReplicaState, State, Term, has};
 use super::world::World;
 
 impl World {
@@ -20,9 +19,6 @@ impl World {
             return self.flaw == Flaw::FollowsOldLeaders;
         }
         replica.promised = term;
-        if replica.copy.term != term && self.flaw != Flaw::AdoptsOldCopies {
-            replica.copy = PendingCopy::default();
-        }
         if state.leaders[node].term < term {
             state.depose(node);
         }
@@ -35,11 +31,13 @@ impl World {
         let (leader, own) = (state.leaders[candidate], state.replicas[candidate].data);
         let Replica { promised, data, knows, .. } = state.replicas[voter];
         let removed = has(self.stage(knows).removed, candidate);
-        let behind = state.position(own.last) < state.position(data.last);
+        let forgets = data.partial.is_some() && self.flaw == Flaw::PartialReplicasForget;
+        let behind = state.position(own.last) < state.position(data.last) && !forgets;
         // A candidate uses the latest topology that it knows.
         let outdated = candidate == voter && leader.stage < knows;
         if promised >= leader.term
             || outdated
+            || own.partial.is_some() && self.flaw != Flaw::PartialReplicasLead
             || data.replica_state == ReplicaState::Incomplete
             || removed && self.flaw != Flaw::FollowsRemoved
             || behind && self.flaw != Flaw::AnyoneLeads
@@ -70,14 +68,12 @@ impl World {
     /// replica shares with the leader, and ends at `last`, which need not be the leader's latest
     /// batch.
     pub(super) fn follow(&self, state: &mut State, node: usize, term: Term, last: Batch) {
-        let Replica { data: Data { last: own, replica_state, .. }, copy, .. } = state.replicas[node];
+        let Data { last: own, replica_state, partial, .. } = state.replicas[node].data;
         let newest = last == state.newest(term);
         let leads = state.leaders.iter().any(|leader| leader.elected && leader.term == term);
-        // Updates do not survive a restart of their receiver. While the last page of a copy is
-        // unanswered, the leader sends no newer update.
+        // Updates do not survive a restart of their receiver.
         let late = replica_state == ReplicaState::Doubted && !leads;
-        let early = copy.term == term && state.position(last) > state.position(copy.last);
-        if late || early || !self.promise(state, node, term) {
+        if late || !self.promise(state, node, term) || partial.is_some() {
             return;
         }
         let since = state.common(own, last);
@@ -107,7 +103,8 @@ impl World {
         let Replica { data, disk, .. } = state.replicas[node];
         let stored = !self.waits_for_disk(state) || disk == data || self.flaw == Flaw::AcknowledgesUnsynced;
         let (term, own) = (state.leaders[leader].term, state.replicas[leader].data.last);
-        if data.replica_state != ReplicaState::Whole || !stored || !self.promise(state, node, term) {
+        let is_whole = data.replica_state == ReplicaState::Whole && data.partial.is_none();
+        if !is_whole || !stored || !self.promise(state, node, term) {
             return;
         }
         if state.common(own, data.last) != data.last {
@@ -121,28 +118,32 @@ impl World {
         }
     }
 
-    /// A replica receives the last page of a full copy.
-    pub(super) fn copy(&self, state: &mut State, leader: usize, node: usize) {
+    /// A replica stores a page of a catch-up in place. Until the last one, it keeps its position.
+    pub(super) fn page(&self, state: &mut State, leader: usize, node: usize, is_last: bool) {
         let (term, last) = (state.leaders[leader].term, state.replicas[leader].data.last);
-        if state.replicas[node].data.last != last && self.promise(state, node, term) {
-            let keys = if self.flaw == Flaw::AdoptsPartOfACopy { 1 } else { 3 };
-            let values = Pair::default().with(state.batch(last).values, keys);
-            state.replicas[node].copy = PendingCopy { term, last, values };
+        let own = state.replicas[node].data;
+        if own.last == last || !self.promise(state, node, term) {
+            return;
         }
-    }
-
-    /// A replica replaces its data by the copy, which is on disk now.
-    pub(super) fn adopt(&self, state: &mut State, node: usize) {
-        let replica = &mut state.replicas[node];
-        let PendingCopy { term, last, values } = std::mem::take(&mut replica.copy);
-        replica.data = Data { last, values, replica_state: ReplicaState::Whole };
-        if term != replica.promised {
-            // Only with a flaw. The answer to the last page, which says that the replica is
-            // complete, was already sent.
-            for leader in state.leaders.iter_mut().filter(|leader| leader.elected && leader.term == term) {
-                leader.acknowledged[node] = last;
-            }
+        let values = state.batch(last).values;
+        // The keys that a comparison of hashes finds. Otherwise only the names of changed keys are known.
+        let compared = own.values.changed(values);
+        let shared = state.common(own.last, last);
+        let mut keys = match own.replica_state {
+            ReplicaState::Incomplete => compared,
+            _ => state.changed(shared, last) | state.changed(shared, own.last),
+        };
+        if let Some(since) = own.partial {
+            let shared = state.common(since, last);
+            let is_known = shared == since || self.flaw == Flaw::UncommittedPagesStay;
+            keys = keys & 2 | if is_known { state.changed(shared, last) } else { compared } & 1;
         }
+        let values = own.values.with(values, if is_last { keys } else { keys & 1 });
+        state.replicas[node].data = if is_last || self.flaw == Flaw::AdoptsPartOfACopy {
+            Data { last, values, replica_state: ReplicaState::Whole, partial: None }
+        } else {
+            Data { values, partial: Some(last), ..own }
+        };
     }
 
     /// A disk loses a replica's data, but not its promised term.
@@ -150,13 +151,11 @@ impl World {
         state.damages += 1;
         let replica = &mut state.replicas[node];
         let lost = Data { replica_state: ReplicaState::Incomplete, ..Data::default() };
-        let Replica { copy, data, .. } = *replica;
-        (replica.data, replica.disk, replica.copy) = (lost, lost, PendingCopy::default());
+        let data = replica.data;
+        (replica.data, replica.disk) = (lost, lost);
         match self.flaw {
             Flaw::ForgetsPromise => replica.promised = 0,
-            Flaw::CopyOutlivesDamage => {
-                replica.copy = PendingCopy { values: Pair::default().with(copy.values, 2), ..copy };
-            }
+            Flaw::CopyOutlivesDamage => replica.data.partial = data.partial,
             Flaw::DamagedCandidateLeads if !state.leaders[node].elected => {
                 replica.data.last = data.last;
                 return;
@@ -179,7 +178,7 @@ impl World {
     pub(super) fn lose_power(&self, state: &mut State, node: usize) {
         state.power_losses += 1;
         let replica = &mut state.replicas[node];
-        (replica.data, replica.copy) = (replica.disk, PendingCopy::default());
+        replica.data = replica.disk;
         let goes_on = self.flaw == Flaw::TermOutlivesRestart && state.leaders[node].elected;
         let sure = self.synced || goes_on || self.flaw == Flaw::DoubtedCounts;
         if replica.data.replica_state == ReplicaState::Whole && !sure {

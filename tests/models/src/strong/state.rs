@@ -55,15 +55,8 @@ pub(crate) struct Data {
     pub(crate) last: Batch,
     pub(crate) values: Pair,
     pub(crate) replica_state: ReplicaState,
-}
-
-/// A complete copy that has not replaced the replica's data yet.
-#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Default, Debug)]
-pub(crate) struct PendingCopy {
-    /// The leader's term. 0 if there is no copy.
-    pub(crate) term: Term,
-    pub(crate) last: Batch,
-    pub(crate) values: Pair,
+    /// Set while the replica is partly updated: the batch whose value the first key has.
+    pub(crate) partial: Option<Batch>,
 }
 
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Default, Debug)]
@@ -75,7 +68,6 @@ pub(crate) struct Replica {
     pub(crate) data: Data,
     /// The data that survives a power failure.
     pub(crate) disk: Data,
-    pub(crate) copy: PendingCopy,
 }
 
 /// A leader or candidate.
@@ -126,6 +118,8 @@ pub(crate) struct State {
     pub(crate) agreed: bool,
     /// The owners that know of the move and had no batch when they learned of it.
     pub(crate) unused: Set,
+    /// A batch of the first leader that has committed. Only recorded if the owners have learners.
+    pub(crate) committed: Batch,
     /// Whether the answers so far are not linearizable.
     pub(crate) wrong: bool,
 }

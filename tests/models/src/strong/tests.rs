@@ -2,15 +2,17 @@
 //! every test.
 
 use super::history::Op::{Create, Delete, PutA, Read, Swap};
-use super::world::{ABANDONED, FIVE, MOVE, MOVE_OF_TWO, PLAIN, Stage, THREE, TWO, World};
+use super::world::{ABANDONED, FIVE, LEARNER, MOVE, MOVE_OF_TWO, PLAIN, Stage, THREE, TWO, World};
 use super::{EXPLAINED, Flaw};
 use stateright::{Checker, HasDiscoveries, Model};
 
-/// Replicas receive full copies, and one disk is damaged.
+/// Replicas catch up in pages, and one disk is damaged.
 const COPYING: World = World { damages: 1, copies: true, ..PLAIN };
 const POWER_LOSS: World = World { power: 1, ..PLAIN };
 /// The leaving owner and its replacement both start elections.
 const MOVING: World = World { stages: MOVE, candidates: 0b01100, ..PLAIN };
+/// The new owner begins as a learner.
+const LEARNING: World = World { stages: LEARNER, first_stage: 2, elections: 3, ..MOVING };
 /// Two of five owners are removed. Other nodes may not know it yet.
 const REMOVAL: World = World { stages: &[FIVE, Stage { removed: 0b11000, ..FIVE }], first_stage: 1, ..PLAIN };
 
@@ -41,6 +43,11 @@ fn answers_fit_one_order_if_a_disk_is_damaged() {
 }
 
 #[test]
+fn answers_fit_one_order_if_another_leader_continues_a_catch_up() {
+    exhausts(World { elections: 3, damages: 0, ..COPYING });
+}
+
+#[test]
 fn answers_fit_one_order_if_a_node_loses_power() {
     exhausts(POWER_LOSS);
 }
@@ -53,6 +60,11 @@ fn answers_fit_one_order_with_sync_even_if_all_nodes_lose_power() {
 #[test]
 fn answers_fit_one_order_while_an_owner_is_replaced() {
     exhausts(MOVING);
+}
+
+#[test]
+fn answers_fit_one_order_if_a_new_owner_begins_as_a_learner() {
+    exhausts(LEARNING);
 }
 
 #[test]
@@ -164,7 +176,9 @@ fn a_request_that_is_executed_twice_is_seen() {
 #[test]
 fn a_copy_that_is_used_although_it_must_not_be_is_seen() {
     is_seen(Flaw::AdoptsPartOfACopy, COPYING);
-    is_seen(Flaw::AdoptsOldCopies, World { damages: 0, ..COPYING });
+    is_seen(Flaw::PartialReplicasLead, World { damages: 0, ..COPYING });
+    is_seen(Flaw::PartialReplicasForget, World { ops: &[Create, PutA, Read], damages: 0, ..COPYING });
+    is_seen(Flaw::UncommittedPagesStay, World { elections: 3, damages: 0, ..COPYING });
     is_seen(Flaw::CopyOutlivesDamage, COPYING);
 }
 
@@ -181,6 +195,8 @@ fn next_owners_that_take_over_too_early_are_seen() {
     is_seen(Flaw::MovesEarly, MOVING);
     is_seen(Flaw::OldLeadersAgree, MOVING);
     is_seen(Flaw::UnawareOwnersAgree, MOVING);
+    is_seen(Flaw::LearnersTakeOver, LEARNING);
+    is_seen(Flaw::LearnersOfUnusedShards, LEARNING);
 }
 
 #[test]

@@ -15,6 +15,9 @@ pub(crate) struct Stage {
     pub(crate) next: Set,
     /// Owners that were removed as dead. They may still be running.
     pub(crate) removed: Set,
+    /// Whether the next owners only receive batches. Real leaders choose this by the round of their term, so
+    /// such a stage comes just before the joint one, with the same topology.
+    pub(crate) learning: bool,
 }
 
 impl Stage {
@@ -37,12 +40,19 @@ impl Stage {
     }
 }
 
-pub(crate) const TWO: Stage = Stage { epoch: 0, present: 0b00011, next: 0, removed: 0 };
-pub(crate) const THREE: Stage = Stage { epoch: 0, present: 0b00111, next: 0, removed: 0 };
-pub(crate) const FIVE: Stage = Stage { epoch: 0, present: 0b11111, next: 0, removed: 0 };
+pub(crate) const TWO: Stage = Stage { epoch: 0, present: 0b00011, ..THREE };
+pub(crate) const THREE: Stage = Stage { epoch: 0, present: 0b00111, next: 0, removed: 0, learning: false };
+pub(crate) const FIVE: Stage = Stage { epoch: 0, present: 0b11111, ..THREE };
 /// Node 3 replaces node 2.
 const JOINT: Stage = Stage { epoch: 1, next: 0b01011, ..THREE };
 pub(crate) const MOVE: &[Stage] = &[THREE, JOINT, Stage { epoch: 2, present: 0b01011, ..THREE }];
+/// The same, but node 3 begins as a learner.
+pub(crate) const LEARNER: &[Stage] = &[
+    THREE,
+    Stage { learning: true, ..JOINT },
+    Stage { epoch: 2, ..JOINT },
+    Stage { epoch: 3, present: 0b01011, ..THREE },
+];
 /// Node 2 replaces node 1 of two.
 pub(crate) const MOVE_OF_TWO: &[Stage] =
     &[TWO, Stage { epoch: 1, next: 0b00101, ..TWO }, Stage { epoch: 2, present: 0b00101, ..TWO }];
@@ -64,7 +74,7 @@ pub(crate) struct World {
     pub(crate) power: u8,
     /// Whether replicas acknowledge only synced batches, as with `durability = "sync"`.
     pub(crate) synced: bool,
-    /// Whether complete replicas may receive a full copy, too.
+    /// Whether complete replicas may catch up in pages, too.
     pub(crate) copies: bool,
     /// The topologies, in order.
     pub(crate) stages: &'static [Stage],
@@ -127,6 +137,9 @@ impl World {
         if state.elections < self.elections && has(self.candidates, node) {
             let stages = state.replicas[node].knows..=state.stage;
             let stages = stages.filter(|stage| has(self.stage(*stage).remaining(), node));
+            let has_committed_batch = state.common(state.replicas[node].data.last, state.committed) != 0;
+            let may_learn = has_committed_batch || self.flaw == Flaw::LearnersOfUnusedShards;
+            let stages = stages.filter(|stage| may_learn || !self.stage(*stage).learning);
             actions.extend(stages.map(|stage| Action::Campaign { node, stage }));
         }
         let leader = &state.leaders[node];
@@ -144,7 +157,7 @@ impl World {
         for node in (0..NODES).filter(|node| *node != leader && has(owners, *node)) {
             actions.push(Action::Acknowledge { leader, node });
             if self.copies || state.replicas[node].data.replica_state == ReplicaState::Incomplete {
-                actions.push(Action::Copy { leader, node });
+                actions.extend([true, false].map(|is_last| Action::Page { leader, node, is_last }));
             }
         }
         for op in 0..self.ops.len() {
@@ -163,7 +176,6 @@ impl World {
             actions.extend(state.between(shared, newest).map(|last| Action::Follow { node, term, last }));
             actions.extend((shared == newest).then_some(Action::Follow { node, term, last: newest }));
         }
-        actions.extend((state.replicas[node].copy.term != 0).then_some(Action::Adopt(node)));
     }
 
     fn losses(&self, state: &State, node: usize, actions: &mut Vec<Action>) {

@@ -19,6 +19,7 @@ mod scenarios;
 mod schedules;
 mod seeds;
 mod settled;
+mod size;
 mod strong;
 mod strong_planted;
 mod versions;

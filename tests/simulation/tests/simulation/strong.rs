@@ -15,7 +15,7 @@ use ringkeep_base::settings::Durability;
 use ringkeep_simulation::World;
 use ringkeep_simulation::cluster::{Plan, data_centre};
 use ringkeep_simulation::faults::Fault;
-use ringkeep_simulation::strong::run;
+use ringkeep_simulation::strong::{Report, run, run_with_ballast};
 use ringkeep_storage::Engine;
 
 use super::seeds::{number, on_all_threads};
@@ -29,6 +29,15 @@ fn named_bug() -> Option<Bug> {
 
 #[test]
 fn strong_buckets_are_linearizable_under_faults() {
+    all_seeds_pass(run, 300);
+}
+
+#[test]
+fn strong_buckets_are_linearizable_while_replicas_catch_up() {
+    all_seeds_pass(run_with_ballast, 60);
+}
+
+fn all_seeds_pass(run: fn(u64) -> Report, seeds: u64) {
     let bug = named_bug();
     if let Some(seed) = number("RINGKEEP_SEED") {
         plant(bug);
@@ -38,7 +47,7 @@ fn strong_buckets_are_linearizable_under_faults() {
         return;
     }
     let first = number("RINGKEEP_SEED_FIRST").unwrap_or(0);
-    let seeds = first..first + number("RINGKEEP_SEEDS").unwrap_or(300);
+    let seeds = first..first + number("RINGKEEP_SEEDS").unwrap_or(seeds);
     let reports = on_all_threads(seeds, |seed| {
         plant(bug);
         (seed, run(seed))

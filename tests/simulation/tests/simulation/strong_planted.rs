@@ -14,7 +14,6 @@ use ringkeep_simulation::strong::{Report, run, run_with};
 use ringkeep_storage::Engine;
 use ringkeep_storage::key::STRONG;
 use ringkeep_wire::LinkQuality;
-use tokio::sync::oneshot;
 
 use super::planted::is_caught;
 use super::seeds::on_all_threads;
@@ -253,7 +252,7 @@ fn votes_of_former_owners_are_caught() {
     });
 }
 
-/// Lets the second owner of the keys with the tag `j` miss so much that it needs a full copy, of three pages.
+/// Lets the second owner of the keys with the tag `j` miss so much that it catches up in pages.
 /// It stays cut off. Returns all owners. The first one leads.
 async fn leave_behind(world: &World) -> [u32; 3] {
     let cluster = &world.cluster;
@@ -305,7 +304,7 @@ fn damage(cluster: &Cluster, machine: u32, key: &str) {
     cluster.apply(&Fault::Damage { node: machine, random });
 }
 
-/// A replica receives a full copy, and the disk damages its first page before the last one is there.
+/// A replica catches up, and the disk damages its first page before the last one is there.
 #[test]
 fn a_copy_that_outlives_damage_is_caught() {
     is_caught_in(Bug::CopyOutlivesDamage, Durability::Sync, &async |world| {
@@ -330,35 +329,33 @@ fn a_copy_that_outlives_damage_is_caught() {
     });
 }
 
-/// A leader copies its data to the second owner, and commits a write with it. But before the copy is in use,
-/// this owner votes for the third one, which lacks the write.
+/// The leader is killed in the middle of a catch-up that the third owner, which has no later batch than the second
+/// one, does not take part in.
 #[test]
-fn a_copy_from_a_deposed_leader_is_caught() {
-    is_caught_in(Bug::AdoptsOldCopies, Durability::Sync, &async |world| {
+fn a_leader_that_is_partly_updated_is_caught() {
+    is_caught_in(Bug::PartialReplicasLead, Durability::Sync, &async |world| {
         let World { cluster, env, .. } = world;
-        let [leader, behind, third] = leave_behind(world).await;
-        let host = |machine: u32| format!("m{machine}");
-        let network = cluster.network();
-        network.cut_both(&host(leader), &host(third));
+        let jobs = create(&cluster.node(0), "jobs", 3).await;
+        jobs.put("{j}x", "1").await.unwrap();
+        env.sleep(Duration::from_secs(1)).await;
+        let [leader, second, third] = owners(&cluster.node(0), "jobs", "{j}").try_into().unwrap();
+        [second, third].into_iter().for_each(|node| cluster.apply(&Fault::Kill { node }));
+        for key in ["{j}0", "{j}1", "{j}0"] {
+            let put = bucket(cluster, leader, "jobs").put(key, vec![0_u8; 4_500_000]);
+            env.spawn(async move { drop(put.timeout(Duration::from_millis(500)).await) });
+            env.sleep(Duration::from_millis(10)).await;
+        }
+        // The next term inherits these batches.
+        cluster.apply(&Fault::Kill { node: leader });
         cluster.slow_syncs(300);
-        // Each owner notices that it is alone.
-        env.sleep(Duration::from_secs(5)).await;
-        network.heal_both(&host(leader), &host(behind));
-        let put = bucket(cluster, leader, "jobs").put("{j}y", "1").timeout(Duration::from_secs(10));
-        let (sender, answer) = oneshot::channel();
-        env.spawn(async move {
-            let _sent = sender.send(put.await.is_ok());
-        });
-        wait_until(world, || place_of(cluster, behind, "{j}0").is_some()).await;
-        env.sleep(Duration::from_millis(env.random_below(600))).await;
-        network.heal_both(&host(behind), &host(third));
-        // The third owner has to lead for this read, so it asks for a vote.
-        let _read = bucket(cluster, third, "jobs").get("{j}x").await;
-        let acknowledged = answer.await.unwrap();
-        cluster.slow_syncs(0);
-        cluster.apply(&Fault::Heal);
+        [leader, second].into_iter().for_each(|node| cluster.apply(&Fault::Restart { node }));
+        wait_until(world, || cluster.live(second).is_some() && place_of(cluster, second, "{j}0").is_some())
+            .await;
+        cluster.apply(&Fault::Kill { node: leader });
+        cluster.apply(&Fault::Restart { node: third });
         env.sleep(SETTLED).await;
-        let found = bucket(cluster, third, "jobs").get("{j}y").await;
-        acknowledged && matches!(found, Ok(None))
+        // The last put without the one before it.
+        let has = async |key| bucket(cluster, third, "jobs").get(key).await.unwrap().is_some();
+        has("{j}0").await && !has("{j}1").await
     });
 }

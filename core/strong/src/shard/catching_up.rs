@@ -1,0 +1,163 @@
+//! How a replica stores the pages of a catch-up. Between the first and the last page it is *partial*: it may hold
+//! half a transaction, so it neither leads nor answers reads. Its log stays as it was, and it votes by that.
+
+use bytes::Bytes;
+
+use super::State;
+use crate::backlog::{self, Backlog};
+use crate::catch_up;
+use crate::changed::ChangedKeys;
+use crate::keys::{self, Notes};
+use ringkeep_base::error::Result;
+use ringkeep_base::ids::Time;
+use ringkeep_storage::engine::{Batch, Engine};
+use ringkeep_wire::strong::{
+    BatchInfo, Page, Position, Progress, ReplicaState, Section, ShardId, Term, Update, Updated,
+};
+
+/// The most sections of a replica. Each interruption of a catch-up can add one.
+const SECTIONS_MAX: usize = 16;
+/// If the keys of a replica's uncommitted batches take more bytes, it compares all keys instead of naming them.
+const DIVERGED_BYTES_MAX: usize = 1 << 20;
+
+/// The progress that a replica has last reported. The next page must be built from it.
+#[derive(Debug)]
+pub(super) struct Reported {
+    token: u64,
+    term: Term,
+    position: Position,
+    sections: Vec<Section>,
+}
+
+impl State {
+    /// Whether the replica is between the first and the last page of a catch-up.
+    pub(crate) fn is_partial(&self) -> bool {
+        !self.sections.is_empty()
+    }
+
+    /// Stores a page, unless it is outdated, and answers with the progress.
+    pub(super) fn catch_up(
+        &mut self,
+        id: ShardId,
+        update: &Update,
+        page: &Page,
+        engine: &dyn Engine,
+    ) -> Result<Updated> {
+        let position = self.backlog.position();
+        let fits =
+            |one: &Reported| (one.token, one.term, one.position) == (page.token, update.term, position);
+        let (mut sections, from) = match (self.reported.take().filter(fits), &page.to) {
+            (Some(_), None) => return self.complete(id, update, page, engine).map(|()| Updated::Done),
+            (Some(reported), Some(to)) if to.is_empty() => (reported.sections, to.clone()),
+            (Some(reported), Some(to)) => {
+                let position = Position { term: update.term, version: update.version };
+                let sections = advance(reported.sections, to, position);
+                let mut batch = self.page_batch(id, update);
+                batch.put(keys::sections(id, self.notes.generation), Section::encode_all(&sections));
+                self.written = Some(engine.apply(batch)?);
+                self.sections.clone_from(&sections);
+                (sections, to.clone())
+            }
+            (None, _) if self.is_partial() => (self.sections.clone(), Bytes::new()),
+            (None, _) => {
+                let is_readable = self.notes.replica_state != ReplicaState::Incomplete;
+                let position =
+                    Some(update.since).filter(|since| is_readable && self.backlog.since(*since).is_some());
+                if position.is_none() && is_readable && update.since != Position::default() {
+                    return Ok(Updated::Behind { ends: self.backlog.ends() });
+                }
+                (vec![Section { from: Bytes::new(), position }], Bytes::new())
+            }
+        };
+        let diverged = sections.last_mut().map(|last| self.diverged(last)).unwrap_or_default();
+        let is_new = matches!(&*sections, [one] if one.position.is_none_or(|at| at == Position::default()));
+        let digest = || catch_up::digest((id, self.notes.generation), from, page.urgent, engine);
+        let digest = (page.compare || is_new).then(digest).transpose()?;
+        // Every change of the replica's data changes this number.
+        let token = engine.stats().applied.0 + 1;
+        self.reported = Some(Reported { token, term: update.term, position, sections: sections.clone() });
+        Ok(Updated::CatchingUp(Box::new(Progress { token, sections, diverged, digest })))
+    }
+
+    /// The keys that this replica has changed after the position of its last section.
+    fn diverged(&self, last: &mut Section) -> Vec<Bytes> {
+        let Some(later) = last.position.and_then(|position| self.backlog.since(position)) else {
+            return Vec::new();
+        };
+        let keys = || later.clone().flat_map(BatchInfo::keys).filter(|key| **key >= *last.from);
+        if keys().map(|key| backlog::RECORD_BYTES + key.len()).sum::<usize>() > DIVERGED_BYTES_MAX {
+            last.position = None;
+            return Vec::new();
+        }
+        keys().map(Bytes::copy_from_slice).collect()
+    }
+
+    fn page_batch(&self, id: ShardId, update: &Update) -> Batch {
+        let mut batch = Batch::new();
+        for (key, record) in &update.records {
+            keys::put_record(&mut batch, id, self.notes.generation, key, record.clone());
+        }
+        if update.records.iter().all(|(_, record)| record.is_none()) { batch.freeing_space() } else { batch }
+    }
+
+    /// Stores the last page. The replica then has all that the leader has, and continues its log.
+    fn complete(&mut self, id: ShardId, update: &Update, page: &Page, engine: &dyn Engine) -> Result<()> {
+        let mut backlog = Backlog::after(update.since);
+        update.batches.iter().for_each(|info| backlog.push(info.clone()));
+        self.replace_log(id, backlog, self.page_batch(id, update), engine)?;
+        page.outcomes.iter().for_each(|info| self.outcomes.note(info));
+        Ok(())
+    }
+
+    /// Continues as a complete replica with a log that does not extend the present one. Applies `batch` with it.
+    pub(crate) fn replace_log(
+        &mut self,
+        id: ShardId,
+        mut backlog: Backlog,
+        mut batch: Batch,
+        engine: &dyn Engine,
+    ) -> Result<()> {
+        let generation = self.notes.generation;
+        let is_damaged = self.notes.replica_state == ReplicaState::Incomplete;
+        if is_damaged || self.backlog.position() != Position::default() {
+            (0..backlog::STORED as u64).for_each(|number| batch.delete(keys::batch(id, generation, number)));
+        }
+        let base = BatchInfo::new(backlog.base(), [].iter(), None);
+        let base = Some(&base).filter(|base| base.position() != Position::default());
+        let entries = base.into_iter().chain(backlog.later_than(Time(0))).rev().take(backlog::STORED);
+        for (number, info) in (0..backlog.next()).rev().zip(entries) {
+            keys::put_entry(&mut batch, id, generation, number, info);
+        }
+        batch.delete(keys::sections(id, generation));
+        let void = (is_damaged || self.changed.is_stored())
+            .then(|| ChangedKeys::give_up(id, generation, &mut batch));
+        let notes = Notes { replica_state: ReplicaState::Whole, ..self.notes };
+        if notes != self.notes {
+            batch.put(keys::notes(id), notes.encode());
+        }
+        self.written = Some(engine.apply(batch)?);
+        self.changed.add(void);
+        self.outcomes.replace(&backlog);
+        backlog.trim(|_, _| false);
+        (self.notes, self.backlog, self.committed, self.due_ms) = (notes, backlog, Time(0), 0);
+        self.sections.clear();
+        self.checkpoints.clear();
+        Ok(())
+    }
+}
+
+/// The sections after a page that has brought all keys before `to` to a position.
+fn advance(mut sections: Vec<Section>, to: &Bytes, position: Position) -> Vec<Section> {
+    let passed = sections.partition_point(|section| section.from <= *to).saturating_sub(1);
+    sections.splice(..passed, [Section { from: Bytes::new(), position: Some(position) }]);
+    if let Some(rest) = sections.get_mut(1) {
+        rest.from = to.clone();
+    }
+    if sections.len() > SECTIONS_MAX
+        && let Some([_, merged, _]) = sections.first_chunk_mut()
+    {
+        merged.position = None;
+        sections.remove(2);
+    }
+    sections
+}

@@ -1,0 +1,72 @@
+//! The command `wait`: returns once any one node may stop.
+
+use std::time::Duration;
+
+use futures_util::future::try_join_all;
+use ringkeep::{Client, Env, Error, ErrorKind, Result};
+
+use super::arguments::ClientOptions;
+use super::cluster::summary;
+use super::outcome::Outcome;
+use super::output::{Output, Progress};
+
+/// Time between two polls of the members.
+const INTERVAL: Duration = Duration::from_millis(200);
+/// Time limit for a member's answer.
+const ANSWER_TIMEOUT: Duration = Duration::from_secs(2);
+
+/// Why the cluster is not healthy yet.
+struct Obstacle {
+    reason: String,
+    /// The repairs and moves that are left, if all members have answered.
+    left: Option<u32>,
+}
+
+/// Waits until every member says `healthy`. Members that cannot be reached are waited for, too.
+pub(super) async fn run(mut client: Option<Client>, out: Output, options: &ClientOptions) -> Outcome {
+    let env = Env::system(tokio::runtime::Handle::current())?;
+    let deadline = options.timeout.map(|timeout| env.deadline(timeout));
+    let (mut progress, mut most) = (Progress::new(out), 1);
+    loop {
+        let Obstacle { reason, left } = match obstacle(&mut client, options).await {
+            Ok(None) => break,
+            Ok(Some(obstacle)) => obstacle,
+            Err(error) if error.retryable() || error.kind() == ErrorKind::Io => {
+                Obstacle { reason: error.message().to_owned(), left: None }
+            }
+            Err(error) => return Err(error.into()),
+        };
+        most = most.max(left.unwrap_or(0));
+        progress.show(left.map(|left| f64::from(most - left.max(1)) / f64::from(most)), &reason);
+        if deadline.is_some_and(|deadline| deadline.passed()) {
+            return Err(
+                Error::new(ErrorKind::Timeout, format!("the cluster is not healthy: {reason}")).into()
+            );
+        }
+        env.sleep(INTERVAL).await;
+    }
+    progress.show(Some(1.0), "");
+    progress.end();
+    Ok(if out.json { out.value(&serde_json::json!({ "health": "healthy" })) } else { out.line("healthy") }?)
+}
+
+/// Asks each member, because the others learn of its problems only by gossip.
+async fn obstacle(client: &mut Option<Client>, options: &ClientOptions) -> Result<Option<Obstacle>> {
+    let client = match client {
+        Some(client) => client,
+        None => client.insert(super::connect(options).await?),
+    };
+    let status = client.status().await?;
+    let members = status.members.iter().filter(|member| member.state != "down" && !member.address.is_empty());
+    let reports =
+        try_join_all(members.map(|member| client.member_status(&member.id, ANSWER_TIMEOUT))).await?;
+    let left =
+        reports.iter().map(|report| report.unsettled).fold(status.partitions_moving, u32::saturating_add);
+    let mut views = std::iter::once(&status).chain(reports.iter().map(|report| &report.cluster));
+    Ok(views.find(|view| view.health != "healthy").map(|view| {
+        let absent = view.members.iter().find(|member| member.state != "up" && member.state != "leaving");
+        let absent = absent.map(|member| format!("{} (n{}) is {}", member.id, member.number, member.state));
+        let reason = absent.or_else(|| view.notes.first().cloned()).unwrap_or_else(|| summary(view));
+        Obstacle { reason, left: Some(left) }
+    }))
+}

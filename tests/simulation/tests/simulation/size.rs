@@ -1,0 +1,269 @@
+//! Costs follow the change, not the stored data: what replicas of strong buckets receive after an absence, after
+//! damage, and in a move. Links are so slow that a copy of the shard outlasts every timeout.
+
+use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, AtomicI64, Ordering};
+use std::time::Duration;
+
+use ringkeep::{Bucket, BucketChanges, Replicas};
+use ringkeep_base::settings::Durability;
+use ringkeep_simulation::World;
+use ringkeep_simulation::cluster::Plan;
+use ringkeep_simulation::faults::Fault;
+use ringkeep_storage::Engine;
+use ringkeep_storage::key::STRONG;
+use ringkeep_wire::{Kind, LinkQuality};
+
+use super::strong::{create, owners};
+
+/// The keys of the shard, and the size of each value.
+const KEYS: usize = 4_000;
+const VALUE_BYTES: usize = 2_000;
+const SHARD_BYTES: usize = KEYS * VALUE_BYTES;
+
+fn key(number: usize) -> String {
+    format!("{{j}}{number:05}")
+}
+
+/// Runs a scene on three machines. One shard of the bucket `jobs` has `KEYS` keys, and takes 16 seconds to copy.
+fn with_shard(n: u8, scene: impl AsyncFnOnce(&World, Vec<u32>)) {
+    World::run(Plan::new(1, 3, Durability::Sync), async |world| {
+        let cluster = &world.cluster;
+        cluster.start_all().await.unwrap();
+        let jobs = create(&cluster.node(0), "jobs", n).await;
+        for number in 0..KEYS {
+            jobs.put(key(number), vec![1; VALUE_BYTES]).await.unwrap();
+        }
+        world.settle().await;
+        cluster
+            .network()
+            .set_usual(LinkQuality { delay_per_mb: Duration::from_secs(2), ..LinkQuality::default() });
+        cluster.network().record();
+        scene(&world, owners(&cluster.node(0), "jobs", "{j}")).await;
+    });
+}
+
+fn jobs(world: &World, machine: u32) -> Bucket {
+    world.cluster.node(machine).bucket("jobs")
+}
+
+/// The bytes of the updates that each machine has received since the last call, and of its answers.
+fn received(world: &World) -> [usize; 3] {
+    let mut bytes = [0; 3];
+    for frame in world.cluster.network().take_log().iter().filter(|frame| frame.arrived) {
+        let host = match frame.kind {
+            Kind::Replicate => &frame.to,
+            Kind::Replicated => &frame.from,
+            _ => continue,
+        };
+        bytes[host[1..].parse::<usize>().unwrap()] += frame.bytes;
+    }
+    bytes
+}
+
+/// The entries of one part of all strong replicas on a machine, without their prefix.
+fn stored(world: &World, machine: u32, part: u8) -> Vec<(Vec<u8>, Vec<u8>)> {
+    let page = world.cluster.engine(machine).unwrap().scan(&[STRONG], &[STRONG + 1], usize::MAX, usize::MAX);
+    let items = page.unwrap().items.into_iter().filter(|(key, _)| key[15] == part);
+    items.map(|(key, value)| (key[16..].to_vec(), value.to_vec())).collect()
+}
+
+const RECORDS: u8 = 1;
+const CHANGED_KEYS: u8 = 6;
+
+/// Waits until all replicas are up to date, and checks that they are equal.
+async fn converge(world: &World) {
+    world.settle().await;
+    let records = [0, 1, 2].map(|machine| stored(world, machine, RECORDS));
+    assert!(records[0] == records[1] && records[1] == records[2], "the replicas differ");
+}
+
+async fn restart(world: &World, node: u32) {
+    world.cluster.apply(&Fault::Kill { node });
+    world.env.sleep(Duration::from_millis(100)).await;
+    world.cluster.start(node).await.unwrap();
+}
+
+async fn is_healthy(world: &World, machine: u32) -> bool {
+    world.cluster.node(machine).status().await.unwrap().health == "healthy"
+}
+
+/// A client that counts until it is stopped. No increment may fail.
+struct Counter(Arc<(AtomicBool, AtomicI64)>);
+
+impl Counter {
+    async fn start(world: &World) -> Self {
+        let jobs = world.cluster.outside(7).await.unwrap().store.bucket("jobs");
+        let (state, env) = (Arc::new((AtomicBool::new(true), AtomicI64::new(0))), world.env.clone());
+        let counter = Self(Arc::clone(&state));
+        world.env.spawn(async move {
+            for expected in (1..).take_while(|_| state.0.load(Ordering::Relaxed)) {
+                if jobs.incr("{j}0count", 1).await.ok() != Some(expected) {
+                    return state.1.store(-1, Ordering::Relaxed);
+                }
+                state.1.store(expected, Ordering::Relaxed);
+                env.sleep(Duration::from_millis(20)).await;
+            }
+        });
+        counter
+    }
+
+    fn stop(self) {
+        self.0.0.store(false, Ordering::Relaxed);
+        assert!(self.0.1.load(Ordering::Relaxed) > 0, "an increment has failed");
+    }
+}
+
+#[test]
+fn a_replica_that_missed_a_hot_counter_receives_the_counter() {
+    with_shard(3, async |world, owners| {
+        world.cluster.apply(&Fault::Pause { node: owners[2] });
+        for _ in 0..3_000 {
+            jobs(world, owners[0]).incr("{j}count", 1).await.unwrap();
+        }
+        assert!(stored(world, owners[1], CHANGED_KEYS).len() < 200, "a key is listed once");
+        received(world);
+        world.cluster.apply(&Fault::Resume { node: owners[2] });
+        converge(world).await;
+        let bytes = received(world)[owners[2] as usize];
+        assert!(bytes < 30_000, "{bytes}");
+    });
+}
+
+#[test]
+fn another_leader_sends_what_changed_and_then_forgets_it() {
+    with_shard(3, async |world, owners| {
+        let [first, second, third] = owners.try_into().unwrap();
+        // Nobody else gets this write.
+        world.cluster.apply(&Fault::Isolate { node: first });
+        jobs(world, first).put("{j}lost", "1").timeout(Duration::from_secs(1)).await.unwrap_err();
+        world.cluster.apply(&Fault::Kill { node: first });
+        world.cluster.network().heal_all();
+        for number in (0..KEYS).step_by(10) {
+            jobs(world, second).put(key(number), vec![2; VALUE_BYTES]).await.unwrap();
+            jobs(world, second).delete(key(number + 1)).await.unwrap();
+        }
+        world.cluster.apply(&Fault::Kill { node: second });
+        received(world);
+        world.cluster.start(first).await.unwrap();
+        jobs(world, third).get("{j}lost").timeout(Duration::from_secs(20)).await.unwrap();
+        let bytes = received(world)[first as usize];
+        assert!((SHARD_BYTES / 10..SHARD_BYTES / 8).contains(&bytes), "{bytes}");
+        world.cluster.start(second).await.unwrap();
+        converge(world).await;
+        world.env.sleep(Duration::from_secs(30)).await;
+        assert!((0..3).all(|machine| stored(world, machine, CHANGED_KEYS).is_empty()));
+    });
+}
+
+#[test]
+fn a_damaged_replica_receives_what_it_lost() {
+    with_shard(3, async |world, owners| {
+        world.cluster.apply(&Fault::Damage { node: owners[1], random: 1_000 });
+        // A read finds the damage.
+        for number in 800..1_000 {
+            let _damaged = jobs(world, owners[1]).explain(key(number)).await;
+        }
+        converge(world).await;
+        let bytes = received(world)[owners[1] as usize];
+        assert!((VALUE_BYTES..SHARD_BYTES / 20).contains(&bytes), "{bytes}");
+    });
+}
+
+/// Gives the shard three owners.
+async fn grow(world: &World, machine: u32) {
+    let changes = BucketChanges { n: Some(Replicas::Count(3)), ..BucketChanges::default() };
+    world.cluster.node(machine).alter_bucket("jobs", changes).await.unwrap();
+}
+
+#[test]
+fn no_request_fails_while_new_owners_copy() {
+    with_shard(1, async |world, owners| {
+        let counter = Counter::start(world).await;
+        grow(world, owners[0]).await;
+        world.env.sleep(Duration::from_secs(10)).await;
+        assert!(!is_healthy(world, owners[0]).await);
+        while world.cluster.node(0).moving().unwrap() > 0 {
+            world.env.sleep(Duration::from_secs(1)).await;
+            assert!(world.stopwatch.elapsed_ms() < 300_000, "the move does not end");
+        }
+        counter.stop();
+        converge(world).await;
+        assert!(received(world).iter().all(|bytes| *bytes < SHARD_BYTES * 12 / 10));
+    });
+}
+
+#[test]
+fn a_copy_continues_after_restarts() {
+    with_shard(1, async |world, owners| {
+        grow(world, owners[0]).await;
+        for machine in [0, 1, 2, 0] {
+            world.env.sleep(Duration::from_secs(4)).await;
+            restart(world, machine).await;
+        }
+        converge(world).await;
+        let bytes = received(world);
+        assert!(bytes.iter().all(|bytes| *bytes < SHARD_BYTES * 12 / 10), "{bytes:?}");
+    });
+}
+
+/// Lets the last owner miss a change of every key, and starts it again.
+async fn fall_behind(world: &World, owners: &[u32]) {
+    world.cluster.apply(&Fault::Kill { node: owners[2] });
+    for number in 0..KEYS {
+        jobs(world, owners[0]).put(key(number), vec![2; VALUE_BYTES]).await.unwrap();
+    }
+    world.cluster.start(owners[2]).await.unwrap();
+}
+
+#[test]
+fn a_catch_up_that_commits_wait_for_ends() {
+    with_shard(3, async |world, owners| {
+        fall_behind(world, &owners).await;
+        world.cluster.apply(&Fault::Kill { node: owners[0] });
+        received(world);
+        let began_ms = world.stopwatch.elapsed_ms();
+        while jobs(world, owners[1]).put("{j}x", "1").await.is_err() {
+            assert!(world.stopwatch.elapsed_ms() < began_ms + 60_000, "the shard stays down");
+        }
+        assert!(received(world)[owners[2] as usize] < SHARD_BYTES * 12 / 10);
+    });
+}
+
+#[test]
+fn no_member_is_healthy_while_a_replica_catches_up() {
+    with_shard(3, async |world, owners| {
+        fall_behind(world, &owners).await;
+        let is_behind = || stored(world, owners[2], RECORDS).last().unwrap().1.ends_with(&[1]);
+        let began_ms = world.stopwatch.elapsed_ms();
+        while is_behind() {
+            for machine in 0..3 {
+                assert!(!is_healthy(world, machine).await, "m{machine}");
+            }
+            world.env.sleep(Duration::from_millis(100)).await;
+        }
+        assert!(world.stopwatch.elapsed_ms() > began_ms + 10_000);
+        world.env.sleep(Duration::from_secs(5)).await;
+        for machine in 0..3 {
+            assert!(is_healthy(world, machine).await, "m{machine}");
+        }
+    });
+}
+
+#[test]
+fn a_restarted_node_gets_its_shards_back_and_no_request_fails() {
+    with_shard(3, async |world, owners| {
+        for number in 0..200 {
+            jobs(world, 0).put(format!("k{number}"), "1").await.unwrap();
+        }
+        let led = || [0, 1, 2].map(|machine| world.cluster.node(machine).metrics()["shards_led"].to_string());
+        let before = led();
+        world.cluster.apply(&Fault::Kill { node: owners[0] });
+        world.env.sleep(Duration::from_secs(20)).await;
+        let counter = Counter::start(world).await;
+        world.cluster.start(owners[0]).await.unwrap();
+        world.env.sleep(Duration::from_secs(30)).await;
+        counter.stop();
+        assert_eq!(led(), before);
+    });
+}
