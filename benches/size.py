@@ -1,0 +1,321 @@
+"""Measures what routine events cost a ring of three with much data: size.py PROGRAM [MEGABYTES].
+
+A sixth of the data is in one shard. A client sends 1,000 requests a second all the time. Traffic is counted by the
+kernel (`ss`), without what that client causes at rest. Fails if a result misses its limit.
+"""
+
+import asyncio
+import collections
+import json
+import multiprocessing
+import os
+import random
+import re
+import shutil
+import signal
+import socket
+import subprocess
+import sys
+import tempfile
+import time
+import urllib.request
+from pathlib import Path
+
+import ringkeep
+import ringkeep.aio
+
+PROGRAM = sys.argv[1]
+MEGABYTES = int(sys.argv[2]) if len(sys.argv) > 2 else 6000
+VALUE_BYTES = 1000
+MEMORY_BYTES = 256 << 20
+SMALL_PUTS = 400_000
+MB = 1e6
+
+
+def free_address():
+    with socket.socket() as listener:
+        listener.bind(("127.0.0.1", 0))
+        return f"127.0.0.1:{listener.getsockname()[1]}"
+
+
+class Ring:
+    """Up to five nodes. The first one creates the cluster."""
+
+    def __init__(self, directory):
+        self.directory = Path(directory)
+        self.addresses = [free_address() for _ in range(5)]
+        self.admins = [free_address() for _ in range(5)]
+        self.uri = f"ringkeep://{','.join(self.addresses[:3])}"
+        self.nodes = {}
+        self.peak_bytes = 0
+
+    def start(self, node):
+        joins = ["--seeds", self.addresses[0]] if node else ["--create"]
+        command = [PROGRAM, "serve", "--path", self.path(node), "--listen", self.addresses[node], *joins]
+        command += ["--admin", self.admins[node], "--set", f"memory_bytes={MEMORY_BYTES}"]
+        with open(self.directory / f"{node}.log", "a") as log:
+            self.nodes[node] = subprocess.Popen(command, stdout=log, stderr=log)
+
+    def path(self, node):
+        return self.directory / str(node)
+
+    def stop(self, node, how=signal.SIGTERM):
+        self.note_memory()
+        process = self.nodes.pop(node)
+        process.send_signal(how)
+        process.wait()
+
+    def run(self, *arguments):
+        return subprocess.run([PROGRAM, *arguments, "--connect", self.uri], check=True, capture_output=True).stdout
+
+    def wait(self):
+        """Waits until all started nodes are members and healthy. Returns the seconds that this took."""
+        began = time.monotonic()
+        self.run("wait")
+        while len(json.loads(self.run("status", "--json"))["members"]) < len(self.nodes):
+            time.sleep(0.1)
+        self.run("wait")
+        return time.monotonic() - began
+
+    def proc(self, node, file, field):
+        text = Path(f"/proc/{self.nodes[node].pid}/{file}").read_text()
+        return int(re.search(rf"^{field}:\s+(\d+)", text, re.M)[1])
+
+    def note_memory(self):
+        self.peak_bytes = max(self.peak_bytes, *(self.proc(node, "status", "VmHWM") << 10 for node in self.nodes))
+
+    def received(self, node):
+        """The bytes that have arrived on the open connections of a node."""
+        sockets = subprocess.run(["ss", "-HtinpO"], check=True, capture_output=True, text=True).stdout.splitlines()
+        own = (line for line in sockets if f"pid={self.nodes[node].pid}," in line)
+        return sum(int(count) for line in own for count in re.findall(r"bytes_received:(\d+)", line))
+
+    def io(self, field):
+        return sum(self.proc(node, "io", field) for node in self.nodes)
+
+    def disk_bytes(self):
+        return sum(metrics["engine_table_bytes"] for metrics in self.metrics())
+
+    def metrics(self):
+        for node in self.nodes:
+            text = urllib.request.urlopen(f"http://{self.admins[node]}/metrics").read().decode()
+            yield {name: float(value) for name, value in re.findall(r"^ringkeep_(\w+) (\S+)$", text, re.M)}
+
+
+def send_requests(uri, keys, results):
+    """Reads nine of ten times. Reports the seconds of each request, or None if it failed."""
+
+    async def request(db):
+        began, number = time.monotonic(), random.randrange(keys)
+        try:
+            if number % 10:
+                await db.get(f"{{one}}{number // 6:09}" if number % 6 == 0 else f"key{number * 5 // 6:09}")
+            else:
+                await db.put(f"{{one}}load{number % 100}" if number % 60 == 0 else f"load{number % 1000}", b"x")
+            results.put(time.monotonic() - began)
+        except ringkeep.errors.Error:
+            results.put(None)
+
+    async def main():
+        async with await ringkeep.aio.connect(uri) as db, asyncio.TaskGroup() as tasks:
+            while True:
+                due = time.monotonic() + 0.01
+                for _ in range(10):
+                    tasks.create_task(request(db))
+                await asyncio.sleep(due - time.monotonic())
+
+    asyncio.run(main())
+
+
+class Load:
+    """The client, in a process of its own."""
+
+    def __init__(self, uri, keys):
+        context = multiprocessing.get_context("spawn")
+        self.results = context.Queue()
+        self.process = context.Process(target=send_requests, args=(uri, keys, self.results), daemon=True)
+        self.process.start()
+
+    def take(self):
+        """The failures, the p99 and the longest time of the requests since the last call."""
+        results = [self.results.get() for _ in range(max(1, self.results.qsize()))]
+        seconds = sorted(result for result in results if result is not None) or [float("inf")]
+        return results.count(None), seconds[len(seconds) * 99 // 100], seconds[-1]
+
+
+def fill(db, prefix, keys):
+    noise = os.urandom(1 << 22)
+    starts = (random.randrange(len(noise) - VALUE_BYTES) for _ in range(keys))
+    db.put_many((f"{prefix}{number:09}", noise[at : at + VALUE_BYTES]) for number, at in enumerate(starts))
+
+
+def rate(count, seconds=10):
+    """The increase of a counter in a second."""
+    before = count()
+    time.sleep(seconds)
+    return (count() - before) / seconds
+
+
+def grow(ring, load, nodes, restarts):
+    """Adds nodes at once. Optionally kills the first of them when it has half of its share."""
+    share = MEGABYTES * MB * 3 / (len(ring.nodes) + len(nodes))
+    load.take()
+    began, received = time.monotonic(), collections.Counter()
+    for node in nodes:
+        ring.start(node)
+    if restarts:
+        while ring.received(nodes[0]) < share / 2:
+            time.sleep(0.05)
+        received[nodes[0]] = ring.received(nodes[0])
+        ring.stop(nodes[0], signal.SIGKILL)
+        ring.start(nodes[0])
+    ring.wait()
+    seconds, (failed, _, _) = time.monotonic() - began, load.take()
+    # The large shard is on a node or not, so the shares differ. What a node has received is in its directory.
+    stored = {node: sum(file.stat().st_size for file in ring.path(node).rglob("*") if file.is_file()) for node in nodes}
+    ratio = max((received[node] + ring.received(node)) / stored[node] for node in nodes)
+    text = f"{seconds:.0f} s, {failed} requests failed, received {ratio:.2f} times what it stores"
+    return text, not failed and ratio <= 1.2
+
+
+def returns(ring, db, usual):
+    ring.stop(2)
+    db.put_many((f"small{number:09}", b"x" * 20) for number in range(SMALL_PUTS))
+    # A record has 9 bytes besides its value.
+    changed = SMALL_PUTS * (14 + 20 + 9)
+    ring.start(2)
+    seconds = ring.wait()
+    received = ring.received(2) - usual * seconds
+    return f"received {received / MB:.0f} MB for {changed / MB:.0f} MB in {seconds:.0f} s", received <= 3 * changed
+
+
+def pauses(ring, db, usual):
+    members = json.loads(ring.run("status", "--json"))["members"]
+    follower = next(one.id for one in db.explain("{one}count").replicas if one.role == "owner")
+    node = ring.addresses.index(next(one["address"] for one in members if one["id"] == follower))
+    before, began, count = ring.received(node), time.monotonic(), 0
+    ring.nodes[node].send_signal(signal.SIGSTOP)
+    while time.monotonic() < began + 10:
+        count = db.incr("{one}count")
+    ring.nodes[node].send_signal(signal.SIGCONT)
+    ring.wait()
+    received = ring.received(node) - before
+    return f"{count} increments, received {received / MB:.1f} MB in all", received <= 2 * usual * 15
+
+
+def rolling_restart(ring, load):
+    load.take()
+    for node in range(3):
+        ring.stop(node)
+        time.sleep(5)
+        ring.start(node)
+        ring.wait()
+    failed, _, longest = load.take()
+    return f"{failed} requests failed, the longest took {longest:.2f} s", not failed and longest <= 1
+
+
+def leaders(ring):
+    time.sleep(60)
+    led = [int(metrics["shards_led"]) for metrics in ring.metrics()]
+    return ", ".join(map(str, led)), max(led) <= 1.1 * min(led)
+
+
+def backup(ring, load):
+    load.take()
+    time.sleep(10)
+    _, usual, _ = load.take()
+    # Another file system, so that the tables are copied.
+    with tempfile.TemporaryDirectory(dir=os.environ.get("BENCH_BACKUPS", "/dev/shm")) as target:
+        subprocess.run([PROGRAM, "backup", f"{target}/0", "--path", ring.path(0)], check=True, capture_output=True)
+        failed, p99, _ = load.take()
+    return f"{failed} requests failed, p99 {p99 / usual:.1f} times that at rest", not failed and p99 <= 2 * usual
+
+
+def drops(ring, db):
+    ring.run("buckets", "create", "small")
+    fill(db.bucket("small"), "key", 1000)
+    usual = rate(lambda: ring.io("wchar"))
+    ring.run("buckets", "drop", "small")
+    written = (rate(lambda: ring.io("wchar"), 20) - usual) * 20 / len(ring.nodes)
+    return f"each node wrote {written / MB:.1f} MB more than at rest", written < 50 * MB
+
+
+def expires(ring, db):
+    usual, before, began = rate(lambda: ring.io("rchar")), ring.io("rchar"), time.monotonic()
+    for number in range(1500):
+        db.put(f"short{number}", b"x", ttl=2)
+        time.sleep(max(0, began + number / 50 - time.monotonic()))
+    read = (ring.io("rchar") - before) / (time.monotonic() - began) - usual
+    return f"the nodes read {read / MB:.1f} MB/s more than at rest", read < 2 * MB
+
+
+def queue_head(db):
+    db.put_many((f"{{queue}}done{number:09}", b"x") for number in range(50_000))
+    db.put("{queue}next", b"x")
+    db.clear(prefix="{queue}done")
+    times = []
+    for _ in range(21):
+        began = time.monotonic()
+        next(iter(db.scan(prefix="{queue}", limit=1)))
+        times.append(time.monotonic() - began)
+    median = sorted(times)[10]
+    return f"{median * 1000:.2f} ms, with the network", median <= 0.001
+
+
+def frees_space(ring, db):
+    before, keys = ring.disk_bytes(), MEGABYTES * 100
+    fill(db, "gone", keys)
+    time.sleep(5)
+    added = ring.disk_bytes() - before
+    db.clear(prefix="gone")
+    time.sleep(60)
+    left = ring.disk_bytes() - before
+    return f"{left / MB:.0f} of {added / MB:.0f} MB are left after a minute", left < added / 2
+
+
+def memory(ring):
+    ring.note_memory()
+    ratio = ring.peak_bytes / MEMORY_BYTES
+    return f"{ratio:.2f} times the setting of {MEMORY_BYTES >> 20} MiB", ratio <= 1.25
+
+
+def measure(ring):
+    ring.start(0)
+    ring.wait()
+    db, keys = ringkeep.connect(ring.uri), MEGABYTES * 1000
+    fill(db, "key", keys * 5 // 6)
+    fill(db, "{one}", keys // 6)
+    load = Load(ring.uri, keys)
+    yield "1 → 3 nodes", grow(ring, load, [1, 2], restarts=False)
+    usual = rate(lambda: ring.received(2))
+    yield f"a node returns after {SMALL_PUTS:,} small puts", returns(ring, db, usual)
+    yield "a follower pauses for 10 s under a hot counter", pauses(ring, db, usual)
+    yield "rolling restart", rolling_restart(ring, load)
+    yield "leaders a minute later", leaders(ring)
+    yield "backup to another disk", backup(ring, load)
+    yield "dropping a bucket of 1,000 keys", drops(ring, db)
+    yield "50 expiring keys a second", expires(ring, db)
+    yield "the first key behind 50,000 deleted ones", queue_head(db)
+    yield "a tenth more data is written and deleted", frees_space(ring, db)
+    yield "3 → 5 nodes, one killed in its copy", grow(ring, load, [3, 4], restarts=True)
+    yield "peak memory of a node", memory(ring)
+
+
+def main():
+    missed = False
+    with tempfile.TemporaryDirectory() as directory:
+        ring = Ring(directory)
+        print(f"| event, with {MEGABYTES:,} MB | result |\n|---|---|")
+        try:
+            for event, (result, is_met) in measure(ring):
+                print(f"| {event} | {result if is_met else f'**{result}**'} |", flush=True)
+                missed |= not is_met
+        finally:
+            for process in ring.nodes.values():
+                process.kill()
+                process.wait()
+    return missed
+
+
+if __name__ == "__main__":
+    sys.exit(main())
