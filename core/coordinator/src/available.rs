@@ -5,15 +5,17 @@ use ringkeep_base::ids::{NodeNumber, PartitionId};
 use ringkeep_ring::{BucketSettings, Topology};
 
 /// The number of partitions in which every bucket has enough owners for its own r and w. `up` are the
-/// reachable members, and `is_sure` says whether a member's copy counts in reads. Local levels mean the data
-/// centre of `from`. Buckets with equal settings are checked once.
+/// reachable members, and `is_sure` says whether a member's copy counts in reads. Members in `refusing`
+/// do not count in writes. Local levels mean the data centre of `from`. Buckets with equal settings are checked once.
 #[must_use]
 pub fn partitions_available(
     topology: &Topology,
     from: NodeNumber,
     up: &[NodeNumber],
     is_sure: &dyn Fn(NodeNumber, PartitionId) -> bool,
+    refusing: &[NodeNumber],
 ) -> u32 {
+    let writable: Vec<_> = up.iter().copied().filter(|node| !refusing.contains(node)).collect();
     let mut rules: Vec<&BucketSettings> = Vec::new();
     for bucket in topology.buckets.values() {
         let alike = |seen: &&BucketSettings| {
@@ -30,10 +32,12 @@ pub fn partitions_available(
                 is_sure(*node, *partition) || topology.is_newcomer(*node, *partition, bucket)
             };
             let sure: Vec<_> = up.iter().copied().filter(sure).collect();
-            [("r", bucket.r, &sure[..]), ("w", bucket.w, up)].into_iter().all(|(name, level, there)| {
-                Requirement::of(name, level, topology, bucket, *partition, from)
-                    .is_ok_and(|requirement| requirement.met_by(there))
-            })
+            [("r", bucket.r, &sure[..]), ("w", bucket.w, &writable)].into_iter().all(
+                |(name, level, there)| {
+                    Requirement::of(name, level, topology, bucket, *partition, from)
+                        .is_ok_and(|requirement| requirement.met_by(there))
+                },
+            )
         })
     };
     u32::try_from(topology.partition_ids().filter(has_quorums).count()).unwrap_or(u32::MAX)
@@ -63,7 +67,7 @@ mod tests {
 
     fn available(topology: &Topology, up: &[u32]) -> u32 {
         let up: Vec<_> = up.iter().map(|number| NodeNumber(*number)).collect();
-        partitions_available(topology, NodeNumber(1), &up, &|_, _| true)
+        partitions_available(topology, NodeNumber(1), &up, &|_, _| true, &[])
     }
 
     #[test]
@@ -72,7 +76,7 @@ mod tests {
         let forgot = |nodes: &[u32]| {
             let is_sure =
                 |node: NodeNumber, partition| !nodes.contains(&node.0) || partition == PartitionId(0);
-            partitions_available(&topology, NodeNumber(1), &all, &is_sure)
+            partitions_available(&topology, NodeNumber(1), &all, &is_sure, &[])
         };
         assert_eq!((forgot(&[3]), forgot(&[2, 3])), (PARTITIONS, 1));
     }

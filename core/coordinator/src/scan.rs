@@ -151,7 +151,7 @@ impl Coordinator {
     }
 
     async fn list_here(&self, request: &ScanRequest, topology: &Topology) -> Result<Listed> {
-        let query = query(request, list_bytes(topology));
+        let query = query(request, topology);
         let page = self.replica.page_in_pieces(&query).await?;
         if let Some(lsn) = self.replica.all_unsynced() {
             self.until_synced(lsn, topology.members.len() == 1, request.deadline).await?;
@@ -160,11 +160,11 @@ impl Coordinator {
         Ok(Listed { items, more: page.more })
     }
 
-    /// The lists that a scan needs: enough owners of every partition.
+    /// The lists that a scan needs: enough owners of every partition that can have its keys.
     fn coverage(&self, topology: &Arc<Topology>, request: &ScanRequest) -> Result<Coverage> {
         let settings = topology.buckets.get(&request.bucket).ok_or_else(|| no_such_bucket(request.bucket))?;
         let mut distinct: Vec<Requirement> = Vec::new();
-        for partition in topology.partition_ids() {
+        for partition in topology.partitions_with(request.bucket, &request.prefix) {
             let replicas = KeyReplicas {
                 topology: Arc::clone(topology),
                 bucket: request.bucket,
@@ -183,7 +183,10 @@ impl Coordinator {
         // Healthy members first. Each coordinator starts with another member, to spread the load.
         let mut others: Vec<NodeNumber> =
             topology.members.keys().copied().filter(|node| *node != self.me()).collect();
-        others.sort_by_key(|node| (!self.peers.is_healthy(*node), *node < self.me()));
+        let tagged = topology.partition_of_prefix(request.bucket, &request.prefix);
+        let owners = tagged.map(|partition| topology.owners(partition, settings));
+        let is_stranger = |node: &NodeNumber| owners.as_ref().is_some_and(|owners| !owners.contains(node));
+        others.sort_by_key(|node| (!self.peers.is_healthy(*node), is_stranger(node), *node < self.me()));
         Ok(Coverage::new(distinct, others.into_iter()))
     }
 
@@ -235,16 +238,18 @@ fn list_bytes(topology: &Topology) -> u32 {
 }
 
 /// The range to list in this node's copies.
-fn query(request: &ScanRequest, bytes_max: u32) -> PageQuery {
+fn query(request: &ScanRequest, topology: &Topology) -> PageQuery {
+    let tagged = topology.partition_of_prefix(request.bucket, &request.prefix);
+    let owned = tagged.map_or(CopySet::Owned, |partition| CopySet::One(partition.into()));
     PageQuery {
-        copies: if request.sloppy { CopySet::All } else { CopySet::Owned },
+        copies: if request.sloppy { CopySet::All } else { owned },
         bucket: Some(request.bucket),
         after: Some((request.bucket, request.after.clone())),
         inclusive: request.inclusive,
         prefix: request.prefix.clone(),
         end: request.end.clone(),
         items_max: request.items_max as usize,
-        bytes_max: bytes_max as usize,
+        bytes_max: list_bytes(topology) as usize,
     }
 }
 

@@ -61,18 +61,13 @@ impl Sweep {
     async fn sweep(&self, topology: &Topology) -> Result<()> {
         self.replica.retire(topology);
         self.hints.forget_buckets(|bucket| topology.has_dropped(bucket));
-        let mut found = false;
         for partition in topology.partition_ids() {
             for copy in [CopyId::from(partition), CopyId::fallback(partition)] {
                 if self.replica.drop_retired(topology, copy)? > 0 {
-                    found = true;
                     self.env.sleep(PAUSE).await;
                 }
             }
             tokio::task::yield_now().await;
-        }
-        if found {
-            self.replica.engine().reclaim()?;
         }
         Ok(())
     }

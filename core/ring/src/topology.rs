@@ -249,6 +249,23 @@ impl Topology {
         partition(token(bucket, tag(key)), self.partitions)
     }
 
+    /// Returns the partition of all keys with a prefix, if the prefix contains a whole tag.
+    #[must_use]
+    pub fn partition_of_prefix(&self, bucket: BucketId, prefix: &[u8]) -> Option<PartitionId> {
+        (tag(prefix).len() < prefix.len()).then(|| self.partition_of(bucket, prefix))
+    }
+
+    /// Returns the partitions that can have keys with a prefix.
+    pub fn partitions_with(
+        &self,
+        bucket: BucketId,
+        prefix: &[u8],
+    ) -> impl Iterator<Item = PartitionId> + use<> {
+        let only = self.partition_of_prefix(bucket, prefix);
+        let (first, count) = only.map_or((0, self.partitions as usize), |partition| (partition.0, 1));
+        (first..=u16::MAX).take(count).map(PartitionId)
+    }
+
     /// Whether a partition is not moving. Always false before the topology is sealed.
     #[must_use]
     pub fn is_at_rest(&self, partition: PartitionId) -> bool {

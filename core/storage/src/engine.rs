@@ -361,25 +361,27 @@ pub trait Engine: Send + Sync + fmt::Debug {
     /// The same as for `get`.
     fn scan(&self, from: &[u8], to: &[u8], items_max: usize, bytes_max: usize) -> Result<ScanPage>;
 
-    /// Deletes all keys with `from <= key < to` by one small write. Compaction reclaims the space later, and
-    /// `apply` refuses writes to the range until then. So do not use a dropped range again.
+    /// Deletes all keys with `from <= key < to` by one small write. The engine removes them in the background, at
+    /// a cost in proportion to the range. `apply` refuses puts there until then, so do not use a dropped range again.
     ///
     /// # Errors
     /// The same as for `apply`.
     fn drop_range(&self, from: &[u8], to: &[u8]) -> Result<()>;
 
-    /// Reclaims the space of deleted data soon, by a full compaction in the background. Does not wait for it.
+    /// Rewrites all tables in the background, one by one, which frees the space of overwritten values. Does not
+    /// wait for it. The space of deleted keys is freed without this call.
     ///
     /// # Errors
     /// `Closed`.
     fn reclaim(&self) -> Result<()>;
 
     /// Writes a checkpoint: an independent copy that opens as an engine of its own. The directory must not
-    /// exist yet. The checkpoint contains at least every batch applied before the call.
+    /// exist yet. The checkpoint contains at least every batch applied before the call. Other calls do not wait
+    /// for it. `go_on` gets the bytes that are copied and their total, and cancels by returning false.
     ///
     /// # Errors
-    /// `InvalidArgument` if the directory exists or the engine is in memory, `Io`, `StorageFull`.
-    fn checkpoint(&self, directory: &Path) -> Result<()>;
+    /// `InvalidArgument` if the directory exists or the engine is in memory, `Canceled`, `Io`, `StorageFull`.
+    fn checkpoint(&self, directory: &Path, go_on: &dyn Fn(u64, u64) -> bool) -> Result<()>;
 
     /// Returns current statistics.
     fn stats(&self) -> EngineStats;

@@ -21,6 +21,8 @@ pub const HINTS: u8 = 2;
 /// Key space of strong buckets: `STRONG u8, partition u16, bucket u32`, followed by a layout that
 /// the crate `strong` defines.
 pub const STRONG: u8 = 3;
+/// Key space of the index of strong records by the time at which they expire. The crate `strong` defines its layout.
+pub const EXPIRIES: u8 = 4;
 /// Private key space of the engine. Callers can neither scan nor write it.
 pub(super) const ENGINE: u8 = 0xff;
 
@@ -40,6 +42,13 @@ pub struct Bounds {
     pub from: Bytes,
     /// Exclusive end.
     pub to: Bytes,
+}
+
+impl Bounds {
+    /// Whether the range contains a key.
+    pub(super) fn contains(&self, key: &[u8]) -> bool {
+        *self.from <= *key && *key < *self.to
+    }
 }
 
 /// The parts of a record key.

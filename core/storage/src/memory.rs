@@ -419,7 +419,7 @@ impl Engine for MemoryEngine {
         Ok(())
     }
 
-    fn checkpoint(&self, _directory: &Path) -> Result<()> {
+    fn checkpoint(&self, _directory: &Path, _go_on: &dyn Fn(u64, u64) -> bool) -> Result<()> {
         Err(Error::invalid("an engine in memory has no checkpoints"))
     }
 

@@ -96,7 +96,7 @@ impl Ground for OnDisk {
     fn checkpoint(&mut self, engine: &dyn Engine) -> Option<Box<dyn Engine>> {
         self.checkpoints += 1;
         let path = self.directory.path().join(format!("checkpoint-{}", self.checkpoints));
-        engine.checkpoint(&path).unwrap();
+        engine.checkpoint(&path, &|_, _| true).unwrap();
         let copy = DiskEngine::open(&path, disk_settings()).unwrap();
         assert!(copy.opening().may_have_forgotten(), "a restored copy lacks later writes");
         Some(Box::new(copy))

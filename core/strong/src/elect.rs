@@ -292,8 +292,6 @@ impl Strong {
         let mut leading = Leading::new(term, first, before, sets, self.deps.env.uptime_ms());
         leading.full = !has_space(self.engine());
         state.leading = Some(leading);
-        let due_ms = state.next_expiry_ms();
-        self.plan_sweep(shard.id, due_ms, due_ms);
         let written = self.write(shard.id, state, first, Changes::default(), None);
         // Without a batch of its own term, a leader cannot commit.
         let (lsn, position) = written.inspect_err(|_| state.leading = None)?;

@@ -7,9 +7,11 @@
 use bytes::{Buf, BufMut, Bytes, BytesMut};
 
 use super::backlog;
+use super::record::Record;
+use super::sweep::first_check_ms;
 use ringkeep_base::error::{Error, Result};
 use ringkeep_base::ids::{BucketId, Epoch, NodeNumber, PartitionId};
-use ringkeep_storage::key::{self, Bounds, STRONG};
+use ringkeep_storage::key::{self, Bounds, EXPIRIES, STRONG};
 use ringkeep_storage::{Batch, Engine};
 use ringkeep_wire::strong::{BatchInfo, ReplicaState, ShardId, Term};
 
@@ -49,7 +51,8 @@ pub(crate) fn record(shard: ShardId, generation: u64, user: &[u8]) -> Bytes {
     [&prefix(shard, generation, RECORDS), user].concat().into()
 }
 
-/// Adds a record to an engine batch. `None` deletes the key.
+/// Adds a record to an engine batch, with its entry in the index by time. `None` deletes the key. Every write of a
+/// record must use this function, and hold the lock of the shard until the batch is applied.
 pub(crate) fn put_record(
     batch: &mut Batch,
     shard: ShardId,
@@ -57,11 +60,40 @@ pub(crate) fn put_record(
     user: &[u8],
     record: Option<Bytes>,
 ) {
+    if let Some(at_ms) = record.as_ref().and_then(|bytes| first_check_ms(user, &Record::decode(bytes).ok()?))
+    {
+        put_expiry(batch, at_ms, shard, user);
+    }
     let key = batch.concat(&[&prefix(shard, generation, RECORDS), user]);
     match record {
         Some(record) => batch.put(key, record),
         None => batch.delete(key),
     }
+}
+
+/// Adds an entry of the index by time to an engine batch. All shards share the index.
+pub(crate) fn put_expiry(batch: &mut Batch, at_ms: u64, shard: ShardId, user: &[u8]) {
+    let (partition, bucket) = (shard.partition.0.to_be_bytes(), shard.bucket.0.to_be_bytes());
+    let key = batch.concat(&[&[EXPIRIES], &at_ms.to_be_bytes(), &partition, &bucket, user]);
+    batch.put(key, Bytes::new());
+}
+
+/// The time, the shard and the user's key of an entry of the index by time.
+///
+/// # Errors
+/// `Corruption` if the key is too short.
+pub(crate) fn split_expiry(key: &[u8]) -> Result<(u64, ShardId, Bytes)> {
+    let mut rest = key.get(1..).filter(|rest| rest.len() >= 8 + 2 + 4).ok_or_else(|| {
+        Error::corrupt(format!("an entry of the index by time has the damaged key {key:02x?}"))
+    })?;
+    let (at_ms, partition, bucket) = (rest.get_u64(), PartitionId(rest.get_u16()), BucketId(rest.get_u32()));
+    Ok((at_ms, ShardId { partition, bucket }, Bytes::copy_from_slice(rest)))
+}
+
+/// The key range of the entries that are due at this time.
+pub(crate) fn expiries_until(now_ms: u64) -> Bounds {
+    let to = [&[EXPIRIES][..], &now_ms.saturating_add(1).to_be_bytes()].concat();
+    Bounds { from: Bytes::from_static(&[EXPIRIES]), to: to.into() }
 }
 
 /// Adds the backlog entry with this number to an engine batch.

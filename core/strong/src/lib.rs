@@ -83,9 +83,6 @@ pub struct Strong {
     damaged_shards: Mutex<BTreeSet<ShardId>>,
     /// Shards whose local replica may lack data, and perhaps some that have become complete since.
     incomplete: Mutex<BTreeSet<ShardId>>,
-    /// When to look for expired values, in Unix milliseconds. Each shard that this node leads has an
-    /// entry, unless no value expires. Entries of former leaders stay until their time comes.
-    sweeps: Mutex<BTreeSet<(u64, ShardId)>>,
     /// The shards in which this node has led locks since it last looked.
     with_locks: Mutex<BTreeSet<ShardId>>,
     /// See `Countdown::timer`.
@@ -157,7 +154,6 @@ impl Strong {
             agreed: Mutex::default(),
             damaged_shards: Mutex::default(),
             incomplete: Mutex::default(),
-            sweeps: Mutex::default(),
         };
         if strong.deps.engine.opening().may_have_lost() {
             for shard in strong.stored()? {

@@ -15,8 +15,9 @@ use super::transact::Transaction;
 use ringkeep_base::account::{self, ITEM_BYTES};
 use ringkeep_base::env::Deadline;
 use ringkeep_base::error::{Error, ErrorKind, Result};
-use ringkeep_base::ids::Time;
+use ringkeep_base::ids::{PartitionId, Time};
 use ringkeep_client::{current, gone};
+use ringkeep_ring::Topology;
 use ringkeep_storage::key::{after, prefix_bounds};
 use ringkeep_storage::{NextKeys, refill};
 use ringkeep_wire::listing::{Listed, Listing, share};
@@ -55,7 +56,13 @@ impl Strong {
     /// storage engine.
     pub async fn list(self: &Arc<Self>, listing: &Listing, deadline: Deadline) -> Result<Listed> {
         let mut cursors = self.cursors(listing)?;
-        let mut page = Listed { partitions: Vec::new(), items: Vec::new(), more: false, now: Time(0) };
+        let mut page = Listed {
+            partitions: Vec::new(),
+            unused: self.unused(listing)?,
+            items: Vec::new(),
+            more: false,
+            now: Time(0),
+        };
         let mut keys = NextKeys::default();
         let items = (share(listing.items_max, cursors.len()) as usize).min(PIECE_ITEMS);
         let chunk_bytes = listing.bytes_max as usize / cursors.len().max(1);
@@ -111,12 +118,44 @@ impl Strong {
         Ok(page)
     }
 
+    /// Whether this node leads a shard in a term of its present owners, so that its lists contain the shard.
+    #[must_use]
+    pub fn lists(&self, id: ShardId, topology: &Topology) -> bool {
+        let shard = self.shards.read().get(&id).cloned();
+        let term = shard.and_then(|shard| shard.state.lock().leading.as_ref().map(|leading| leading.term));
+        term.is_some_and(|term| term.epoch == self.owners_changed(id, topology))
+    }
+
+    /// The partitions of a listing whose shards this owner has never written. A replica stores its notes before its
+    /// first batch, and deletes them only after it has learned of other owners.
+    fn unused(&self, listing: &Listing) -> Result<Vec<PartitionId>> {
+        let topology = current(self.deps.source.as_ref())?;
+        let mut unused = Vec::new();
+        for partition in topology.partitions_with(listing.bucket, &listing.prefix) {
+            let id = ShardId { partition, bucket: listing.bucket };
+            if !self.leads(id) && self.engine().get(&keys::notes(id))?.is_none() {
+                unused.push(partition);
+            }
+        }
+        if current(self.deps.source.as_ref())?.epoch != topology.epoch {
+            // This node may just have deleted a replica.
+            return Ok(Vec::new());
+        }
+        let bucket = topology.buckets.get(&listing.bucket).ok_or_else(|| gone(listing.bucket))?;
+        unused.retain(|partition| {
+            (topology.changed_for(*partition, bucket)..=topology.epoch).contains(&listing.epoch)
+                && topology.is_at_rest(*partition)
+                && topology.present(*partition, bucket).contains(&self.deps.number)
+        });
+        Ok(unused)
+    }
+
     /// Creates a cursor at the start of the range for each shard that this node leads.
     fn cursors(&self, listing: &Listing) -> Result<Vec<Cursor>> {
         let topology = current(self.deps.source.as_ref())?;
         let bucket = topology.buckets.get(&listing.bucket).ok_or_else(|| gone(listing.bucket))?;
         let mut cursors = Vec::new();
-        for partition in topology.partition_ids() {
+        for partition in topology.partitions_with(listing.bucket, &listing.prefix) {
             let id = ShardId { partition, bucket: listing.bucket };
             let Some(shard) = self.shards.read().get(&id).cloned() else { continue };
             let state = shard.state.lock();
@@ -167,7 +206,7 @@ impl Strong {
     }
 
     /// Deletes the expired values of several shards.
-    async fn expire_all(
+    pub(crate) async fn expire_all(
         self: &Arc<Self>,
         expired: BTreeMap<ShardId, Vec<Bytes>>,
         deadline: Deadline,
@@ -177,12 +216,7 @@ impl Strong {
     }
 
     /// Deletes expired values, so that a later leader with another clock does not return them.
-    pub(crate) async fn expire(
-        self: &Arc<Self>,
-        shard: ShardId,
-        keys: &[Bytes],
-        deadline: Deadline,
-    ) -> Result<()> {
+    async fn expire(self: &Arc<Self>, shard: ShardId, keys: &[Bytes], deadline: Deadline) -> Result<()> {
         for keys in keys.chunks(STEPS_MAX) {
             // Reading an expired value deletes it.
             let steps: Vec<Step> = keys.iter().map(|key| Step::Get { key: key.clone() }).collect();

@@ -22,17 +22,27 @@ const PARTS: u64 = 10;
 /// Shards to checkpoint concurrently.
 const CONCURRENCY: usize = 32;
 
+/// The time from one checkpoint of a lock to the next, in milliseconds.
+pub(crate) fn checkpoint_interval_ms(left_ms: u64) -> u64 {
+    (left_ms / PARTS).max(INTERVAL_MS_MIN)
+}
+
 impl Strong {
-    /// Plans the next checkpoint of a key that this leader has stored or found. `None` if it is not a lock.
+    /// Plans the next checkpoint of a key that this leader has stored. `None` if it is not a lock.
     pub(crate) fn track_lock(&self, id: ShardId, state: &mut State, key: &Bytes, lock: Option<Countdown>) {
         let Some(Countdown { left_ms, .. }) = lock else {
             state.checkpoints.remove(key);
             return;
         };
+        let due_ms = self.deps.env.uptime_ms().saturating_add(checkpoint_interval_ms(left_ms));
+        self.plan_checkpoint(id, state, key, due_ms);
+    }
+
+    /// Plans the next checkpoint of a lock at this uptime.
+    pub(crate) fn plan_checkpoint(&self, id: ShardId, state: &mut State, key: &Bytes, due_ms: u64) {
         if state.checkpoints.is_empty() {
             self.with_locks.lock().insert(id);
         }
-        let due_ms = self.deps.env.uptime_ms().saturating_add((left_ms / PARTS).max(INTERVAL_MS_MIN));
         // The key may be a slice of a large message.
         state.checkpoints.insert(Bytes::copy_from_slice(key), due_ms);
     }
@@ -66,7 +76,6 @@ impl Strong {
         if state.leading.is_none() && !state.checkpoints.is_empty() {
             // The sweep finds them again if this node is elected again.
             state.checkpoints.clear();
-            state.due_ms = 0;
         }
         if state.checkpoints.is_empty() {
             self.with_locks.lock().remove(&id);

@@ -26,8 +26,6 @@ use super::transact::{Answer, Transaction};
 
 /// How often to check for changes.
 const LOOK: Duration = Duration::from_millis(200);
-/// Most pages of expired values to delete in between.
-const PAGES: usize = 16;
 /// How often to unload idle replicas. A replica that is loaded again knows only the outcomes of its
 /// last batches, so this must not be shorter than the time for which clients retry.
 const UNLOAD: Duration = Duration::from_secs(KEPT_SECONDS as u64);
@@ -69,7 +67,7 @@ impl Strong {
         self.deps.env.spawn(Arc::clone(&self).announce_commits());
         let (mut seen, mut agreed, mut latest) =
             (ClusterView::default(), ClusterView::default(), Epoch::default());
-        let (mut left, mut sweep) = (BTreeSet::new(), None);
+        let mut left = BTreeSet::new();
         let mut unload = self.deps.env.deadline(UNLOAD);
         let mut review = self.deps.env.deadline(REVIEW);
         loop {
@@ -81,12 +79,7 @@ impl Strong {
                 self.unload();
                 unload = self.deps.env.deadline(UNLOAD);
             }
-            for _ in 0..PAGES {
-                if self.sweep(&mut sweep).await.is_err() {
-                    // It is repeated later.
-                    break;
-                }
-            }
+            let _repeated_later = self.sweep().await;
             self.checkpoint_locks(self.deps.env.uptime_ms()).await;
             let Ok(topology) = current(self.deps.source.as_ref()) else { continue };
             if !topology.buckets.values().any(|bucket| bucket.kind == Kind::Strong) && left.is_empty() {

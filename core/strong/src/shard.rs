@@ -51,10 +51,6 @@ pub(crate) struct State {
     pub(crate) leading: Option<Leading>,
     /// Set while the replica receives a full copy from the leader.
     copying: Option<Copying>,
-    /// Unix milliseconds at which the next value expires, or 0 if unknown.
-    pub(crate) due_ms: u64,
-    /// The same for values that were written since the last scan for expired values began.
-    pub(crate) noted_ms: u64,
     /// The locks that this leader knows, each with the uptime in milliseconds of its next checkpoint.
     pub(crate) checkpoints: BTreeMap<Bytes, u64>,
     /// The engine batch with the last promised term. Answers wait until it is on disk.
@@ -111,8 +107,6 @@ impl Shard {
             backlog,
             leading: None,
             copying: None,
-            due_ms: 0,
-            noted_ms: u64::MAX,
             checkpoints: BTreeMap::new(),
             promise_lsn: None,
             written: None,
@@ -274,7 +268,6 @@ impl Shard {
         let lsn = engine.apply(batch)?;
         (state.notes, state.written) = (notes, Some(lsn));
         state.replace_log(backlog);
-        state.due_ms = 0;
         keys::drop_generations(self.id, None, generation, engine)?;
         Ok(Answer { value: Updated::Done, stored: Some(lsn), synced: None })
     }
@@ -330,7 +323,6 @@ impl State {
         let generation = self.notes.generation;
         let (mut batch, mut frees) = (Batch::new(), true);
         for (key, record) in changes {
-            self.note_expiry(record.as_ref());
             frees &= record.is_none();
             keys::put_record(&mut batch, id, generation, &key, record.as_ref().map(Record::encode));
         }
@@ -355,15 +347,9 @@ impl State {
         (self.backlog, self.committed) = (backlog, Time(0));
     }
 
-    /// When the next value expires, in Unix milliseconds. 0 if unknown, `u64::MAX` if none does.
-    pub(crate) fn next_expiry_ms(&self) -> u64 {
-        self.due_ms.min(self.noted_ms)
-    }
-
-    fn note_expiry(&mut self, record: Option<&Record>) {
-        if let Some(expiry) = record.and_then(|record| record.expiry).filter(|one| one.countdown.is_none()) {
-            self.noted_ms = self.noted_ms.min(expiry.at_ms);
-        }
+    /// Whether the replica receives records that `read` does not see yet.
+    pub(crate) fn is_copying(&self) -> bool {
+        self.copying.is_some()
     }
 
     /// The stored record of a key.

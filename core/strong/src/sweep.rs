@@ -1,132 +1,133 @@
-//! Deletes expired values in the background to free their space. Each leader knows when the next value
-//! of its shard expires. It scans a shard only after that time, one page at a time. Shards without
-//! expired values cost nothing.
+//! Deletes expired values in the background to free their space. Each replica writes an entry into the node's index
+//! by time with every record that expires. The sweep reads only the entries that are due.
+//!
+//! A write never reads the old record, so an entry may be stale. Each replica checks the record of a due entry, and
+//! drops the entry or moves it to a later time. So a record that expires always has an entry at or after its
+//! `first_check_ms`. Only the leader deletes records.
 
+use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use bytes::Bytes;
 
 use super::Strong;
 use super::keys;
+use super::locks::checkpoint_interval_ms;
 use super::record::{Expiry, Record};
-use super::shard::{Shard, State};
+use super::shard::State;
 use ringkeep_base::error::Result;
-use ringkeep_storage::key::after;
-use ringkeep_wire::strong::{ShardId, Term};
+use ringkeep_base::ids::BucketId;
+use ringkeep_storage::Batch;
+use ringkeep_wire::strong::ShardId;
 
-/// The most keys and bytes in a page.
-const PAGE: (usize, usize) = (1_024, 1 << 20);
-/// The least time before a shard is scanned again, in milliseconds.
-const AGAIN_MS: u64 = 10_000;
+/// The most entries in a page, and the most bytes of their records.
+const PAGE: (usize, usize) = (512, 1 << 20);
+/// The most pages of one sweep.
+const PAGES: usize = 32;
+/// The least and the most time until an expired record is checked again, in milliseconds. It grows while no leader
+/// deletes the record.
+const AGAIN_MS: (u64, u64) = (5_000, 60_000);
+/// A value that lives longer than this many milliseconds gets an entry before its time. See `first_check_ms`.
+const EXACT_MS: u64 = 60_000;
 
-/// A scan in progress.
-#[derive(Debug)]
-pub(crate) struct Sweep {
-    shard: ShardId,
-    /// The leader's term. Another leader may have written expiring values before `from`.
-    term: Term,
-    from: Bytes,
-    /// The earliest expiry among the values seen so far.
-    due_ms: u64,
+/// The time of the entry that a write of this record makes, in Unix milliseconds. `None` if it does not expire.
+///
+/// A lock is due at its first checkpoint, so that a new leader finds it. A long ttl is rounded down by up to an
+/// eighth. A key that is refreshed all the time then has about a dozen entries, not one for each write.
+pub(crate) fn first_check_ms(key: &[u8], record: &Record) -> Option<u64> {
+    let Expiry { at_ms, countdown } = record.expiry?;
+    if let Some(lock) = countdown {
+        return Some(at_ms.saturating_sub(lock.left_ms).saturating_add(checkpoint_interval_ms(lock.left_ms)));
+    }
+    let ttl_ms = at_ms.saturating_sub(record.version.unix_ms());
+    let step_ms = if ttl_ms > EXACT_MS { 1 << (ttl_ms / 8).ilog2() } else { 1 };
+    // Each key has its own grid, so that the entries of a period are not due all at once.
+    Some(at_ms - at_ms.wrapping_add(ringkeep_ring::token(BucketId(0), key)) % step_ms)
+}
+
+/// When to check a record again after its entry at `due_ms`. `None` if it needs no entry, or has a later one.
+fn next_check_ms(key: &[u8], record: &Record, due_ms: u64, now_ms: u64) -> Option<u64> {
+    first_check_ms(key, record).filter(|first_ms| *first_ms <= due_ms)?;
+    Some(match record.expiry? {
+        Expiry { countdown: Some(lock), .. } => now_ms.saturating_add(checkpoint_interval_ms(lock.left_ms)),
+        Expiry { at_ms, .. } if at_ms > now_ms => at_ms,
+        Expiry { at_ms, .. } => now_ms + (now_ms - at_ms).clamp(AGAIN_MS.0, AGAIN_MS.1),
+    })
+}
+
+/// The findings of a page.
+#[derive(Default)]
+struct Swept {
+    /// The expired keys of the shards that this node leads.
+    expired: BTreeMap<ShardId, Vec<Bytes>>,
+    /// The size of the records that were read.
+    bytes: usize,
 }
 
 impl Strong {
-    /// Scans the next page of a shard that has expired values.
+    /// Handles the entries that are due, or some pages of them.
     ///
     /// # Errors
-    /// Errors from the storage engine.
-    pub(crate) async fn sweep(self: &Arc<Self>, under_way: &mut Option<Sweep>) -> Result<()> {
-        if self.has_wrong_clock() {
-            return Ok(());
+    /// Errors from the storage engine, and of deletions that were not committed. Their entries are due again later.
+    pub(crate) async fn sweep(self: &Arc<Self>) -> Result<()> {
+        for _ in 0..PAGES {
+            let now_ms = self.deps.env.unix_ms();
+            let due = keys::expiries_until(now_ms);
+            let page = self.engine().scan(&due.from, &due.to, PAGE.0, PAGE.1)?;
+            if page.items.is_empty() || self.has_wrong_clock() {
+                break;
+            }
+            let mut swept = Swept::default();
+            for (entry, _) in page.items {
+                if swept.bytes < PAGE.1 {
+                    self.check_entry(entry, now_ms, &mut swept)?;
+                }
+            }
+            self.expire_all(swept.expired, self.deps.env.deadline(self.limits.peer_timeout)).await?;
+            tokio::task::yield_now().await;
         }
-        let Some(sweep) = under_way.take().or_else(|| self.next_due()) else { return Ok(()) };
-        let Some(shard) = self.shards.read().get(&sweep.shard).cloned() else { return Ok(()) };
-        let swept = self.sweep_page(&shard, sweep).await;
-        if swept.is_err() {
-            // Start again, because the rest of the page still has to be deleted.
-            let mut state = shard.state.lock();
-            let before_ms = state.next_expiry_ms();
-            state.due_ms = self.deps.env.unix_ms() + AGAIN_MS;
-            self.plan_sweep(shard.id, before_ms, state.next_expiry_ms());
-        }
-        *under_way = swept?;
         Ok(())
     }
 
-    /// Deletes the expired values of a page. Returns where the scan continues, or `None` at the end.
-    async fn sweep_page(self: &Arc<Self>, shard: &Shard, sweep: Sweep) -> Result<Option<Sweep>> {
-        let Sweep { shard: id, term, from, mut due_ms } = sweep;
-        let mut expired = Vec::new();
-        let rest = {
-            let mut state = shard.state.lock();
-            let Some(leading) = state.leading.as_ref().filter(|leading| leading.term == term) else {
-                return Ok(None);
-            };
-            let expiry_policy = self.expiry_policy(leading, self.now());
-            if from.is_empty() {
-                (state.due_ms, state.noted_ms) = (0, u64::MAX);
-            }
-            let bounds = keys::records(id, state.notes.generation);
-            let page = self.engine().scan(&from.max(bounds.from), &bounds.to, PAGE.0, PAGE.1)?;
-            for (key, bytes) in &page.items {
-                let record = Record::decode(bytes)?;
-                match record.expiry {
-                    Some(_) if expiry_policy.has_expired(&record) => {
-                        expired.push(keys::user_key(key.clone()));
-                    }
-                    Some(Expiry { countdown: lock @ Some(_), .. }) => {
-                        let key = keys::user_key(key.clone());
-                        if !state.checkpoints.contains_key(&key) {
-                            self.track_lock(id, &mut state, &key, lock);
-                        }
-                    }
-                    Some(expiry) => due_ms = due_ms.min(expiry.at_ms.max(expiry_policy.now_ms + AGAIN_MS)),
-                    None => {}
+    /// Drops an entry that is due, or moves it to a later time.
+    fn check_entry(&self, entry: Bytes, now_ms: u64, swept: &mut Swept) -> Result<()> {
+        let (due_ms, id, key) = keys::split_expiry(&entry)?;
+        let shard = self.shard(id);
+        // The lock is held until the entry is gone, because a write of the key may make the same entry.
+        let mut state = shard.as_ref().ok().and_then(|shard| shard.writable().ok());
+        let readable = state.as_mut().filter(|state| !state.is_copying());
+        let next_ms = match readable.map(|state| (state.read(id, &key, self.engine()), state)) {
+            Some((Ok(None), _)) => None,
+            Some((Ok(Some(record)), state)) => {
+                swept.bytes += record.value.len();
+                let next_ms = next_check_ms(&key, &record, due_ms, now_ms);
+                if next_ms.is_some() && self.ends(id, state, &key, &record) {
+                    swept.expired.entry(id).or_default().push(key.clone());
                 }
+                next_ms
             }
-            let rest = page.items.last().filter(|_| page.more).map(|(key, _)| after(key));
-            if rest.is_none() {
-                // Values that were written during the scan are in `noted_ms`.
-                let before_ms = state.next_expiry_ms();
-                state.due_ms = due_ms.min(state.noted_ms);
-                state.noted_ms = u64::MAX;
-                self.plan_sweep(id, before_ms, state.due_ms);
-            }
-            rest
+            // A damaged replica must not hold up the others.
+            _ => Some(now_ms + AGAIN_MS.1),
         };
-        let deadline = self.deps.env.deadline(self.limits.peer_timeout);
-        self.expire(id, &expired, deadline).await?;
-        Ok(rest.map(|from| Sweep { shard: id, term, from, due_ms }))
+        let mut batch = Batch::new();
+        batch.delete(entry);
+        if let Some(next_ms) = next_ms {
+            keys::put_expiry(&mut batch, next_ms, id, &key);
+        }
+        // If a crash loses the batch, the entry is due again.
+        self.engine().apply(batch.buffered()).map(drop)
     }
 
-    /// Plans the next scan of a shard that this node leads, in place of the one at `before_ms`.
-    pub(crate) fn plan_sweep(&self, id: ShardId, before_ms: u64, due_ms: u64) {
-        let mut sweeps = self.sweeps.lock();
-        sweeps.remove(&(before_ms, id));
-        if due_ms < u64::MAX {
-            sweeps.insert((due_ms, id));
+    /// Whether this node leads the shard and has to delete a record. It starts the checkpoints of a lock that it
+    /// has inherited.
+    fn ends(&self, id: ShardId, state: &mut State, key: &Bytes, record: &Record) -> bool {
+        let Some(leading) = &state.leading else { return false };
+        if self.expiry_policy(leading, self.now()).has_expired(record) {
+            return true;
         }
-    }
-
-    /// The next shard that this node leads and that has expired values.
-    pub(crate) fn next_due(&self) -> Option<Sweep> {
-        let now_ms = self.deps.env.unix_ms();
-        loop {
-            let shard = {
-                let mut sweeps = self.sweeps.lock();
-                if sweeps.first()?.0 > now_ms {
-                    return None;
-                }
-                sweeps.pop_first()?.1
-            };
-            let term = |state: &State| {
-                let leading = state.leading.as_ref().filter(|_| state.next_expiry_ms() <= now_ms);
-                leading.map(|leading| leading.term)
-            };
-            let loaded = self.shards.read().get(&shard).cloned();
-            if let Some(term) = loaded.and_then(|shard| term(&shard.state.lock())) {
-                return Some(Sweep { shard, term, from: Bytes::new(), due_ms: u64::MAX });
-            }
+        if record.expiry.is_some_and(|one| one.countdown.is_some()) && !state.checkpoints.contains_key(key) {
+            self.plan_checkpoint(id, state, key, self.deps.env.uptime_ms());
         }
+        false
     }
 }

@@ -1,4 +1,4 @@
-//! Tests of the shards of a node that is the only member: when they are loaded, unloaded and scanned for
+//! Tests of the shards of a node that is the only member: when they are loaded, unloaded and swept of
 //! expired values.
 
 use std::sync::atomic::AtomicU64;
@@ -15,7 +15,7 @@ use ringkeep_client::{Check, Introduce, Pool};
 use ringkeep_ring::{BucketSettings, Member, Replicas};
 use ringkeep_storage::{MemoryDisk, MemoryEngine};
 use ringkeep_wire::listing::Listing;
-use ringkeep_wire::strong::{Outcome, RequestId};
+use ringkeep_wire::strong::{BatchInfo, Outcome, RequestId, Scope, Term, Update};
 use ringkeep_wire::{Expiry, Hello, TcpTransport};
 
 #[derive(Debug)]
@@ -134,23 +134,76 @@ async fn a_poll_does_not_load_unused_shards() {
     assert!(!strong.survey(shard(1), &topology, bucket, deadline).await.unwrap().is_unused);
 }
 
+/// The number of entries in the index by time.
+fn expiries(strong: &Strong) -> usize {
+    let all = keys::expiries_until(u64::MAX);
+    strong.engine().scan(&all.from, &all.to, usize::MAX, usize::MAX).unwrap().items.len()
+}
+
 #[tokio::test]
-async fn a_shard_is_scanned_once_a_value_has_expired() {
-    let (strong, clock) = alone();
+async fn the_sweep_deletes_values_once_they_expire_and_reads_no_others() {
+    let disk = MemoryDisk::new();
+    let (strong, clock) = alone_on(&disk);
     let exists = |key: &str| strong.inspect(shard(1), key.as_bytes()).unwrap().0.is_some();
-    let mut under_way = None;
-    put(&strong, "late", Expiry::AfterMs(60_000)).await;
-    // A new leader does not know yet when values expire.
-    strong.sweep(&mut under_way).await.unwrap();
-    assert!(strong.next_due().is_none());
+    let (key, value) = (Bytes::from_static(b"large"), vec![0; 1 << 20].into());
+    run(&strong, shard(1), vec![Step::Put { key, expires: Expiry::Never, value }]).await.unwrap();
+    put(&strong, "late", Expiry::AfterMs(600_000)).await;
     put(&strong, "soon", Expiry::AfterMs(20_000)).await;
-    for (passed_ms, expected) in [(19_999, (true, true)), (1, (false, true)), (40_000, (false, false))] {
+    put(&strong, "kept", Expiry::AfterMs(20_000)).await;
+    put(&strong, "kept", Expiry::Never).await;
+    let before = disk.bytes_read();
+    for (passed_ms, expected) in
+        [(19_999, (true, true)), (1, (false, true)), (579_999, (false, true)), (1, (false, false))]
+    {
         clock.0.fetch_add(passed_ms, Ordering::Relaxed);
-        strong.sweep(&mut under_way).await.unwrap();
+        strong.sweep().await.unwrap();
         assert_eq!((exists("soon"), exists("late")), expected);
-        assert!(strong.next_due().is_none());
     }
-    assert!(strong.sweeps.lock().is_empty());
+    assert!(disk.bytes_read() - before < 10_000 && exists("kept"));
+    clock.0.fetch_add(60_000, Ordering::Relaxed);
+    strong.sweep().await.unwrap();
+    assert_eq!(expiries(&strong), 0);
+}
+
+#[tokio::test]
+async fn a_key_that_is_refreshed_all_the_time_has_few_entries_in_the_index() {
+    let (strong, clock) = alone();
+    for _ in 0..2_000 {
+        put(&strong, "session", Expiry::AfterMs(600_000)).await;
+        clock.0.fetch_add(1_000, Ordering::Relaxed);
+        strong.sweep().await.unwrap();
+        assert!((1..20).contains(&expiries(&strong)));
+    }
+}
+
+#[tokio::test]
+async fn a_follower_keeps_the_entry_of_an_expired_value_until_it_leads() {
+    let (strong, clock) = alone();
+    let epoch = strong.owners_changed(shard(1), &strong.deps.source.current().unwrap());
+    let (term, version) = (Term { epoch, round: 1, leader: NodeNumber(2) }, Time::from_unix_ms(1_000_000));
+    let (key, expiry) =
+        (Bytes::from_static(b"k"), Some(record::Expiry { at_ms: 1_001_000, countdown: None }));
+    let update = Update {
+        shard: shard(1),
+        term,
+        since: Position::default(),
+        version,
+        latest: true,
+        committed: Time(0),
+        scope: Scope::Whole,
+        batches: vec![BatchInfo::new(Position { term, version }, [key.clone()].iter(), None)],
+        records: vec![(key, Some(record::Record { version, expiry, value: Bytes::new() }.encode()))],
+    };
+    strong.update(&[update]).await.unwrap();
+    for (leads, expected) in [(false, (true, 1)), (false, (true, 1)), (true, (false, 1)), (true, (false, 0))]
+    {
+        if leads {
+            run(&strong, shard(1), Vec::new()).await.unwrap();
+        }
+        clock.0.fetch_add(60_000, Ordering::Relaxed);
+        strong.sweep().await.unwrap();
+        assert_eq!((strong.inspect(shard(1), b"k").unwrap().0.is_some(), expiries(&strong)), expected);
+    }
 }
 
 #[tokio::test]

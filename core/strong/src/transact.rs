@@ -272,12 +272,7 @@ impl Strong {
             value: draft.value,
         };
         let changes = changes.0.into_iter().map(|(key, draft)| (key, draft.map(record)));
-        let before_ms = state.next_expiry_ms();
-        let stored = state.lead(id, info, changes, self.engine());
-        if state.next_expiry_ms() < before_ms {
-            self.plan_sweep(id, before_ms, state.next_expiry_ms());
-        }
-        match stored {
+        match state.lead(id, info, changes, self.engine()) {
             Ok(lsn) => {
                 locks.iter().for_each(|(key, lock)| self.track_lock(id, state, key, *lock));
                 if let Some(leading) = &mut state.leading {

@@ -54,6 +54,9 @@ pub struct Listed {
     /// The partitions whose shards the node leads. The page is complete for them, up to its last
     /// key.
     pub partitions: Vec<PartitionId>,
+    /// The partitions that the node owns as in the sender's epoch, and whose shards it has never written. If a
+    /// majority of the owners says so, a shard is empty and needs no leader.
+    pub unused: Vec<PartitionId>,
     /// The keys with their values.
     pub items: Vec<(Bytes, FoundValue)>,
     /// Whether more keys may follow.
@@ -93,8 +96,10 @@ impl Listed {
     pub(super) fn put(&self, head: &mut Vec<u8>) -> &Bytes {
         head.put_u64_le(self.now.0);
         head.put_u8(u8::from(self.more));
-        put_count(head, self.partitions.len());
-        self.partitions.iter().for_each(|partition| head.put_u16_le(partition.0));
+        for partitions in [&self.partitions, &self.unused] {
+            put_count(head, partitions.len());
+            partitions.iter().for_each(|partition| head.put_u16_le(partition.0));
+        }
         put_count(head, self.items.len());
         let Some(((last, found), others)) = self.items.split_last() else { return &EMPTY };
         for (key, found) in others {
@@ -116,6 +121,7 @@ impl Listed {
             now: reader.time()?,
             more: reader.bool()?,
             partitions: read_list(reader, PARTITIONS_MAX, 2, Reader::partition)?,
+            unused: read_list(reader, PARTITIONS_MAX, 2, Reader::partition)?,
             items: read_list(reader, ITEMS_MAX, 3, item)?,
         })
     }

@@ -29,10 +29,6 @@ impl Drop for Disk {
     }
 }
 
-fn notes(node: &Serving) -> String {
-    node.run(&["status", "--json"]).json()["notes"].to_string()
-}
-
 #[test]
 #[ignore = "needs root"]
 fn a_node_with_a_full_disk_still_accepts_deletes_and_restarts() {
@@ -59,7 +55,9 @@ fn a_node_with_a_full_disk_still_accepts_deletes_and_restarts() {
         }
     }
     assert!(refusals == 3 && stored.len() > 20, "{refusals}, {stored:?}");
-    contains(&notes(&node), &["the disk is full"]);
+    let status = node.run(&["status", "--json"]);
+    assert_eq!(status.code, 4, "{status:?}");
+    contains(&status.out, &["the disk is full", "\"available\":false"]);
     contains(&node.fetch("/metrics"), &["ringkeep_problem{kind=\"disk_full\"} 1"]);
     contains(&node.fetch("/ready"), &["HTTP/1.1 503 ", "the disk is full"]);
 
@@ -72,6 +70,6 @@ fn a_node_with_a_full_disk_still_accepts_deletes_and_restarts() {
     }
     let written = |_| !refused(&put(&node, 0));
     assert!((0..2_000).any(written), "{:?}", node.run(&["status"]));
-    assert!(!notes(&node).contains("the disk is full"));
+    assert!(!node.run(&["status", "--json"]).ok().contains("the disk is full"));
     contains(&node.fetch("/ready"), &["HTTP/1.1 200 "]);
 }

@@ -183,8 +183,8 @@ impl Engine for Observed {
         Ok(())
     }
 
-    fn checkpoint(&self, directory: &Path) -> Result<()> {
-        self.inner.checkpoint(directory)
+    fn checkpoint(&self, directory: &Path, go_on: &dyn Fn(u64, u64) -> bool) -> Result<()> {
+        self.inner.checkpoint(directory, go_on)
     }
 
     fn stats(&self) -> EngineStats {

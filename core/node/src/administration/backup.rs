@@ -4,6 +4,7 @@
 
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
 
 use super::audit::THIS_PROCESS;
 use super::jobs::{Body, Progress, body};
@@ -11,6 +12,7 @@ use super::{Administration, restore};
 use crate::Node;
 use ringkeep_base::error::{Error, ErrorKind, Result};
 use ringkeep_base::settings::check_path;
+use ringkeep_base::watched::Watched;
 use ringkeep_client::{TopologySource, no_cluster};
 use ringkeep_storage::backup::{Manifest, Summing, check, check_tables, data_of, discard, list, prepare};
 use ringkeep_wire::control::encode_topology;
@@ -77,37 +79,32 @@ pub async fn verify_backup(directory: &Path, on_progress: OnProgress<'_>) -> Res
     let manifest = Manifest::read(directory)?;
     let (mut done, all) = (0, manifest.bytes());
     for file in &manifest.files {
-        let found = sum(directory, &file.path, &mut done, all, on_progress).await?;
-        check(directory, &found, file)?;
+        let mut summing = Summing::begin(directory, &file.path)?;
+        while let read @ 1.. = summing.step()? {
+            done += read;
+            on_progress(done, all);
+            tokio::task::yield_now().await;
+        }
+        check(directory, &summing.sum(), file)?;
     }
     Ok(manifest)
 }
 
-async fn sum(
-    directory: &Path,
-    name: &str,
-    done: &mut u64,
-    all: u64,
-    on_progress: OnProgress<'_>,
-) -> Result<ringkeep_storage::backup::FileSum> {
-    let mut summing = Summing::begin(directory, name)?;
-    loop {
-        let read = summing.step()?;
-        if read == 0 {
-            return Ok(summing.sum());
-        }
-        *done += read;
-        on_progress(*done, all);
-        tokio::task::yield_now().await;
+/// A backup that fails or is canceled leaves no files.
+struct Unfinished(Option<PathBuf>);
+
+impl Drop for Unfinished {
+    fn drop(&mut self) {
+        self.0.iter().for_each(|directory| discard(directory));
     }
 }
 
-/// A backup that fails or is canceled leaves no files.
-struct Unfinished<'a>(&'a Path);
+/// Tells the thread of a backup when its caller has gone.
+struct Caller(Arc<AtomicBool>);
 
-impl Drop for Unfinished<'_> {
+impl Drop for Caller {
     fn drop(&mut self) {
-        discard(self.0);
+        self.0.store(true, Ordering::Release);
     }
 }
 
@@ -135,19 +132,51 @@ impl Administration {
         }))
     }
 
-    async fn backup(&self, directory: &Path, on_progress: OnProgress<'_>) -> Result<BackedUp> {
+    /// Runs a backup on a thread of its own, because its disk may be slow.
+    async fn backup(self: &Arc<Self>, directory: &Path, on_progress: OnProgress<'_>) -> Result<BackedUp> {
+        let (caller, progress) = (Caller(Arc::default()), Arc::new(Watched::new((0, 0))));
+        let (admin, directory) = (Arc::clone(self), directory.to_owned());
+        let (has_gone, reported) = (Arc::clone(&caller.0), Arc::clone(&progress));
+        let mut work = std::pin::pin!(self.env.aside(move || {
+            admin.write_backup(&directory, &|done, all| {
+                reported.replace((done, all));
+                !has_gone.load(Ordering::Acquire) && !admin.env.stopped()
+            })
+        }));
+        let mut seen = (0, 0);
+        let ended = loop {
+            seen = tokio::select! {
+                biased;
+                ended = &mut work => break ended,
+                now = progress.wait(|now| (*now != seen).then_some(*now)) => now,
+            };
+            on_progress(seen.0, seen.1);
+        };
+        let (size, mut files) =
+            ended.ok_or_else(|| Error::new(ErrorKind::Closed, "the node is closed"))??;
+        files.0 = None;
+        on_progress(size.bytes, size.bytes);
+        Ok(size)
+    }
+
+    /// Copies the files, then reads them for their checksums. Each counts for half of the progress that `go_on` gets.
+    fn write_backup(
+        &self,
+        directory: &Path,
+        go_on: &dyn Fn(u64, u64) -> bool,
+    ) -> Result<(BackedUp, Unfinished)> {
         let topology = self.topology.current().ok_or_else(no_cluster)?;
         let number = self.serving()?.replica.number();
         prepare(directory)?;
         // If this fails, another node may have made its backup here in the meantime.
-        self.engine.checkpoint(&data_of(directory))?;
-        let unfinished = Unfinished(directory);
+        self.engine.checkpoint(&data_of(directory), &|done, all| go_on(done / 2, all))?;
+        let unfinished = Unfinished(Some(directory.to_owned()));
         let (clock, taken_ms) = (self.clock.now(), self.env.unix_ms());
         let (cluster, id) = (topology.cluster.to_string(), self.id.clone());
         let mut manifest =
             Manifest::new(cluster, number.0, id, taken_ms, clock.0, &encode_topology(&topology));
         let files = list(directory)?;
-        let (mut done, all) = (0, files.iter().map(|(_, bytes)| bytes).sum());
+        let (mut done, all) = (0, files.iter().map(|(_, bytes)| bytes).sum::<u64>());
         let failed = |error: Error| {
             if error.kind() != ErrorKind::Corruption {
                 return error;
@@ -160,12 +189,18 @@ impl Administration {
             ))
         };
         for (name, _) in files {
-            manifest.files.push(sum(directory, &name, &mut done, all, on_progress).await.map_err(failed)?);
+            let mut summing = Summing::begin(directory, &name).map_err(failed)?;
+            while let read @ 1.. = summing.step().map_err(failed)? {
+                done += read;
+                if !go_on(all.midpoint(done), all) {
+                    return Err(Error::new(ErrorKind::Canceled, "the backup was canceled"));
+                }
+            }
+            manifest.files.push(summing.sum());
         }
         check_tables(directory, &manifest.files).map_err(failed)?;
         manifest.write(directory)?;
-        std::mem::forget(unfinished);
-        Ok(BackedUp { files: manifest.files.len() as u64, bytes: manifest.bytes() })
+        Ok((BackedUp { files: manifest.files.len() as u64, bytes: manifest.bytes() }, unfinished))
     }
 }
 

@@ -24,6 +24,16 @@ const FOREIGN_REMEMBERED: Duration = Duration::from_secs(30);
 /// A certificate with fewer days left is a problem.
 const EXPIRY_DAYS: u64 = 14;
 
+/// The texts of the problems with which a member stores no writes. Gossip carries only the texts.
+const DISK_FULL: &str = "the disk is full: reads and deletes work, writes fail. Free some space, or add more";
+const DISK_FAILING: &str =
+    "the disk has failed: this node stores no more data. Check the disk, then restart or replace the node";
+
+/// Whether a member with this problem refuses writes.
+pub(super) fn refuses_writes(problem: &str) -> bool {
+    [DISK_FULL, DISK_FAILING].contains(&problem)
+}
+
 /// A kind of problem.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
 pub(crate) enum ProblemKind {
@@ -134,13 +144,10 @@ impl ProblemMonitor {
         let mut found = Problems::new();
         let stats = self.engine.stats();
         if stats.is_full {
-            let text = "the disk is full: reads and deletes work, writes fail. Free some space, or add more";
-            found.insert(ProblemKind::DiskFull, text.to_owned());
+            found.insert(ProblemKind::DiskFull, DISK_FULL.to_owned());
         }
         if stats.is_failing {
-            let text = "the disk has failed: this node stores no more data. Check the disk, then restart or \
-                replace the node";
-            found.insert(ProblemKind::DiskFailing, text.to_owned());
+            found.insert(ProblemKind::DiskFailing, DISK_FAILING.to_owned());
         } else if self.engine.is_hanging() {
             let text = "the disk does not answer: other nodes take over the writes of this one, if there are \
                 any. Check the disk";

@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
 
-use super::problems::{ProblemKind, shared_problems};
+use super::problems::{ProblemKind, refuses_writes, shared_problems};
 use crate::NodeCore;
 use crate::lifecycle::Serving;
 use ringkeep_base::versions::RELEASE;
@@ -66,7 +66,8 @@ impl NodeCore {
         recovering.insert(me, self.serving.get().map(Serving::recovering).unwrap_or_default());
         let is_sure =
             |node, partition| recovering.get(&node).is_none_or(|partitions| !partitions.contains(&partition));
-        let partitions_available = partitions_available(&topology, me, &reachable, &is_sure);
+        let partitions_available =
+            partitions_available(&topology, me, &reachable, &is_sure, &self.refusing());
         let available = partitions_available == topology.partitions;
         let all_up = members.iter().all(|member| matches!(member.state.as_str(), "up" | "leaving"));
         let mut notes = self.problem_notes(&members);
@@ -101,6 +102,19 @@ impl NodeCore {
             members,
             notes,
         }
+    }
+
+    /// The members whose disks accept no writes.
+    fn refusing(&self) -> Vec<NodeNumber> {
+        let me = self.topology.number();
+        let read = |members: &mut Members| {
+            let others = members.states().filter(|state| Some(state.number) != me);
+            let refusing = others.filter(|state| state.problems.iter().any(|text| refuses_writes(text)));
+            refusing.map(|state| state.number).collect::<Vec<_>>()
+        };
+        let mut refusing = self.topology.with_members(read).unwrap_or_default();
+        refusing.extend(me.filter(|_| self.problems.current().keys().any(|kind| kind.keeps_from_serving())));
+        refusing
     }
 
     /// Publishes problems and adjusts the throttle until this node closes, also on a node without a port. This task

@@ -50,11 +50,8 @@ impl ReplicaService {
             return Err(Error::new(ErrorKind::QuorumUnavailable, text));
         }
         let query = PageQuery {
-            copies: match partition {
-                Some(partition) => CopySet::One(partition.into()),
-                None if sloppy => CopySet::All,
-                None => CopySet::Owned,
-            },
+            copies: partition
+                .map_or_else(|| self.scanned(bucket, &prefix, sloppy), |one| CopySet::One(one.into())),
             bucket,
             after: split_position(&after)?,
             inclusive,
@@ -86,6 +83,15 @@ impl ReplicaService {
         }
         let items = page.items.into_iter().map(|item| page_item(item, records)).collect::<Result<_>>()?;
         Ok(Response::Page { items, more: page.more, counts, now: replica.now() })
+    }
+
+    /// The copies that can have the keys of a scan.
+    fn scanned(&self, bucket: Option<BucketId>, prefix: &[u8], sloppy: bool) -> CopySet {
+        match self.topology.current().and_then(|topology| topology.partition_of_prefix(bucket?, prefix)) {
+            _ if sloppy => CopySet::All,
+            Some(partition) => CopySet::One(partition.into()),
+            None => CopySet::Owned,
+        }
     }
 }
 

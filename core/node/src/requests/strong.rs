@@ -1,7 +1,7 @@
 //! Serves strong buckets: transactions of this process and of clients, scans, and messages from
 //! other owners.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -14,7 +14,7 @@ use crate::lifecycle::Serving;
 use ringkeep_base::account;
 use ringkeep_base::env::{BoxFuture, Deadline};
 use ringkeep_base::error::{Error, ErrorKind, Result};
-use ringkeep_base::ids::{PartitionId, Time};
+use ringkeep_base::ids::{NodeNumber, PartitionId, Time};
 use ringkeep_base::settings::Durability;
 use ringkeep_client::{
     Caller, LocalReplica, Origin, ScanRequest, ScannedPage, TopologySource, TransactRequest, Transacted,
@@ -22,7 +22,7 @@ use ringkeep_client::{
 };
 use ringkeep_coordinator::tally::Coverage;
 use ringkeep_membership::chain::Change;
-use ringkeep_ring::{Kind, Topology};
+use ringkeep_ring::{Kind, Topology, majority};
 use ringkeep_strong::{Answer, Strong, Transaction};
 use ringkeep_wire::listing::{Listed, Listing, share};
 use ringkeep_wire::strong::{Outcome, RequestId, ShardId, Step};
@@ -311,13 +311,14 @@ impl NodeCore {
             // A scan reads the disk, which must not block an event loop's thread.
             tokio::task::yield_now().await;
         }
+        if !self.topology.sealed() {
+            // Owners can only tell that a shard is unused once they change by moves alone.
+            Box::pin(self.agreement.propose(&Change::Seal, request.deadline)).await?;
+        }
         loop {
             let topology = self.topology.current().ok_or_else(ringkeep_client::no_cluster)?;
             let lists = self.ask_lists(request, &topology).await?;
-            let listed: BTreeSet<PartitionId> =
-                lists.iter().flat_map(|list| list.partitions.iter().copied()).collect();
-            let missing: Vec<_> =
-                topology.partition_ids().filter(|partition| !listed.contains(partition)).collect();
+            let missing = unlisted(&lists, request, &topology);
             if missing.is_empty() {
                 return Ok(merged(lists, request.items_max as usize));
             }
@@ -342,9 +343,11 @@ impl NodeCore {
         }
     }
 
-    /// Asks all members for their lists. Members that do not answer are left out.
+    /// Asks the members that may have keys of the scan for their lists. Members that do not answer are left out.
     async fn ask_lists(&self, request: &ScanRequest, topology: &Topology) -> Result<Vec<Listed>> {
         let Serving { coordinator, replica, strong, .. } = self.serving()?;
+        let members = listers(request, topology, strong, replica.number());
+        let leaders = topology.partitions_with(request.bucket, &request.prefix).take(members.len()).count();
         let listing = Listing {
             epoch: topology.epoch,
             trace: request.trace,
@@ -354,12 +357,12 @@ impl NodeCore {
             end: request.end.clone(),
             prefix: request.prefix.clone(),
             // Each member leads about the same number of shards.
-            items_max: share(request.items_max, topology.members.len()),
-            bytes_max: account::page_bytes(PAGE_BYTES_MAX, topology.members.len()),
+            items_max: share(request.items_max, leaders),
+            bytes_max: account::page_bytes(PAGE_BYTES_MAX, leaders),
         };
         let limit = self.env.deadline(Duration::from_millis(self.settings.timeouts.peer_ms));
         let limit = request.deadline.min(limit);
-        let others = topology.members.keys().copied().filter(|node| *node != replica.number());
+        let others = members.into_iter().filter(|node| *node != replica.number());
         let accept = |response| match response {
             Response::Listed(listed) => Ok(listed),
             other => Err(other),
@@ -369,6 +372,33 @@ impl NodeCore {
         // The caller finds new leaders for the shards of members that did not answer, or asks them again.
         Ok(asked.replies.into_values().chain(own.ok()).collect())
     }
+}
+
+/// The members to ask for their lists. A scan of one partition needs only its owners, or this node if it leads.
+fn listers(request: &ScanRequest, topology: &Topology, strong: &Strong, me: NodeNumber) -> Vec<NodeNumber> {
+    let ScanRequest { bucket, prefix, .. } = request;
+    match topology.partition_of_prefix(*bucket, prefix).zip(topology.buckets.get(bucket)) {
+        Some((partition, _)) if strong.lists(ShardId { partition, bucket: *bucket }, topology) => vec![me],
+        Some((partition, settings)) => topology.owners(partition, settings).to_vec(),
+        None => topology.members.keys().copied().collect(),
+    }
+}
+
+/// The partitions that may have keys of the scan, and that no leader has listed. A majority has each committed batch,
+/// so a shard that a majority has never written is empty.
+fn unlisted(lists: &[Listed], request: &ScanRequest, topology: &Topology) -> Vec<PartitionId> {
+    let listed: BTreeSet<_> = lists.iter().flat_map(|list| &list.partitions).collect();
+    let mut unused = BTreeMap::<_, usize>::new();
+    lists
+        .iter()
+        .flat_map(|list| &list.unused)
+        .for_each(|partition| *unused.entry(partition).or_default() += 1);
+    let is_empty = |partition: &PartitionId| {
+        let owners = topology.buckets.get(&request.bucket).map(|bucket| topology.present(*partition, bucket));
+        unused.get(partition).zip(owners).is_some_and(|(count, owners)| *count >= majority(owners.len()))
+    };
+    let partitions = topology.partitions_with(request.bucket, &request.prefix);
+    partitions.filter(|partition| !listed.contains(partition) && !is_empty(partition)).collect()
 }
 
 /// Merges lists. The page ends at the smallest last key of the unfinished lists, so that no key is

@@ -19,11 +19,11 @@ const PATIENCE: Duration = Duration::from_secs(300);
 const PARTITIONS: u32 = 16;
 
 /// Three nodes in virtual time that run anti-entropy at this interval.
-struct Ring {
-    env: Env,
+pub(crate) struct Ring {
+    pub(crate) env: Env,
     network: MemoryNetwork,
-    nodes: Vec<Node>,
-    disks: Vec<MemoryDisk>,
+    pub(crate) nodes: Vec<Node>,
+    pub(crate) disks: Vec<MemoryDisk>,
     interval_ms: u64,
 }
 
@@ -103,14 +103,14 @@ impl Ring {
         held.unwrap() == Some(Bytes::from(format!("value {number}")))
     }
 
-    async fn close(self) {
+    pub(crate) async fn close(self) {
         for node in self.nodes {
             node.close(None).await.unwrap();
         }
     }
 }
 
-fn run(interval_ms: u64, test: impl AsyncFnOnce(Ring)) {
+pub(crate) fn run(interval_ms: u64, test: impl AsyncFnOnce(Ring)) {
     let runtime =
         tokio::runtime::Builder::new_current_thread().enable_all().start_paused(true).build().unwrap();
     let ring = Ring::new(runtime.handle(), interval_ms);

@@ -326,18 +326,35 @@ async fn a_node_with_a_damaged_disk_refuses_a_backup() {
     cluster.close().await.unwrap();
 }
 
-#[tokio::test]
-async fn a_canceled_backup_leaves_no_files() {
+#[test]
+fn a_backup_runs_on_a_thread_of_its_own_and_leaves_no_files_if_it_is_canceled() {
+    let runtime = tokio::runtime::Builder::new_current_thread().enable_all().max_blocking_threads(1).build();
+    runtime.unwrap().block_on(cancel_a_backup());
+}
+
+async fn cancel_a_backup() {
     let directory = tempfile::tempdir().unwrap();
     let cluster = cluster(1, &directory.path().join("old")).await;
     fill(&cluster).await;
     let (node, to) = (cluster.node(0).unwrap(), directory.path().join("canceled"));
+    let (start, started) = std::sync::mpsc::channel();
     let mut backup = Box::pin(node.backup(&to, QUIET));
-    assert!(poll_once(backup.as_mut()).await.is_none());
-    let files = || std::fs::read_dir(&to).unwrap().count();
-    assert!(files() > 0);
-    drop(backup);
-    assert_eq!(files(), 0);
+    // The backup waits for the only thread that may block. So the first poll cannot finish it.
+    let blocker = tokio::runtime::Handle::current().spawn_blocking(move || started.recv());
+    let files = || std::fs::read_dir(&to).map_or(0, Iterator::count);
+    assert!(poll_once(backup.as_mut()).await.is_none() && files() == 0);
+    start.send(()).unwrap();
+    // Nothing polls the backup or any other task, so its files come from another thread.
+    let deadline = Env::system(tokio::runtime::Handle::current()).unwrap().deadline(Duration::from_secs(60));
+    while files() == 0 {
+        assert!(!deadline.passed(), "the backup needs the thread that serves requests");
+        std::thread::yield_now();
+    }
+    drop((backup, blocker));
+    while files() > 0 {
+        assert!(!deadline.passed(), "the files of the backup stay");
+        std::thread::yield_now();
+    }
     cluster.close().await.unwrap();
 }
 

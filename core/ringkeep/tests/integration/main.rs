@@ -28,6 +28,7 @@ mod promises;
 mod recover;
 mod requests;
 mod settled;
+mod size;
 mod sloppy;
 mod strong;
 mod timeouts;

@@ -1,11 +1,13 @@
-//! The background threads of an engine: log sync, memtable flush, and compaction. Failures are reported to
-//! writers and retried. A panic stops all writes.
+//! The background threads of an engine: log sync, memtable flush, and compaction with the scrub. Failures are
+//! reported to writers and retried. A panic stops all writes.
 
 use std::panic::{AssertUnwindSafe, catch_unwind};
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
+use super::compaction::Compaction;
+use super::pace::RUNS_URGENT;
+use super::scrub::Scrub;
 use super::shared::{Shared, Status};
-use crate::engine::Batch;
 use ringkeep_base::error::{Error, ErrorKind, Result};
 use ringkeep_base::settings::Durability;
 
@@ -15,8 +17,10 @@ pub(super) const RETRY: Duration = Duration::from_millis(250);
 const RUNS_SLOW: usize = 16;
 /// Level-0 runs at which flushes stop. Tables with 256 runs could not be opened.
 const RUNS_MAX: usize = 64;
-/// Dropped ranges that may wait for regular compactions. More of them trigger a full compaction.
-const DROPPED_MAX: usize = 64;
+/// How often the scrub reads on, and the deletes in the memtable are weighed.
+pub(super) const TICK: Duration = Duration::from_secs(5);
+/// Entries after which a step checks whether it should end early.
+const CHECKED_ENTRIES: u32 = 256;
 
 type Body = fn(&Shared);
 
@@ -75,9 +79,10 @@ fn wait_for_merges(shared: &Shared) -> bool {
 
 fn merge_body(shared: &Shared) {
     shared.order_replayed();
-    while shared.wait_for_merge_request() {
+    let mut ticks = Ticks::new(shared);
+    while shared.wait_for_merge_request(TICK) {
         let merged = match shared.salvage() {
-            Ok(true) => merge(shared),
+            Ok(true) => merge(shared, &mut || ticks.run_if_due(shared)),
             // Compaction would fail on the damage until the loss is accepted. Flushes go on meanwhile.
             Ok(false) => {
                 shared.notify(|progress| progress.merge_failed = true);
@@ -94,45 +99,85 @@ fn merge_body(shared: &Shared) {
     }
 }
 
-fn merge(shared: &Shared) -> Result<()> {
-    let go_on = || {
+/// The work that is due with time, not with writes.
+struct Ticks {
+    last: Instant,
+    scrub: Scrub,
+    deletes: u64,
+}
+
+#[expect(clippy::disallowed_methods, reason = "a simulation has no disk engine and no threads")]
+impl Ticks {
+    fn new(shared: &Shared) -> Self {
+        Self { last: Instant::now(), scrub: Scrub::resume(&shared.tables), deletes: 0 }
+    }
+
+    fn run_if_due(&mut self, shared: &Shared) -> Result<()> {
+        if self.last.elapsed() < TICK {
+            return Ok(());
+        }
+        self.last = Instant::now();
+        if let Some(id) = self.scrub.step(&shared.tables) {
+            shared.suspect_table(id);
+        }
+        shared.flush_deletes(&mut self.deletes)
+    }
+}
+
+/// Compacts full levels, and otherwise frees space, until nothing is left to do. Calls `tick` between the steps.
+pub(super) fn merge(shared: &Shared, tick: &mut dyn FnMut() -> Result<()>) -> Result<()> {
+    let mut lacks_space = Ok(());
+    while !shared.progress().stop {
+        let _alone = shared.merging.lock();
         shared.adjust_pace();
-        !shared.progress().stop
-    };
-    for dropped in shared.dropped.settled() {
-        shared.tables.drop_whole(&dropped.bounds)?;
-    }
-    shared.tables.compact(&go_on)?;
-    // Ranges whose marker is still in a memtable would survive the compaction, so wait for the flush.
-    let settled = shared.dropped.settled().len();
-    let reclaims = settled == shared.dropped.list().len() && shared.take_reclaim();
-    if (reclaims || settled > DROPPED_MAX) && go_on() {
-        if let Err(error) = shared.tables.compact_all() {
-            shared.want_reclaim();
-            return Err(error);
+        tick()?;
+        if shared.damage.is_pending() {
+            break;
         }
-        shared.tables.release();
-    }
-    for dropped in shared.dropped.settled() {
-        let view = shared.tables.view();
-        // The memtables from before the drop were flushed without this range. Only tables can have its data.
-        let mut rest = view.range(&dropped.bounds.from, &dropped.bounds.to)?;
-        let mut gone = true;
-        while let Some((_, value)) = rest.next()? {
-            // Tombstones are harmless here. Compaction to the last level removes them.
-            if value.is_some() {
-                gone = false;
-                break;
+        if lacks_space.is_ok() {
+            match compact_level(shared) {
+                Ok(true) => continue,
+                // Freeing space needs less of it.
+                Err(error) if error.kind() == ErrorKind::StorageFull => lacks_space = Err(error),
+                compacted => drop(compacted?),
             }
+            shared.log.reserve.relieve(&lacks_space);
         }
-        if gone {
-            let mut batch = Batch::new();
-            batch.delete(super::dropped::Dropped::key(&dropped.bounds));
-            shared.apply(&batch)?;
-            shared.dropped.forget(&dropped.bounds);
+        // These steps can wait, so they give way once level 0 fills up.
+        let gives_way = || lacks_space.is_ok() && shared.tables.view().runs >= RUNS_URGENT;
+        let mut go_on = paced(shared, &gives_way);
+        if !(shared.clear_dropped()? || shared.count_garbage(&mut go_on)? || rewrite(shared, &mut go_on)?) {
+            break;
         }
     }
-    Ok(())
+    lacks_space
+}
+
+fn compact_level(shared: &Shared) -> Result<bool> {
+    let (view, table_bytes) = (shared.tables.view(), shared.tables.table_bytes);
+    let step = match shared.take_reclaim(&view) {
+        true => Compaction::of_level_0(&view, table_bytes),
+        false => None,
+    };
+    let step = step.or_else(|| Compaction::of_full_level(&view, view.seeks.runs_max(), table_bytes));
+    let Some(step) = step else { return Ok(false) };
+    shared.tables.compact(&view, &step, &mut paced(shared, &|| false)).map(|()| true)
+}
+
+fn rewrite(shared: &Shared, go_on: &mut dyn FnMut() -> bool) -> Result<bool> {
+    let view = shared.tables.view();
+    let Some(step) = Compaction::of_garbage(&view) else { return Ok(false) };
+    shared.tables.compact(&view, &step, go_on).map(|()| true)
+}
+
+/// Returns a function that a step calls for each entry. It rests, and returns false if the step should end.
+fn paced<'a>(shared: &'a Shared, gives_way: &'a dyn Fn() -> bool) -> impl FnMut() -> bool + 'a {
+    let (mut rest, mut entries) = (shared.merge_pace.start(), 0);
+    move || {
+        rest();
+        entries = (entries + 1) % CHECKED_ENTRIES;
+        entries != 0 || !(gives_way() || shared.progress().stop)
+    }
 }
 
 impl Shared {

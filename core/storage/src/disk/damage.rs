@@ -1,14 +1,15 @@
-//! Handles damage found by a read or a compaction while the engine runs. All tables are checked, and the lost
-//! key ranges are reported. Once the caller has accepted the loss, salvaged tables replace the damaged ones.
+//! Handles damage found while the engine runs. After a failed read or compaction all tables are checked, after the
+//! scrub only one. The lost key ranges are reported. Once the caller has accepted the loss, salvaged tables replace
+//! the damaged ones.
 
 use std::sync::Arc;
 
 use bytes::Bytes;
 
 use super::background::RETRY;
-use super::dropped::Dropped;
 use super::salvage::SalvagedTable;
 use super::shared::{Shared, Status};
+use super::view::{range as entries_of, without};
 use crate::engine::{Batch, Lost, Older};
 use crate::key::{Bounds, ENGINE};
 use ringkeep_base::error::{Error, ErrorKind, Result};
@@ -24,6 +25,8 @@ pub(super) struct Damage(Watched<State>);
 #[derive(Debug, Default)]
 struct State {
     suspected: bool,
+    /// A table that the scrub suspects.
+    suspect: Option<u64>,
     /// Damaged tables that have not been replaced yet.
     found: Arc<Vec<SalvagedTable>>,
     /// The table list in which a check found nothing. Read errors there are no damage on disk.
@@ -45,6 +48,11 @@ impl Damage {
     /// Number of damaged places found so far.
     pub(super) fn count(&self) -> u64 {
         self.0.look(|state| state.count)
+    }
+
+    /// Whether damage waits for its check or its repair.
+    pub(super) fn is_pending(&self) -> bool {
+        self.0.look(|state| state.suspected || state.suspect.is_some() || !state.found.is_empty())
     }
 
     /// Waits for damage and returns what was lost. Each loss is reported once.
@@ -82,6 +90,12 @@ impl Shared {
         }
     }
 
+    /// Starts a check of one table.
+    pub(super) fn suspect_table(&self, id: u64) {
+        self.damage.0.change(|state| state.suspect = Some(id));
+        self.request_merge();
+    }
+
     /// Accepts the reported loss and waits until the damaged tables are replaced.
     pub(super) async fn accept_damage(&self, older: Older) -> Result<()> {
         let accepted = self.damage.0.change(|state| {
@@ -102,12 +116,14 @@ impl Shared {
     /// Checks the tables if damage is suspected, and replaces damaged ones once the loss is accepted. Returns
     /// false while a loss is not accepted yet: compactions would fail on it.
     pub(super) fn salvage(&self) -> Result<bool> {
-        if self.damage.0.look(|state| state.suspected && state.found.is_empty()) {
+        let _alone = self.merging.lock();
+        let (all, one) = self.damage.0.look(|state| (state.suspected, state.suspect));
+        if (all || one.is_some()) && self.damage.0.look(|state| state.found.is_empty()) {
             let number = self.tables.view().number;
-            let found = self.tables.find_damage(&|| !self.progress().stop)?;
+            let found = self.tables.find_damage(&|id| (all || one == Some(id)) && !self.progress().stop)?;
             self.damage.0.change(|state| {
-                state.suspected = false;
-                state.in_vain = found.is_empty().then_some(number);
+                (state.suspected, state.suspect) = (state.suspected && !all, None);
+                state.in_vain = (all && found.is_empty()).then_some(number);
                 state.count += found.len() as u64;
                 (state.found, state.reported, state.accepted) = (Arc::new(found), false, None);
             });
@@ -120,20 +136,14 @@ impl Shared {
         if let Older::Removed(but) = &older {
             self.remove_older(&found, but)?;
         }
-        let replaced = {
-            let _no_flush = self.flushing.lock();
-            let alone = self.tables.exclude_writers();
-            // After an error here, the open tables are still the ones to use, so a later attempt may succeed.
-            self.tables.list_replacements(&found)?;
-            let reopened = self.persist(|| {
-                self.settings.faults.of_open().map_err(|error| Error::io("tables", error))?;
-                self.tables.reopen()
-            });
-            drop(alone);
-            reopened.and_then(|()| self.persist(|| self.remember_again()))
-        };
-        if let Err(error) = replaced {
-            // The tables on disk may not match the open ones any more.
+        // After an error here, the open tables are still the ones to use, so a later attempt may succeed.
+        self.settings.faults.of_open().map_err(|error| Error::io("tables", error))?;
+        self.tables.replace(&found)?;
+        // A lost tombstone uncovers an older value.
+        self.gaps.clear();
+        // A damaged table may have contained the markers of dropped ranges.
+        let remember = || self.dropped.list().iter().try_for_each(|bounds| self.mark_dropped(bounds));
+        if let Err(error) = self.persist(remember) {
             self.set_status(Status::Failed);
             self.damage.end(error.clone());
             return Err(error);
@@ -161,13 +171,13 @@ impl Shared {
     /// as lost. No concurrent write is deleted: a writer reads the key first, which fails until the repair.
     fn remove_older(&self, found: &[SalvagedTable], but: &[Bounds]) -> Result<()> {
         let damaged: Vec<u64> = found.iter().map(|salvaged| salvaged.id).collect();
-        let view = self.tables.view();
+        let others = without(&self.tables.view().all, &damaged);
         for range in found.iter().flat_map(|salvaged| &salvaged.lost.ranges) {
             let to = range.to.clone().min(Bytes::from_static(&[ENGINE]));
             if range.from >= to {
                 continue;
             }
-            let mut below = view.range_without(&range.from, &to, &damaged)?;
+            let mut below = entries_of(&others, &range.from, &to)?;
             let mut batch = Batch::new();
             while let Some((key, _)) = below.next()? {
                 let stays = but.iter().any(|range| range.from <= key && key < range.to);
@@ -181,14 +191,5 @@ impl Shared {
             self.apply(&batch)?;
         }
         Ok(())
-    }
-
-    /// Rewrites the engine's own records, which a damaged table may have contained: the dropped ranges and
-    /// the LSN of the last flush.
-    fn remember_again(&self) -> Result<()> {
-        let dropped = self.dropped.settled();
-        let mut keys: Vec<Bytes> = dropped.iter().map(|range| Dropped::key(&range.bounds)).collect();
-        keys.sort_unstable();
-        self.tables.add(self.flushed(), &mut keys.into_iter().map(|key| (key, Some(Bytes::new()))))
     }
 }

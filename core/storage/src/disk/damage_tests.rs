@@ -11,8 +11,8 @@ use tempfile::TempDir;
 #[cfg(target_os = "linux")]
 use super::salvage::{is_whole, mend_closed};
 #[cfg(target_os = "linux")]
-use super::tables::table_error;
-use super::tests::{files, key, open, put, settings, value, wait};
+use super::sstable::table_error;
+use super::tests::{compact_all, files, key, open, put, settings, value, wait};
 use super::{DiskEngine, DiskSettings};
 use crate::engine::{Batch, Engine, Lost, Older};
 use crate::key::{Bounds, after, all_bounds, meta_key};
@@ -117,7 +117,7 @@ fn read_all(engine: &DiskEngine, at: &str) -> (Vec<u32>, Vec<Lost>) {
     check(engine.scan(&[1], &[2], 100, usize::MAX).map(|_| None), 0);
     // Compaction finds damage that reads do not reach. Skip it if a read has already started the damage
     // check: the compaction could replace the table before the check reads it.
-    if met || engine.shared.noting(engine.shared.tables.compact_all()).is_err() {
+    if met || engine.shared.noting(compact_all(engine)).is_err() {
         reported.extend(wait(engine.damaged()));
         wait(engine.accept_damage(Older::Shown)).unwrap();
     }
@@ -130,7 +130,7 @@ fn read_all(engine: &DiskEngine, at: &str) -> (Vec<u32>, Vec<Lost>) {
             |(found, content)| (0..COUNT).any(|n| (key(n), value(n)) == (found.clone(), content.clone()))
         )
     );
-    engine.shared.tables.compact_all().unwrap_or_else(|error| panic!("{error}, {at}"));
+    compact_all(engine).unwrap_or_else(|error| panic!("{error}, {at}"));
     (lost, reported)
 }
 
@@ -334,7 +334,7 @@ fn damaged_tables_are_replaced_even_if_the_first_attempt_fails() {
     let table = files(&sample.whole.join("tables").join("tables"))[0].clone();
     let path = sample.with(&table, |bytes| bytes[100] ^= 0x20);
     let settings = settings();
-    // Once the new list of tables is written, the process has no file descriptors for a moment.
+    // At first, the process has no file descriptors for a moment.
     settings.faults.planted().exhausted.store(2, Ordering::Release);
     let engine = DiskEngine::open(path, settings).unwrap();
     assert_eq!(engine.get(&key(8)).unwrap_err().kind(), ErrorKind::Corruption);

@@ -1,40 +1,53 @@
-//! Dropped key ranges (range tombstones) whose data is still in tables. Keys in them can be neither read nor
-//! written. Once compaction has removed the data, the range is forgotten.
+//! Dropped key ranges (range tombstones). Keys in them can be neither read nor put. In the background, the engine
+//! deletes the tables that lie within a range, then its other keys one by one, and forgets it. So a drop costs in
+//! proportion to its range, and leaves nothing that later requests have to search.
 
-use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
+use std::collections::BTreeMap;
+use std::sync::atomic::{AtomicBool, Ordering};
 
 use bytes::Bytes;
 use parking_lot::RwLock;
 
 use super::frame::{decode_range, encode_range};
-use crate::engine::Lsn;
-use crate::key::{Bounds, ENGINE, prefix_bounds};
+use super::ranges::Ranges;
+use super::shared::Shared;
+use super::view::overlapping;
+use crate::engine::{Batch, KEY_BYTES_MAX, Lsn};
+use crate::key::{Bounds, ENGINE, after, own_bounds, prefix_bounds};
+use ringkeep_base::error::{Error, Result};
 
 /// Prefix of the engine keys that store dropped ranges.
 const PREFIX: [u8; 2] = [ENGINE, b'd'];
+/// Entries of a dropped range that are read in one step.
+const STEP_ENTRIES: usize = 1_024;
 
 /// A dropped range.
 #[derive(Clone, Debug)]
-pub(super) struct Drop {
-    pub(super) bounds: Bounds,
+struct Drop {
+    bounds: Bounds,
     /// The batch that dropped it.
-    pub(super) lsn: Lsn,
-}
-
-impl Drop {
-    pub(super) fn covers(&self, key: &[u8]) -> bool {
-        *self.bounds.from <= *key && *key < *self.bounds.to
-    }
+    lsn: Lsn,
+    /// The keys before this one are deleted.
+    next: Bytes,
 }
 
 /// All dropped ranges of an engine.
 #[derive(Debug, Default)]
 pub(super) struct Dropped {
-    ranges: RwLock<Vec<Drop>>,
+    state: RwLock<State>,
     /// Whether there are any ranges. In the usual case a lookup then costs one atomic load.
     any: AtomicBool,
-    /// The last batch in tables.
-    flushed: AtomicU64,
+}
+
+#[derive(Debug, Default)]
+struct State {
+    /// By their start and end. They may overlap.
+    drops: BTreeMap<(Bytes, Bytes), Drop>,
+    union: Ranges,
+}
+
+fn name(bounds: &Bounds) -> (Bytes, Bytes) {
+    (bounds.from.clone(), bounds.to.clone())
 }
 
 impl Dropped {
@@ -57,38 +70,131 @@ impl Dropped {
     }
 
     pub(super) fn add(&self, bounds: Bounds, lsn: Lsn) {
-        let mut ranges = self.ranges.write();
-        ranges.retain(|known| known.bounds != bounds);
-        ranges.push(Drop { bounds, lsn });
+        let mut state = self.state.write();
+        state.union.add(bounds.clone());
+        state.drops.insert(name(&bounds), Drop { next: bounds.from.clone(), bounds, lsn });
         self.any.store(true, Ordering::Release);
     }
 
     pub(super) fn forget(&self, bounds: &Bounds) {
-        let mut ranges = self.ranges.write();
-        ranges.retain(|known| known.bounds != *bounds);
-        self.any.store(!ranges.is_empty(), Ordering::Release);
+        let State { drops, union } = &mut *self.state.write();
+        if drops.remove(&name(bounds)).is_some()
+            && let Some(joined) = union.take(&bounds.from)
+        {
+            let others = drops.range((joined.from, Bytes::new())..(joined.to, Bytes::new()));
+            others.for_each(|(_, other)| union.add(other.bounds.clone()));
+        }
+        self.any.store(!drops.is_empty(), Ordering::Release);
+    }
+
+    pub(super) fn is_empty(&self) -> bool {
+        !self.any.load(Ordering::Acquire)
     }
 
     pub(super) fn covers(&self, key: &[u8]) -> bool {
-        self.any.load(Ordering::Acquire) && self.ranges.read().iter().any(|range| range.covers(key))
+        !self.is_empty() && self.state.read().union.end_of(key).is_some()
     }
 
-    /// Records that tables contain all batches up to `lsn`.
-    pub(super) fn flushed(&self, lsn: Lsn) {
-        self.flushed.fetch_max(lsn.0, Ordering::AcqRel);
-    }
-
-    /// The ranges whose markers are in tables. Compaction may remove data only of these. Otherwise it could
-    /// remove the highest LSN in the tables, which is where log replay starts.
-    pub(super) fn settled(&self) -> Vec<Drop> {
-        let flushed = Lsn(self.flushed.load(Ordering::Acquire));
-        let mut ranges = self.list();
-        ranges.retain(|range| range.lsn <= flushed);
-        ranges
+    /// The dropped ranges that overlap `from <= key < to`.
+    pub(super) fn within(&self, from: &[u8], to: &[u8]) -> Ranges {
+        if self.is_empty() { Ranges::default() } else { self.state.read().union.within(from, to) }
     }
 
     /// All dropped ranges.
-    pub(super) fn list(&self) -> Vec<Drop> {
-        if self.any.load(Ordering::Acquire) { self.ranges.read().clone() } else { Vec::new() }
+    pub(super) fn list(&self) -> Vec<Bounds> {
+        self.state.read().drops.values().map(|drop| drop.bounds.clone()).collect()
+    }
+
+    /// Records how far a range is deleted. Returns false if it was dropped again meanwhile.
+    fn advance(&self, drop: &Drop, next: Bytes) -> bool {
+        let mut state = self.state.write();
+        let same = state.drops.get_mut(&name(&drop.bounds)).filter(|known| known.lsn == drop.lsn);
+        same.map(|known| known.next = next).is_some()
+    }
+}
+
+impl Shared {
+    pub(super) fn drop_range(&self, from: &[u8], to: &[u8]) -> Result<()> {
+        if from >= to {
+            return Ok(());
+        }
+        if from.len() + to.len() + 8 > KEY_BYTES_MAX || *to > [ENGINE][..] || from < &own_bounds().to[..] {
+            return Err(Error::invalid(
+                "the range to drop is not within the data, or its bounds are too long",
+            ));
+        }
+        if !self.log.reserve.is_spent() {
+            self.admit()?;
+        }
+        self.mark_dropped(&Bounds { from: Bytes::copy_from_slice(from), to: Bytes::copy_from_slice(to) })
+    }
+
+    /// Stores the marker of a dropped range.
+    pub(super) fn mark_dropped(&self, bounds: &Bounds) -> Result<()> {
+        let mut batch = Batch::new();
+        batch.put(Dropped::key(bounds), Bytes::new());
+        {
+            let stack = self.stack.write();
+            self.check_open()?;
+            let (lsn, _) = self.log.append(&batch)?;
+            stack.active.lock(batch.operations()).insert(lsn, batch.operations());
+            // First hide the range: removing a tombstone uncovers the value in the tables.
+            self.dropped.add(bounds.clone(), lsn);
+            stack.active.remove_range(&bounds.from, &bounds.to);
+        }
+        self.request_merge();
+        Ok(())
+    }
+
+    /// Deletes a part of a dropped range. Returns false if there is nothing to do for now.
+    pub(super) fn clear_dropped(&self) -> Result<bool> {
+        let Some(drop) = self.dropped.state.read().drops.values().next().cloned() else { return Ok(false) };
+        let Bounds { from, to } = &drop.bounds;
+        let view = self.tables.view();
+        let tables = view.all.iter().flat_map(|run| overlapping(run, from, to));
+        let within = tables.filter(|table| from <= table.first() && table.last() < to);
+        let ids: Vec<u64> = within.filter(|_| drop.next == from).map(|table| table.id()).collect();
+        if !ids.is_empty() {
+            // Neither a crash nor a checkpoint may keep the range without these tables.
+            let Some(_no_checkpoint) = self.checkpointing.try_write() else { return Ok(false) };
+            self.sync_log()?;
+            return self.tables.remove(&ids).map(|()| true);
+        }
+        if self.is_behind() && !self.log.reserve.is_spent() {
+            // The next flush may be waiting for this thread.
+            return Ok(false);
+        }
+        let (mut entries, mut batch) = (self.entries(&drop.next, to, STEP_ENTRIES)?, Batch::new());
+        let mut last = None;
+        for read in 0..STEP_ENTRIES {
+            last = entries.next((read, STEP_ENTRIES - read))?;
+            match &last {
+                // A slice would keep its block in memory.
+                Some((key, Some(_))) => batch.delete(Bytes::copy_from_slice(key)),
+                Some(_) => {}
+                None => break,
+            }
+        }
+        if !batch.is_empty() {
+            self.apply(&batch)?;
+        }
+        match last {
+            Some((key, _)) if after(&key) < to => _ = self.dropped.advance(&drop, after(&key)),
+            _ => self.forget_dropped(&drop)?,
+        }
+        Ok(true)
+    }
+
+    fn forget_dropped(&self, drop: &Drop) -> Result<()> {
+        let mut batch = Batch::new();
+        batch.delete(Dropped::key(&drop.bounds));
+        let stack = self.stack.write();
+        self.check_open()?;
+        if self.dropped.advance(drop, drop.next.clone()) {
+            let (lsn, _) = self.log.append(&batch)?;
+            stack.active.lock(batch.operations()).insert(lsn, batch.operations());
+            self.dropped.forget(&drop.bounds);
+        }
+        Ok(())
     }
 }

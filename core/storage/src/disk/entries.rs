@@ -1,4 +1,4 @@
-//! The entries of a sealed memtable in key order, as a flush writes them. Dropped ranges are left out.
+//! The entries of a sealed memtable in key order, as a flush writes them. Values in dropped ranges are left out.
 
 use std::ops::Bound;
 use std::sync::Arc;
@@ -39,7 +39,7 @@ impl Iterator for Entries<'_> {
                     let hash = hash(&key);
                     self.newer.iter().any(|newer| newer.get(hash, &key).is_some())
                 };
-                if self.dropped.covers(&key) || !self.newer.is_empty() && is_replaced() {
+                if value.is_some() && self.dropped.covers(&key) || !self.newer.is_empty() && is_replaced() {
                     continue;
                 }
                 return Some((key, value));

@@ -1,5 +1,5 @@
-//! The table list: which files are tables, and their order in the levels. `lsm-tree` maintains it. This
-//! module reads and writes the same format, to remove or replace damaged tables.
+//! The table list: which files are tables, their order in the levels, and the last batch in them. The section with
+//! the levels has the format of `lsm-tree`.
 
 use std::io::{Cursor, ErrorKind as IoErrorKind, Write};
 use std::path::Path;
@@ -7,6 +7,7 @@ use std::path::Path;
 use xxhash_rust::xxh3::xxh3_128;
 
 use super::directory::write_whole;
+use crate::engine::Lsn;
 use crate::unreadable::read_damaged;
 use ringkeep_base::error::{Error, Result};
 
@@ -15,7 +16,10 @@ const CURRENT: &str = "current";
 pub(super) const CURRENT_BYTES: usize = 8 + 16 + 1;
 /// Section of the list that contains the tables.
 const TABLES: &[u8] = b"tables";
-/// Size of a table entry: table number, checksum type, checksum, sequence number offset.
+/// Section with the last flushed batch and the next table number, then the garbage of each table and whether it is
+/// counted. All are 64-bit numbers.
+const STATE: &[u8] = b"state";
+/// Size of a table entry: table number, checksum type, checksum, and eight unused bytes.
 const ENTRY_BYTES: usize = 8 + 1 + 16 + 8;
 
 /// One table in the list.
@@ -25,23 +29,27 @@ pub(super) struct Listed {
     pub(super) id: u64,
     /// The xxh3-128 checksum of the file.
     pub(super) checksum: u128,
-    added: u64,
+    /// See `Sstable`.
+    pub(super) garbage: u64,
+    pub(super) is_counted: bool,
 }
 
 impl Listed {
     pub(super) fn new(id: u64, checksum: u128) -> Self {
-        Self { id, checksum, added: 0 }
+        Self { id, checksum, garbage: 0, is_counted: false }
     }
 }
 
 /// A decoded table list.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub(super) struct List {
-    number: u64,
+    pub(super) number: u64,
+    /// The last batch in the tables.
+    pub(super) flushed: Lsn,
+    /// No table has ever had this number or a greater one.
+    pub(super) next_table: u64,
     /// Levels, then runs (newest first), then tables (in key order).
-    levels: Vec<Vec<Vec<Listed>>>,
-    /// All sections in order, unchanged. `TABLES` is empty here and encoded from `levels`.
-    sections: Vec<(Vec<u8>, Vec<u8>)>,
+    pub(super) levels: Vec<Vec<Vec<Listed>>>,
 }
 
 impl List {
@@ -54,20 +62,20 @@ impl List {
         let damaged = || Error::corrupt(format!("the list of tables in {} is damaged", folder.display()));
         let (number, content) = check(&raw).ok_or_else(damaged)?;
         let archive = sfa::Reader::from_reader(&mut Cursor::new(content)).map_err(|_| damaged())?;
-        let (mut levels, mut sections) = (None, Vec::new());
-        for section in archive.toc().iter() {
-            let place = usize::try_from(section.pos()).ok().zip(usize::try_from(section.len()).ok());
-            let bytes = place.and_then(|(from, length)| content.get(from..)?.get(..length));
-            let bytes = bytes.ok_or_else(damaged)?;
-            if section.name() == TABLES {
-                levels = Some(decode(bytes).ok_or_else(damaged)?);
-                // A placeholder keeps the section's position.
-                sections.push((TABLES.to_vec(), Vec::new()));
-            } else {
-                sections.push((section.name().to_vec(), bytes.to_vec()));
-            }
+        let section = |name: &[u8]| {
+            let section = archive.toc().iter().find(|section| section.name() == name)?;
+            content.get(usize::try_from(section.pos()).ok()?..)?.get(..usize::try_from(section.len()).ok()?)
+        };
+        let mut levels = section(TABLES).and_then(decode).ok_or_else(damaged)?;
+        let mut state =
+            section(STATE).unwrap_or_default().as_chunks().0.iter().copied().map(u64::from_le_bytes);
+        let mut next = || state.next().unwrap_or(0);
+        let (flushed, mut next_table) = (Lsn(next()), next());
+        for table in levels.iter_mut().flatten().flatten() {
+            (table.garbage, table.is_counted) = (next(), next() != 0);
+            next_table = next_table.max(table.id.saturating_add(1));
         }
-        Ok(Some(Self { number, levels: levels.ok_or_else(damaged)?, sections }))
+        Ok(Some(Self { number, flushed, next_table, levels }))
     }
 
     /// All tables, newest first.
@@ -87,28 +95,26 @@ impl List {
         }
     }
 
-    /// Writes the list under the next number and makes it current. Durable on return.
+    /// Writes the list under its number, which must be new, and makes it current. Durable on return.
     ///
     /// # Errors
     /// `Io`, `StorageFull`; the previous list stays current.
-    pub(super) fn write(&mut self, folder: &Path) -> Result<()> {
+    pub(super) fn write(&self, folder: &Path) -> Result<()> {
         let fault = |error| Error::io(format_args!("the list of tables in {}", folder.display()), error);
         let mut archive = sfa::Writer::from_writer(Cursor::new(Vec::new()));
-        let tables = encode(&self.levels);
-        for (name, bytes) in &self.sections {
-            archive.start(name.clone()).map_err(fault)?;
-            archive.write_all(if name == TABLES { &tables } else { bytes }).map_err(fault)?;
+        let garbage = self.tables().flat_map(|table| [table.garbage, table.is_counted.into()]);
+        let state = [self.flushed.0, self.next_table].into_iter().chain(garbage).flat_map(u64::to_le_bytes);
+        for (name, bytes) in [(TABLES, encode(&self.levels)), (STATE, state.collect())] {
+            archive.start(name).map_err(fault)?;
+            archive.write_all(&bytes).map_err(fault)?;
         }
         let content = archive.into_inner().map_err(|error| fault(std::io::Error::other(error)))?.into_inner();
-        let number = self.number + 1;
         let mut raw = Vec::with_capacity(CURRENT_BYTES + content.len());
-        raw.extend_from_slice(&number.to_le_bytes());
+        raw.extend_from_slice(&self.number.to_le_bytes());
         raw.extend_from_slice(&xxh3_128(&content).to_le_bytes());
         raw.push(0);
         raw.extend_from_slice(&content);
-        write_raw(folder, &raw)?;
-        self.number = number;
-        Ok(())
+        write_raw(folder, &raw)
     }
 }
 
@@ -166,11 +172,8 @@ fn decode(bytes: &[u8]) -> Option<Vec<Vec<Vec<Listed>>>> {
             for _ in 0..u32::from_le_bytes(*tables) {
                 let (entry, after) = rest.split_first_chunk::<ENTRY_BYTES>()?;
                 rest = after;
-                run.push(Listed {
-                    id: u64::from_le_bytes(*entry.first_chunk()?),
-                    checksum: u128::from_le_bytes(*entry.get(9..)?.first_chunk()?),
-                    added: u64::from_le_bytes(*entry.last_chunk()?),
-                });
+                let checksum = u128::from_le_bytes(*entry.get(9..)?.first_chunk()?);
+                run.push(Listed::new(u64::from_le_bytes(*entry.first_chunk()?), checksum));
             }
             level.push(run);
         }
@@ -191,7 +194,7 @@ fn encode(levels: &[Vec<Vec<Listed>>]) -> Vec<u8> {
                 bytes.extend_from_slice(&table.id.to_le_bytes());
                 bytes.push(0);
                 bytes.extend_from_slice(&table.checksum.to_le_bytes());
-                bytes.extend_from_slice(&table.added.to_le_bytes());
+                bytes.extend_from_slice(&[0; 8]);
             }
         }
     }

@@ -4,7 +4,7 @@
 
 use std::fs::{self, File};
 use std::io;
-use std::path::{Path, PathBuf};
+use std::path::PathBuf;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::time::Duration;
@@ -230,11 +230,10 @@ impl Log {
         }
     }
 
-    /// Writes a copy of the node's metadata to the folder of a checkpoint.
-    pub(super) fn copy_own(&self, folder: &Path) -> Result<()> {
+    /// A copy of the node metadata for a checkpoint, and the last batch in it.
+    pub(super) fn own_snapshot(&self) -> (MetadataFiles, Lsn) {
         let writer = self.writer.lock();
-        let written = writer.metadata.create(folder, 1, Lsn(writer.next.0 - 1));
-        written.map(drop).map_err(|error| Error::io(folder.display(), error))
+        (writer.metadata.snapshot(), Lsn(writer.next.0 - 1))
     }
 
     /// Deletes the segments whose batches are all in tables, up to `flushed`.

@@ -1,7 +1,7 @@
-//! Checks the table folder before `lsm-tree` opens it: a valid table list, and no foreign files. `lsm-tree`
-//! trusts its list: a flipped bit can pass unnoticed or make it allocate 42 GB. We therefore keep a second
-//! copy of the list, and restore it if the first is damaged.
+//! Checks the table folder before it is opened: a valid table list, and no foreign files. The tables are useless
+//! without their list. We therefore keep a second copy of it, and restore it if the first is damaged.
 
+use std::collections::BTreeSet;
 use std::fs;
 use std::io::ErrorKind as IoErrorKind;
 use std::path::Path;
@@ -35,7 +35,7 @@ pub(super) fn check(folder: &Path) -> Result<()> {
     let spare = folder.join(SPARE);
     match read_damaged(&spare) {
         Ok(raw) if list::check(&raw).is_some() => list::write_raw(folder, &raw),
-        // A new engine. If there were tables, `lsm-tree` would start empty and delete them.
+        // A new engine. If there were tables, it would start empty and delete them.
         Err(error) if error.kind() == IoErrorKind::NotFound && tables == 0 && matches!(found, Ok(None)) => {
             Ok(())
         }
@@ -49,20 +49,39 @@ pub(super) fn check(folder: &Path) -> Result<()> {
     }
 }
 
-/// Saves the second copy. If that fails, removes the old one, which may name deleted tables.
-pub(super) fn keep_spare(folder: &Path, raw: &[u8]) {
-    if write_whole(folder, SPARE, raw).is_err() {
+/// Saves the second copy of the current list. If that fails, removes the old one, which may name deleted tables.
+pub(super) fn keep_spare(folder: &Path) {
+    let is_kept = |raw: Vec<u8>| {
+        fs::read(folder.join(SPARE)).is_ok_and(|spare| spare == raw)
+            || write_whole(folder, SPARE, &raw).is_ok()
+    };
+    if !list::read_raw(folder).ok().flatten().is_some_and(is_kept) {
         let _none = fs::remove_file(folder.join(SPARE));
     }
 }
 
-/// Whether the second copy matches the current list.
-pub(super) fn has_spare(folder: &Path) -> bool {
-    let raw = list::read_raw(folder).ok().flatten();
-    raw.is_some_and(|raw| fs::read(folder.join(SPARE)).is_ok_and(|spare| spare == raw))
+/// Removes all lists but the one with this number.
+pub(super) fn remove_old_lists(folder: &Path, number: u64) {
+    remove_files(folder, |name| {
+        name.strip_prefix('v').is_some_and(|rest| rest.parse().is_ok_and(|one: u64| one != number))
+    });
 }
 
-/// Counts the table files. Rejects anything else, on which `lsm-tree` would panic or fail.
+/// Removes the table files that an earlier run did not finish, or did not delete.
+pub(super) fn remove_unlisted(folder: &Path, listed: &BTreeSet<u64>) {
+    remove_files(&folder.join(FILES), |name| name.parse().is_ok_and(|id| !listed.contains(&id)));
+}
+
+fn remove_files(folder: &Path, is_obsolete: impl Fn(&str) -> bool) {
+    for entry in fs::read_dir(folder).into_iter().flatten().flatten() {
+        if entry.file_name().to_str().is_some_and(&is_obsolete) {
+            // The next start tries again.
+            let _stays = fs::remove_file(entry.path());
+        }
+    }
+}
+
+/// Counts the table files. Rejects anything else.
 fn table_files(files: &Path) -> Result<usize> {
     let fault = |error| Error::io(files.display(), error);
     let entries = match fs::read_dir(files) {
@@ -84,7 +103,7 @@ fn table_files(files: &Path) -> Result<usize> {
 }
 
 /// Parses the number of a table file.
-pub(super) fn number_of(entry: &fs::DirEntry) -> Option<u64> {
+fn number_of(entry: &fs::DirEntry) -> Option<u64> {
     entry.file_name().to_str().and_then(|name| name.parse().ok())
 }
 

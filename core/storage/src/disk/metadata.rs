@@ -17,7 +17,7 @@ use super::directory::sync_directory;
 use super::file::{Faults, LogFile};
 use super::frame::{Framing, HEADER_BYTES, Operations};
 use super::segment::Segment;
-use super::tables::View;
+use super::view::View;
 use crate::engine::{Batch, Lsn, Operation, ScanPage};
 use crate::key::{is_own, own_bounds};
 use crate::unreadable::read_damaged;
@@ -241,6 +241,12 @@ impl MetadataFiles {
         self.open = Some(self.create(&self.folder, first, lsn)?);
         self.remove_before(first);
         Ok(())
+    }
+
+    /// A copy of the metadata that later batches do not change.
+    pub(super) fn snapshot(&self) -> Self {
+        let known = NodeMetadata(Arc::new(RwLock::new(self.known.0.read().clone())));
+        Self { known, ..Self::new(self.folder.clone(), Recalled::default(), self.faults.clone()) }
     }
 
     /// Writes new files with a snapshot of the metadata as of batch `lsn`. Durable on return.

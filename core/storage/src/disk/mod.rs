@@ -3,6 +3,7 @@
 //! returned: the engine reports the file and the lost keys, and keeps serving the rest.
 
 mod background;
+mod compaction;
 mod damage;
 #[cfg(test)]
 mod damage_tests;
@@ -10,10 +11,10 @@ mod directory;
 mod dropped;
 mod entries;
 mod file;
-mod filter;
 mod frame;
 #[cfg(test)]
 mod fuzz;
+mod gaps;
 mod ingested;
 mod list;
 mod lock;
@@ -24,6 +25,7 @@ mod manifest;
 mod metadata;
 mod pace;
 mod progress;
+mod ranges;
 mod reading;
 mod reclaim;
 mod recovery;
@@ -32,9 +34,13 @@ mod reserve;
 mod runs;
 mod salvage;
 mod scan;
+mod scrub;
 mod seeks;
 mod segment;
 mod shared;
+#[cfg(test)]
+mod size_tests;
+mod sstable;
 mod stack;
 mod stats;
 mod syncing;
@@ -46,6 +52,7 @@ mod tests;
 mod thread_tests;
 #[cfg(test)]
 mod vector_tests;
+mod view;
 
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
@@ -77,6 +84,7 @@ pub struct DiskSettings {
     pub block_cache_bytes: u64,
     /// Id of the current boot of the machine (`Env::boot`), to detect reboots. Empty if unknown.
     pub boot: String,
+    table_bytes: u64,
     faults: file::Faults,
 }
 
@@ -90,6 +98,7 @@ impl DiskSettings {
             memtable_bytes: settings.storage.memtable_bytes,
             block_cache_bytes: settings.storage.block_cache_bytes,
             boot: boot.to_owned(),
+            table_bytes: tables::TABLE_BYTES,
             faults: file::Faults::default(),
         }
     }
@@ -194,15 +203,21 @@ impl Engine for DiskEngine {
         self.shared.reclaim()
     }
 
-    fn checkpoint(&self, directory: &Path) -> Result<()> {
-        self.shared.flush()?;
+    fn checkpoint(&self, directory: &Path, go_on: &dyn Fn(u64, u64) -> bool) -> Result<()> {
+        let shared = &self.shared;
+        let view = {
+            let _keeps_tables = shared.checkpointing.read();
+            shared.flush().map(|()| shared.tables.view())
+        };
+        // A dropped range may have waited for the lock.
+        shared.request_merge();
+        let (view, (metadata, lsn), own) = (view?, shared.log.own_snapshot(), directory.join(directory::OWN));
         directory::prepare(directory)?;
-        let copied = self
-            .shared
+        let copied = shared
             .tables
-            .checkpoint(&directory.join(directory::TABLES))
-            .and_then(|()| self.shared.log.copy_own(&directory.join(directory::OWN)))
-            .and_then(|()| directory::complete(directory));
+            .checkpoint(view, &directory.join(directory::TABLES), go_on)
+            .and_then(|()| metadata.create(&own, 1, lsn).map_err(|error| Error::io(own.display(), error)))
+            .and_then(|_| directory::complete(directory));
         copied.inspect_err(|_| {
             // `open` refuses an incomplete checkpoint, so a leftover only costs space.
             let _stays = std::fs::remove_dir_all(directory);

@@ -11,7 +11,7 @@ use super::shared::Shared;
 use ringkeep_base::throttle::Throttle;
 
 /// Level-0 runs at which compactions no longer rest. They begin at four.
-const RUNS_URGENT: usize = 6;
+pub(super) const RUNS_URGENT: usize = 6;
 /// The work between two rests.
 const UNIT: Duration = Duration::from_micros(200);
 
@@ -57,14 +57,14 @@ impl Pace {
 impl Shared {
     pub(super) fn set_throttle(&self, throttle: Option<Arc<Throttle>>) {
         self.flush_pace.set_throttle(throttle.clone());
-        self.tables.filters.pace.set_throttle(throttle);
+        self.merge_pace.set_throttle(throttle);
     }
 
     /// Decides whether flushes and compactions are urgent. On a full disk they are, because they free space.
     pub(super) fn adjust_pace(&self) {
         let is_full = self.log.reserve.is_spent();
         self.flush_pace.set_urgent(is_full || self.sealed.load(Ordering::Acquire) > 1);
-        self.tables.filters.pace.set_urgent(is_full || self.tables.view().runs >= RUNS_URGENT);
+        self.merge_pace.set_urgent(is_full || self.tables.view().runs >= RUNS_URGENT);
     }
 }
 

@@ -10,7 +10,8 @@ pub(super) struct Progress {
     pub(super) stop: bool,
     pub(super) merge_failed: bool,
     pub(super) merge_requested: bool,
-    /// A full compaction was requested; it starts once this batch is in tables.
+    pub(super) reclaim_requested: bool,
+    /// A rewrite of all tables starts once this batch is in tables.
     pub(super) reclaim_after: Option<Lsn>,
     /// Error of the last flush; cleared by the next success.
     pub(super) failure: Option<Error>,

@@ -1,37 +1,106 @@
-//! Reclaims the space of deleted data: flushes the tombstones, then runs a full compaction.
+//! Finds the space of deleted keys. A tombstone does not know the size of the value that it deletes, so the engine
+//! looks that up in the background, and counts it as garbage of the value's table. `compaction` rewrites the
+//! tables with much garbage. The cost follows the deletes, not the size of the data.
+
+use std::sync::atomic::Ordering;
 
 use super::shared::Shared;
+use super::sstable::{Hashed, table_error};
+use super::view::{View, table_for};
 use ringkeep_base::error::Result;
 
+/// The most tombstones of a table that are looked up. They stand for the others.
+const LOOKUPS_MAX: u64 = 16_384;
+/// Garbage below one part in this many of a memtable is not worth a flush, unless a range was dropped. Drops are rare.
+const FLUSH_PART: u64 = 8;
+
 impl Shared {
-    /// Requests a full compaction, to run once the current memtables are flushed.
-    pub(super) fn reclaim(&self) -> Result<()> {
-        self.check_open()?;
-        self.want_reclaim();
+    /// Counts the garbage that the tombstones of one table have made. Returns false if all are counted. If `go_on`
+    /// returns false, the count ends without a result.
+    pub(super) fn count_garbage(&self, go_on: &mut dyn FnMut() -> bool) -> Result<bool> {
+        let view = self.tables.view();
+        let mut tables =
+            view.all.iter().enumerate().flat_map(|(at, run)| run.iter().map(move |one| (at, one)));
+        let Some((index, table)) = tables.find(|(_, table)| !table.is_counted()) else { return Ok(false) };
+        let weight = table.table.tombstone_count().div_ceil(LOOKUPS_MAX);
+        let (mut tombstones, mut found) = (0, Vec::new());
+        for item in table.scan() {
+            let item = item.map_err(table_error)?;
+            if !go_on() {
+                return Ok(true);
+            }
+            tombstones += u64::from(item.is_tombstone());
+            if !item.is_tombstone() || tombstones % weight != 0 {
+                continue;
+            }
+            let key = Hashed::new(&item.key.user_key);
+            for older in view.below(index).iter().rev().filter_map(|run| table_for(run, key.0)) {
+                match older.get(key)? {
+                    // That tombstone has counted the versions below it.
+                    Some(item) if item.is_tombstone() => break,
+                    Some(item) => found.push((older, (key.0.len() + item.value.len()) as u64)),
+                    None => {}
+                }
+            }
+        }
+        for (older, bytes) in &found {
+            older.garbage.fetch_add(bytes * weight, Ordering::AcqRel);
+        }
+        table.is_counted.store(true, Ordering::Release);
+        // If the disk is full, the count must still lead to a rewrite. The next list stores it.
+        let _later = self.tables.save();
+        Ok(true)
+    }
+
+    /// Flushes the memtable early if its deletes free much space: a quarter of the data, or a memtable's worth.
+    /// `deletes` is their number at the last call.
+    pub(super) fn flush_deletes(&self, deletes: &mut u64) -> Result<()> {
+        let active = self.stack.read().active.clone();
+        if self.has_sealed() || std::mem::replace(deletes, active.deletes()) == *deletes {
+            return Ok(());
+        }
+        let view = self.tables.view();
+        let most = self.settings.memtable_bytes;
+        let least = if active.has_dropped.load(Ordering::Relaxed) { 1 } else { most / FLUSH_PART };
+        let enough = ((view.bytes + self.log.size().0) / 4).clamp(least, most);
+        let mut garbage = active.freed_bytes();
+        for (key, weight) in active.sample_tombstones() {
+            if garbage >= enough {
+                break;
+            }
+            let value = active.ingested.get(&key).map_or_else(|| view.get(&key), |value| Ok(Some(value)))?;
+            garbage += weight * value.map_or(0, |value| key.len() + value.len()) as u64;
+        }
+        if garbage >= enough {
+            self.seal_now(&mut self.stack.write())?;
+            self.notify(|_| {});
+            *deletes = 0;
+        }
         Ok(())
     }
 
-    pub(super) fn want_reclaim(&self) {
-        let last = {
+    /// Requests that all tables are rewritten.
+    pub(super) fn reclaim(&self) -> Result<()> {
+        self.check_open()?;
+        self.notify(|progress| (progress.reclaim_requested, progress.merge_requested) = (true, true));
+        Ok(())
+    }
+
+    /// Prepares what `reclaim` has requested: the dropped ranges are deleted, and the memtables flushed. Then counts
+    /// all tables of the view as garbage, and returns true once.
+    pub(super) fn take_reclaim(&self, view: &View) -> bool {
+        if self.dropped.is_empty() && std::mem::take(&mut self.progress().reclaim_requested) {
             let mut stack = self.stack.write();
             // If the disk refuses the buffered batches, the compaction takes only the older ones.
             let _sealed = self.seal_now(&mut stack);
-            stack.sealed.back().map(|table| table.last())
-        };
-        let after = last.unwrap_or_else(|| self.flushed());
-        self.notify(|progress| {
-            progress.reclaim_after = Some(after);
-            progress.merge_requested = true;
-        });
-    }
-
-    /// Whether a requested full compaction can start now. Returns true only once per request.
-    pub(super) fn take_reclaim(&self) -> bool {
-        let mut progress = self.progress();
-        let due = progress.reclaim_after.is_some_and(|after| after <= self.flushed());
-        if due {
-            progress.reclaim_after = None;
+            let after = stack.sealed.back().map_or(view.flushed, |table| table.last());
+            drop(stack);
+            self.notify(|progress| progress.reclaim_after = Some(after));
         }
-        due
+        let is_due = self.progress().reclaim_after.take_if(|after| *after <= view.flushed).is_some();
+        if is_due {
+            view.iter().for_each(|table| table.garbage.store(table.bytes(), Ordering::Release));
+        }
+        is_due
     }
 }

@@ -1,7 +1,6 @@
 //! Opens a data directory: locks it, opens the tables, and replays the log into memtables.
 
 use std::path::Path;
-use std::sync::Arc;
 
 use super::DiskSettings;
 use super::directory::{Directory, LOG, OWN, TABLES};
@@ -24,17 +23,16 @@ pub(super) fn recover(path: &Path, settings: DiskSettings) -> Result<Shared> {
     let mut opening = last_run.opening(&settings.boot);
     // Records the loss before anything is repaired, so that an interrupted start cannot hide it.
     let doubt = || directory.mark_doubt(&settings.boot);
-    let dropped = Arc::new(Dropped::default());
+    let dropped = Dropped::default();
     let folder = directory.path().join(TABLES);
-    let (tables, mut lost) = Tables::open(folder, settings.block_cache_bytes, &dropped, &doubt)?;
+    let (tables, mut lost) = Tables::open(folder, settings.block_cache_bytes, settings.table_bytes, &doubt)?;
     if let Err(error) = remember_dropped(&tables, &dropped) {
         if error.kind() != ErrorKind::Corruption {
             return Err(error);
         }
         doubt()?;
-        let salvaged = tables.find_damage(&|| true)?;
-        tables.list_replacements(&salvaged)?;
-        tables.reopen()?;
+        let salvaged = tables.find_damage(&|_| true)?;
+        tables.replace(&salvaged)?;
         lost.extend(salvaged.into_iter().map(|salvaged| salvaged.lost));
         remember_dropped(&tables, &dropped)?;
     }
@@ -118,7 +116,8 @@ fn replay_frame(frame: &Frame<'_>, stack: &Stack, dropped: &Dropped, metadata: &
         metadata.take(frame.lsn, key, value);
         if let Some(bounds) = Dropped::of_key(key) {
             if value.is_some() {
-                stack.active.remove_range(&bounds.from, &bounds.to);
+                // The run that wrote the log may have had all of these keys in its active memtable.
+                stack.newest_first().for_each(|table| table.remove_range(&bounds.from, &bounds.to));
                 dropped.add(bounds, frame.lsn);
             } else {
                 dropped.forget(&bounds);

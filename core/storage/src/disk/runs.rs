@@ -4,7 +4,7 @@
 use bytes::Bytes;
 use lsm_tree::InternalValue;
 
-use super::tables::table_error;
+use super::sstable::table_error;
 use ringkeep_base::error::Result;
 
 /// An entry as `lsm-tree` returns it.

@@ -16,7 +16,7 @@ use xxhash_rust::xxh3::{Xxh3, xxh3_128};
 
 use super::list::{List, Listed};
 use super::manifest::FILES;
-use super::tables::{table_error, write_error};
+use super::sstable::{table_error, write_error};
 use crate::engine::Lost;
 use crate::key::{Bounds, after, all_bounds};
 use crate::unreadable::{is_unreadable, read_damaged};
@@ -39,9 +39,8 @@ pub(super) struct SalvagedTable {
 }
 
 impl SalvagedTable {
-    /// Moves the replacement into the table folder and updates the list, which the caller writes. Can be
-    /// repeated.
-    pub(super) fn enter(&self, folder: &Path, list: &mut List) -> Result<()> {
+    /// Moves the replacement into the table folder, and returns its entry for the list. Can be repeated.
+    pub(super) fn enter(&self, folder: &Path) -> Result<Option<Listed>> {
         if let Some((listed, draft)) = &self.by {
             let to = folder.join(FILES).join(listed.id.to_string());
             match fs::rename(draft, &to) {
@@ -50,8 +49,7 @@ impl SalvagedTable {
                 moved => moved.map_err(|error| Error::io(to.display(), error))?,
             }
         }
-        list.replace(self.id, self.by.as_ref().map(|(listed, _)| *listed));
-        Ok(())
+        Ok(self.by.as_ref().map(|(listed, _)| *listed))
     }
 }
 
@@ -94,7 +92,7 @@ pub(super) fn salvage_open(table: &Table, draft: PathBuf, id: u64) -> Result<Sal
 pub(super) fn mend_closed(folder: &Path) -> Result<Vec<Lost>> {
     let Some(mut list) = List::read(folder)? else { return Ok(Vec::new()) };
     let files = folder.join(FILES);
-    let mut next = list.tables().map(|table| table.id).max().unwrap_or(0) + 1;
+    let mut next = list.next_table;
     let mut salvaged = Vec::new();
     for listed in list.tables() {
         let path = files.join(listed.id.to_string());
@@ -115,8 +113,9 @@ pub(super) fn mend_closed(folder: &Path) -> Result<Vec<Lost>> {
         next += 1;
     }
     for salvaged in &salvaged {
-        salvaged.enter(folder, &mut list)?;
+        list.replace(salvaged.id, salvaged.enter(folder)?);
     }
+    (list.number, list.next_table) = (list.number + 1, next);
     list.write(folder)?;
     Ok(salvaged.into_iter().map(|salvaged| salvaged.lost).collect())
 }

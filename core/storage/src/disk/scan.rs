@@ -6,17 +6,19 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 
-use super::dropped::Drop;
 use super::runs::Runs;
+use super::shared::Shared;
 use super::table::{Entry, MemoryTable};
-use super::tables::View;
 use crate::engine::ScanPage;
+use crate::key::after;
 use crate::merge::refill;
 use ringkeep_base::error::Result;
 
 /// Entries read from a memtable at first, and at most at a time. Most entries of a short scan come from
 /// tables, so it needs few from memtables.
 const CHUNK: (usize, usize) = (8, 256);
+/// Tombstones in a row that make a gap: before the first item of a page, and after it. A gap costs two seeks.
+const GAP: (usize, usize) = (16, 256);
 
 /// A memtable that is read in chunks, to lock its index only briefly.
 struct Source {
@@ -55,7 +57,7 @@ impl Source {
 }
 
 /// Iterator over the merged entries of a range. Tombstones are returned as `None`.
-struct Merge<'a> {
+pub(super) struct Merge<'a> {
     to: &'a [u8],
     /// Newest first.
     memory: Vec<Source>,
@@ -64,7 +66,8 @@ struct Merge<'a> {
 }
 
 impl Merge<'_> {
-    fn next(&mut self, filled: (usize, usize)) -> Result<Option<(Bytes, Option<Bytes>)>> {
+    /// The next entry. `filled` has the number of items in the page, and the room for more.
+    pub(super) fn next(&mut self, filled: (usize, usize)) -> Result<Option<(Bytes, Option<Bytes>)>> {
         let mut least: Option<&Bytes> = None;
         for source in &mut self.memory {
             if let Some((key, _)) = source.peek(self.to, filled)
@@ -73,6 +76,8 @@ impl Merge<'_> {
                 least = Some(key);
             }
         }
+        #[cfg(test)]
+        super::size_tests::ENTRIES_READ.with(|count| count.set(count.get() + 1));
         let Some(least) = least.cloned() else { return self.tables.next() };
         match self.tables.peek().map(|key| key.cmp(&least[..])) {
             Some(std::cmp::Ordering::Less) => return self.tables.next(),
@@ -91,38 +96,96 @@ impl Merge<'_> {
     }
 }
 
-/// Returns a page of a scan. The caller must take `dropped` first, then `memory` (newest first), then `view`.
-/// In another order, the page may lack entries that were just flushed, or show data of a dropped range.
-pub(super) fn page(
-    memory: Vec<Arc<MemoryTable>>,
-    view: &View,
-    dropped: &[Drop],
-    (from, to): (&[u8], &[u8]),
-    (items_max, bytes_max): (usize, usize),
-) -> Result<ScanPage> {
-    let source = |table| Source {
-        table,
-        chunk: VecDeque::new(),
-        from: Bound::Included(Bytes::copy_from_slice(from)),
-        read: 0,
-        done: false,
-    };
-    let mut memory: Vec<Source> = memory.into_iter().map(source).collect();
-    memory.retain_mut(|source| source.peek(to, (0, items_max)).is_some());
-    let mut merge = Merge { to, memory, tables: view.range(from, to)? };
-    let mut page = ScanPage { items: Vec::with_capacity(items_max.min(CHUNK.1)), more: false };
-    let mut bytes = 0;
-    while let Some((key, value)) = merge.next((page.items.len(), items_max - page.items.len()))? {
-        let Some(value) = value else { continue };
-        if dropped.iter().any(|range| range.covers(&key)) {
-            continue;
+impl Shared {
+    /// The entries with `from <= key < to`, including those of dropped ranges.
+    pub(super) fn entries<'a>(&self, from: &[u8], to: &'a [u8], items_max: usize) -> Result<Merge<'a>> {
+        let source = |table| Source {
+            table,
+            chunk: VecDeque::new(),
+            from: Bound::Included(Bytes::copy_from_slice(from)),
+            read: 0,
+            done: false,
+        };
+        // Memory first: a memtable that is flushed in between is in the view taken afterwards.
+        let mut memory: Vec<Source> = self.memory()?.into_iter().map(source).collect();
+        let view = self.tables.view();
+        if view.seeks.count(view.runs) {
+            self.request_merge();
         }
-        if page.items.len() >= items_max || (bytes >= bytes_max && !page.items.is_empty()) {
-            page.more = true;
+        memory.retain_mut(|source| source.peek(to, (0, items_max)).is_some());
+        Ok(Merge { to, memory, tables: view.range(from, to)? })
+    }
+
+    /// Returns a page of a scan.
+    pub(super) fn page(
+        &self,
+        from: &[u8],
+        to: &[u8],
+        items_max: usize,
+        bytes_max: usize,
+    ) -> Result<ScanPage> {
+        let mut page = ScanPage { items: Vec::with_capacity(items_max.min(CHUNK.1)), more: false };
+        let (mut bytes, mut jumped) = (0, None::<Bytes>);
+        'seek: loop {
+            // A new gap begins at `start`, so that it joins the one that is skipped here.
+            let start = jumped.as_deref().unwrap_or(from);
+            let skipped = self.gaps.skip(start);
+            let from = skipped.as_deref().unwrap_or(start);
+            if from >= to {
+                return Ok(page);
+            }
+            // Before the entries: a range is forgotten once newer entries than these delete its keys.
+            let dropped = self.dropped.within(from, to);
+            let (mut entries, mut tombstones) = (self.entries(from, to, items_max - page.items.len())?, 0);
+            while let Some((key, value)) = entries.next((page.items.len(), items_max - page.items.len()))? {
+                if let Some(end) = dropped.end_of(&key) {
+                    jumped = Some(end.clone());
+                    continue 'seek;
+                }
+                let Some(value) = value else {
+                    tombstones += 1;
+                    if tombstones < if page.items.is_empty() { GAP.0 } else { GAP.1 } {
+                        continue;
+                    }
+                    let behind = page.items.last().map(|(last, _)| after(last)).unwrap_or_default();
+                    jumped = Some(self.pass_gap(start.max(&behind), to)?);
+                    continue 'seek;
+                };
+                if page.items.len() >= items_max || (bytes >= bytes_max && !page.items.is_empty()) {
+                    page.more = true;
+                    break;
+                }
+                (bytes, tombstones) = (bytes + key.len() + value.len(), 0);
+                page.items.push((key, value));
+            }
+            return Ok(page);
+        }
+    }
+
+    /// Returns the first key of a range that has a value, or else its end. Remembers the tombstones before it.
+    fn pass_gap(&self, from: &[u8], to: &[u8]) -> Result<Bytes> {
+        let watch = self.gaps.watch(from, to);
+        let active = self.stack.read().active.clone();
+        active.wait_for_writers();
+        let mut end = self.gaps.end_of(from).unwrap_or_else(|| Bytes::copy_from_slice(from));
+        let (mut last, mut found) = (None, None);
+        'seek: while end < to {
+            let mut entries = self.entries(&end, to, GAP.0)?;
+            while let Some((key, value)) = entries.next((0, 1))? {
+                if value.is_some() {
+                    found = Some(key);
+                    break;
+                }
+                if let Some(known) = self.gaps.end_of(&key) {
+                    (end, last) = (known, None);
+                    continue 'seek;
+                }
+                last = Some(key);
+            }
             break;
         }
-        bytes += key.len() + value.len();
-        page.items.push((key, value));
+        let next = found.unwrap_or_else(|| Bytes::copy_from_slice(to));
+        watch.found_gap(last.map_or(end, |key| after(&key)), &next);
+        Ok(next)
     }
-    Ok(page)
 }

@@ -3,9 +3,7 @@
 
 use std::sync::atomic::{AtomicUsize, Ordering};
 
-use lsm_tree::compaction::Leveled;
-
-use super::tables::TABLE_BYTES;
+use super::compaction::RUNS;
 
 /// After this many seeks, scans have read as many blocks of 4 KiB as a compaction of level 0 does.
 const SEEKS_MAX: usize = 50_000;
@@ -20,12 +18,9 @@ impl Seeks {
         runs > 1 && (SEEKS_MAX - runs..SEEKS_MAX).contains(&self.0.fetch_add(runs, Ordering::AcqRel))
     }
 
-    /// The strategy for the next compaction. The product of its two settings is the size of level 1, which must
-    /// stay the same.
-    pub(super) fn strategy(&self) -> Leveled {
-        let is_due = self.0.load(Ordering::Acquire) >= SEEKS_MAX;
-        let (runs, table_bytes) = if is_due { (2, 2 * TABLE_BYTES) } else { (4, TABLE_BYTES) };
-        Leveled::default().with_l0_threshold(runs).with_table_target_size(table_bytes)
+    /// The number of runs at which level 0 is compacted.
+    pub(super) fn runs_max(&self) -> usize {
+        if self.0.load(Ordering::Acquire) >= SEEKS_MAX { 2 } else { RUNS }
     }
 }
 

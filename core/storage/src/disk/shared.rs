@@ -13,17 +13,17 @@ use super::damage::Damage;
 use super::directory::Directory;
 use super::dropped::Dropped;
 use super::entries::Entries;
+use super::gaps::Gaps;
 use super::log::Log;
 use super::metadata::NodeMetadata;
 use super::pace::Pace;
 use super::progress::Progress;
 use super::reading::Reading;
-use super::scan;
 use super::stack::Stack;
 use super::table::MemoryTable;
 use super::tables::Tables;
-use crate::engine::{Batch, Cached, KEY_BYTES_MAX, Lost, Lsn, Opening, ScanPage, dropped};
-use crate::key::{Bounds, ENGINE, is_own, own_bounds};
+use crate::engine::{Batch, Cached, Lost, Lsn, Opening, ScanPage, dropped};
+use crate::key::{ENGINE, is_own, own_bounds};
 use ringkeep_base::error::{Error, ErrorKind, Result};
 
 /// Sealed memtables at which writers block: one is being flushed, one waits, one is slack.
@@ -60,14 +60,20 @@ pub(super) struct Shared {
     pub(super) settings: DiskSettings,
     pub(super) log: Log,
     pub(super) tables: Tables,
-    pub(super) dropped: Arc<Dropped>,
+    pub(super) dropped: Dropped,
+    pub(super) gaps: Gaps,
     pub(super) found: Findings,
     pub(super) damage: Damage,
     pub(super) reading: Reading,
     metadata: NodeMetadata,
     /// Held during a flush, so that runs are added in batch order.
     pub(super) flushing: Mutex<()>,
+    /// Held during a step of compaction or repair, which expects that only flushes change the tables.
+    pub(super) merging: Mutex<()>,
+    /// Shared by checkpoints, from their flush until they have a view.
+    pub(super) checkpointing: RwLock<()>,
     pub(super) flush_pace: Arc<Pace>,
+    pub(super) merge_pace: Arc<Pace>,
     pub(super) stack: RwLock<Stack>,
     pub(super) sealed: AtomicUsize,
     flushed: AtomicU64,
@@ -86,7 +92,7 @@ impl Shared {
         log: Log,
         stack: Stack,
         tables: Tables,
-        dropped: Arc<Dropped>,
+        dropped: Dropped,
         metadata: NodeMetadata,
         found: Findings,
     ) -> Self {
@@ -94,12 +100,16 @@ impl Shared {
             settings,
             log,
             dropped,
+            gaps: Gaps::default(),
             damage: Damage::after_opening(found.lost.len()),
             reading: Reading::default(),
             found,
             metadata,
             flushing: Mutex::new(()),
+            merging: Mutex::new(()),
+            checkpointing: RwLock::new(()),
             flush_pace: Arc::default(),
+            merge_pace: Arc::default(),
             sealed: AtomicUsize::new(stack.sealed.len()),
             stack: RwLock::new(stack),
             flushed: AtomicU64::new(tables.persisted().0),
@@ -185,7 +195,7 @@ impl Shared {
         items_max: usize,
         bytes_max: usize,
     ) -> Result<ScanPage> {
-        let (dropped, memory) = (self.dropped.list(), self.memory()?);
+        self.check_open()?;
         let to = to.min(&[ENGINE]);
         if from >= to || items_max == 0 {
             return Ok(ScanPage { items: Vec::new(), more: from < to });
@@ -200,11 +210,7 @@ impl Shared {
         if from >= to {
             return Ok(page);
         }
-        let (view, limits) = (self.tables.view(), (items_max, bytes_max));
-        if view.seeks.count(view.runs) {
-            self.request_merge();
-        }
-        self.noting(scan::page(memory, &view, &dropped, (from, to), limits))
+        self.noting(self.page(from, to, items_max, bytes_max))
     }
 
     /// The memtables, newest first, for ordered reads.
@@ -221,12 +227,14 @@ impl Shared {
         let (lsn, full) = {
             let stack = self.stack.read();
             self.check_open()?;
-            if let Some(operation) = operations.iter().find(|operation| self.dropped.covers(&operation.key)) {
+            let mut puts = operations.iter().filter(|operation| operation.value.is_some());
+            if let Some(operation) = puts.find(|operation| self.dropped.covers(&operation.key)) {
                 return Err(dropped(&operation.key));
             }
             let shards = stack.active.lock(operations);
             // Append while the shards are locked: log and memtable must agree on the order of writes.
             let (lsn, log_bytes) = self.log.append(batch)?;
+            self.gaps.fill(operations);
             shards.insert(lsn, operations);
             (lsn, self.is_full(&stack, log_bytes))
         };
@@ -291,33 +299,6 @@ impl Shared {
         Ok(())
     }
 
-    pub(super) fn drop_range(&self, from: &[u8], to: &[u8]) -> Result<()> {
-        if from >= to {
-            return Ok(());
-        }
-        if from.len() + to.len() + 8 > KEY_BYTES_MAX || *to > [ENGINE][..] || from < &own_bounds().to[..] {
-            return Err(Error::invalid(
-                "the range to drop is not within the data, or its bounds are too long",
-            ));
-        }
-        if !self.log.reserve.is_spent() {
-            self.admit()?;
-        }
-        let bounds = Bounds { from: Bytes::copy_from_slice(from), to: Bytes::copy_from_slice(to) };
-        let mut batch = Batch::new();
-        batch.put(Dropped::key(&bounds), Bytes::new());
-        {
-            let stack = self.stack.write();
-            self.check_open()?;
-            let (lsn, _) = self.log.append(&batch)?;
-            stack.active.lock(batch.operations()).insert(lsn, batch.operations());
-            stack.active.remove_range(from, to);
-            self.dropped.add(bounds, lsn);
-        }
-        self.request_merge();
-        Ok(())
-    }
-
     pub(super) fn flush(&self) -> Result<()> {
         self.check_open()?;
         let target = {
@@ -370,7 +351,6 @@ impl Shared {
         };
         self.flushed.fetch_max(last.0, Ordering::AcqRel);
         self.adjust_pace();
-        self.dropped.flushed(last);
         self.log.release(last);
         self.notify(|progress| {
             progress.failure = None;
@@ -444,12 +424,14 @@ impl Shared {
         !progress.stop
     }
 
-    /// Blocks until a compaction is requested. Returns false if the engine stops.
-    pub(super) fn wait_for_merge_request(&self) -> bool {
+    /// Blocks until a compaction is requested, at most for this duration. Returns false if the engine stops.
+    pub(super) fn wait_for_merge_request(&self, longest: Duration) -> bool {
         let mut progress = self.progress.lock();
-        while !progress.stop && !progress.merge_requested {
-            self.changed.wait(&mut progress);
-        }
+        self.changed.wait_while_for(
+            &mut progress,
+            |progress| !progress.stop && !progress.merge_requested,
+            longest,
+        );
         progress.merge_requested = false;
         !progress.stop
     }
@@ -477,8 +459,6 @@ impl Shared {
 
     /// Syncs the log, records a clean shutdown and releases the directory.
     pub(super) fn finish_close(&self) -> Result<()> {
-        // Delete obsolete files while we hold the lock: a later engine may reuse their names.
-        self.tables.release();
         let synced = self.sync_log();
         let directory = self.directory.lock().take();
         self.log.release_files();

@@ -4,7 +4,7 @@
 
 use std::collections::BTreeSet;
 use std::ops::Bound;
-use std::sync::atomic::{AtomicU64, Ordering};
+use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 
 use bytes::{Bytes, BytesMut};
 use hashbrown::HashTable;
@@ -27,6 +27,8 @@ const ENTRY_BYTES: usize = 144;
 /// A value up to this size is stored after its key, and readers copy it. That takes less time than a reference
 /// count, which is one more place in memory that the CPU has to fetch.
 const INLINE_BYTES_MAX: usize = 256;
+/// Tombstones of each shard in a sample.
+const SAMPLED: usize = 8;
 
 /// A key with its value, or `None` for a tombstone.
 pub(super) type Entry = (Bytes, Option<Bytes>);
@@ -148,8 +150,13 @@ pub(super) struct MemoryTable {
     shards: [Mutex<Shard>; SHARDS],
     index: Mutex<Index>,
     /// A slot hides the ingested version of its key.
-    ingested: Ingested,
+    pub(super) ingested: Ingested,
     bytes: AtomicU64,
+    /// The number of deletes so far, and the bytes of this table that they have freed. The log still has those.
+    deletes: AtomicU64,
+    freed: AtomicU64,
+    /// Whether a range was dropped while this table was active.
+    pub(super) has_dropped: AtomicBool,
     last: AtomicU64,
 }
 
@@ -167,6 +174,9 @@ impl MemoryTable {
             index: Mutex::default(),
             ingested: Ingested::default(),
             bytes: AtomicU64::new(0),
+            deletes: AtomicU64::new(0),
+            freed: AtomicU64::new(0),
+            has_dropped: AtomicBool::new(false),
             last: AtomicU64::new(0),
         }
     }
@@ -174,6 +184,34 @@ impl MemoryTable {
     /// Approximate memory use in bytes, including overhead.
     pub(super) fn bytes(&self) -> u64 {
         self.bytes.load(Ordering::Relaxed)
+    }
+
+    /// The number of deletes and dropped ranges so far.
+    pub(super) fn deletes(&self) -> u64 {
+        self.deletes.load(Ordering::Relaxed)
+    }
+
+    /// The size of the values that were first put into this table, and then deleted.
+    pub(super) fn freed_bytes(&self) -> u64 {
+        self.freed.load(Ordering::Relaxed)
+    }
+
+    /// The keys of some tombstones, chosen by their hashes, each with the number that it stands for.
+    pub(super) fn sample_tombstones(&self) -> Vec<(Bytes, u64)> {
+        let mut sample = Vec::new();
+        for shard in &self.shards {
+            let shard = shard.lock();
+            let tombstones = || shard.iter().filter(|slot| matches!(slot.value, Value::Tombstone));
+            let weight = tombstones().count().div_ceil(SAMPLED).max(1);
+            let keys = tombstones().step_by(weight).map(|slot| Bytes::copy_from_slice(&slot.bytes));
+            sample.extend(keys.map(|key| (key, weight as u64)));
+        }
+        sample
+    }
+
+    /// Returns once the writers that have locked their shards have inserted their batches.
+    pub(super) fn wait_for_writers(&self) {
+        self.shards.iter().for_each(|shard| drop(shard.lock()));
     }
 
     /// The last batch in this table.
@@ -220,9 +258,15 @@ impl MemoryTable {
 
     /// Inserts a version. Returns true if it is time to sort new keys.
     fn insert(&self, shard: &mut Shard, hash: u64, key: &[u8], value: Option<&[u8]>) -> bool {
+        if value.is_none() {
+            self.deletes.fetch_add(1, Ordering::Relaxed);
+        }
         if let Some(slot) = shard.find_mut(hash, |slot| slot.has_key(hash, key)) {
             let before = slot.size();
             slot.replace(key, value);
+            if value.is_none() {
+                self.freed.fetch_add(before - slot.size(), Ordering::Relaxed);
+            }
             self.bytes.fetch_add(slot.size().wrapping_sub(before), Ordering::Relaxed);
             return false;
         }
@@ -315,6 +359,9 @@ impl MemoryTable {
             }
         }
         self.bytes.fetch_sub(removed, Ordering::Relaxed);
+        self.freed.fetch_add(removed, Ordering::Relaxed);
+        self.has_dropped.store(true, Ordering::Relaxed);
+        self.deletes.fetch_add(1, Ordering::Relaxed);
     }
 }
 

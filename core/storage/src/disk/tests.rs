@@ -39,6 +39,25 @@ pub(super) fn wait<T>(future: impl Future<Output = T>) -> T {
     tokio::runtime::Builder::new_current_thread().build().unwrap().block_on(future)
 }
 
+/// Does the work of the compaction thread, until none is left.
+pub(super) fn settle(engine: &DiskEngine) -> Result<()> {
+    super::background::merge(&engine.shared, &mut || Ok(()))
+}
+
+/// Rewrites all tables.
+pub(super) fn compact_all(engine: &DiskEngine) -> Result<()> {
+    let shared = &engine.shared;
+    let _alone = shared.merging.lock();
+    shared.tables.view().iter().for_each(|table| table.garbage.store(table.bytes(), Ordering::Release));
+    loop {
+        let view = shared.tables.view();
+        let Some(step) = super::compaction::Compaction::of_garbage(&view) else { return Ok(()) };
+        // The compaction thread would otherwise meet the same damage.
+        let forget = |_: &_| view.iter().for_each(|table| table.garbage.store(0, Ordering::Release));
+        shared.tables.compact(&view, &step, &mut || true).inspect_err(forget)?;
+    }
+}
+
 /// Creates a directory whose engine was killed after writing and syncing these keys.
 fn killed(numbers: std::ops::Range<u32>) -> (TempDir, PathBuf) {
     let directory = tempfile::tempdir().unwrap();
@@ -284,6 +303,7 @@ fn a_dropped_range_stays_gone_and_its_space_comes_back() {
     engine.flush().unwrap();
     assert!(engine.stats().table_bytes > 50_000);
     put(&engine, 5_000).unwrap();
+    let not_cleared = engine.shared.merging.lock();
     engine.drop_range(&key(0), &key(4_000)).unwrap();
     let check = |engine: &DiskEngine| {
         assert_eq!(engine.get(&key(7)).unwrap(), None);
@@ -291,6 +311,8 @@ fn a_dropped_range_stays_gone_and_its_space_comes_back() {
     };
     check(&engine);
     assert_eq!(put(&engine, 7).unwrap_err().kind(), ErrorKind::InvalidArgument);
+    engine.shared.stop();
+    drop(not_cleared);
     drop(engine);
     let engine = open(&path).unwrap();
     check(&engine);
@@ -341,12 +363,12 @@ fn a_range_that_only_the_log_has_as_dropped_is_not_discarded_from_tables() {
     let engine = open(&path).unwrap();
     engine.flush().unwrap();
     engine.drop_range(&[1], &[2]).unwrap();
-    engine.shared.tables.compact_all().unwrap();
+    compact_all(&engine).unwrap();
     drop(engine);
     let engine = open(&path).unwrap();
     assert_eq!(engine.get(&key(7)).unwrap(), None);
     engine.flush().unwrap();
-    engine.shared.tables.compact_all().unwrap();
+    compact_all(&engine).unwrap();
     drop(engine);
     let engine = open(&path).unwrap();
     assert_eq!(engine.scan(&[1], &[2], 10, usize::MAX).unwrap().items, []);
@@ -360,7 +382,7 @@ fn a_checkpoint_has_no_table_that_is_being_written() {
     let begun = path.join("tables/tables/999999");
     fs::write(&begun, "half a ta").unwrap();
     let copy = directory.path().join("copy");
-    engine.checkpoint(&copy).unwrap();
+    engine.checkpoint(&copy, &|_, _| true).unwrap();
     assert!(!copy.join("tables/tables/999999").exists() && !files(&copy.join("tables/tables")).is_empty());
     fs::write(&begun, "half a table, and the rest").unwrap();
     let copied = open(&copy).unwrap();

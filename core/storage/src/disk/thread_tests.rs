@@ -101,7 +101,7 @@ fn threads_see_their_own_changes_during_flushes_and_merges() {
     let steps = std::env::var("RINGKEEP_STEPS").ok().and_then(|steps| steps.parse().ok()).unwrap_or(20_000);
     let directory = tempfile::tempdir().unwrap();
     let path = directory.path().join("data");
-    let small = || DiskSettings { memtable_bytes: 256 << 10, ..settings() };
+    let small = || DiskSettings { memtable_bytes: 256 << 10, table_bytes: 4 << 10, ..settings() };
     let engine = DiskEngine::open(&path, small()).unwrap();
     // Written once and never changed, so every checkpoint must contain them.
     let kept = |number: u32| Bytes::from([&[DATA, WORKERS][..], &number.to_be_bytes()].concat());
@@ -138,7 +138,7 @@ fn threads_see_their_own_changes_during_flushes_and_merges() {
                     break;
                 }
                 let path = directory.path().join(format!("copy-{copy}"));
-                engine.checkpoint(&path).unwrap();
+                engine.checkpoint(&path, &|_, _| true).unwrap();
                 let copied = DiskEngine::open(&path, small()).unwrap();
                 let page = copied.scan(&kept(0), &kept(u32::MAX), usize::MAX, usize::MAX).unwrap();
                 assert_eq!(page.items.len(), 1_000);

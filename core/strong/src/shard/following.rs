@@ -100,8 +100,6 @@ impl State {
     /// Records that an update is stored.
     pub(crate) fn extended(&mut self, update: &Update, lsn: Lsn) {
         self.written = Some(lsn);
-        // The next leader sweeps the shard to find out when these values expire.
-        self.due_ms = 0;
         self.checkpoints.clear();
         for info in &update.batches {
             self.outcomes.note(info);

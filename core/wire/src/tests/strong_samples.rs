@@ -84,7 +84,13 @@ pub(super) fn responses() -> Vec<(&'static str, Response)> {
     let (leader, now) = (NodeNumber(2), Time(99 << 16));
     let found = Some(FoundValue { version: Time(77), expires: Some(1_000), value: bytes("value") });
     let items = found.iter().map(|found| (bytes("user:1"), found.clone())).collect();
-    let listed = Listed { partitions: vec![SHARD.partition], items, more: true, now };
+    let listed = Listed {
+        partitions: vec![SHARD.partition],
+        unused: vec![ringkeep_base::PartitionId(9)],
+        items,
+        more: true,
+        now,
+    };
     let transacted = |outcome| Response::Transacted { outcome, leader, now };
     let done = Outcome::Done { version: Some(Time(78)), results: vec![None, found.clone()] };
     let answers = vec![

@@ -1,0 +1,205 @@
+//! Leveled compaction, as in RocksDB: each level may have a tenth of the size of the one below. A step merges a few
+//! tables, so its time and its temporary space do not depend on the size of the data.
+
+use std::sync::Arc;
+use std::sync::atomic::Ordering;
+
+use super::runs::{Item, Runs};
+use super::sstable::{Hashed, Sstable, TableFiles};
+use super::view::{LEVELS, Run, View, bytes_of, overlapping, range, table_for, without};
+use crate::key::ENGINE;
+use ringkeep_base::error::Result;
+
+/// Runs in level 0 at which they are merged. The first level below has room for as many tables.
+pub(super) const RUNS: usize = 4;
+/// The ratio between the sizes of two levels.
+const FANOUT: u64 = 10;
+/// A level with this score is full.
+const FULL: u64 = 100;
+/// A table is rewritten once one part in this many is garbage. So each freed byte costs at most three written ones.
+const GARBAGE_PART: u64 = 4;
+/// Entries of newer runs that are skipped one by one. A seek passes more.
+const SKIPPED_MAX: usize = 64;
+/// A key after all others.
+const END: &[u8] = &[ENGINE, u8::MAX];
+
+/// One step of compaction.
+pub(super) struct Compaction {
+    /// Sorted runs, newest first.
+    inputs: Vec<Run>,
+    /// The index in `View::all` of the run that gets the result.
+    pub(super) target: usize,
+    kind: Kind,
+}
+
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum Kind {
+    /// The tables enter the target as they are.
+    Move,
+    Merge,
+    /// One table is replaced in its place, without its garbage.
+    Rewrite,
+}
+
+/// The size limits of the levels that the data needs, from the last one upwards.
+fn limits(view: &View, table_bytes: u64) -> Vec<u64> {
+    let (least, mut limit) = (RUNS as u64 * table_bytes, bytes_of(view.run(0)));
+    let mut limits = vec![u64::MAX];
+    while limit > least && limits.len() < LEVELS {
+        limit /= FANOUT;
+        limits.push(limit.max(least));
+    }
+    limits
+}
+
+/// The index of the level into which level 0 is merged.
+fn base(view: &View, table_bytes: u64) -> usize {
+    let highest = (0..LEVELS).rfind(|level| !view.run(*level).is_empty()).unwrap_or(0);
+    highest.max(limits(view, table_bytes).len() - 1)
+}
+
+/// The depth of a run, for `TableFiles::open`.
+pub(super) fn depth(index: usize, base: usize) -> u8 {
+    if index >= LEVELS { 0 } else { u8::try_from(base.saturating_sub(index) + 1).unwrap_or(u8::MAX) }
+}
+
+impl Compaction {
+    /// The step for the fullest level, if one is full. Level 0 is full with `runs` runs.
+    pub(super) fn of_full_level(view: &View, runs: usize, table_bytes: u64) -> Option<Self> {
+        let (limits, base) = (limits(view, table_bytes), base(view, table_bytes));
+        let oldest = view.all.get(LEVELS).filter(|run| bytes_of(run) >= table_bytes / 4);
+        let moved = oldest.map(|run| Self::down(view, vec![Arc::clone(run)], base));
+        if let Some(moved) = moved.filter(|step| step.kind == Kind::Move) {
+            return Some(moved);
+        }
+        let score = |level: usize| {
+            let bytes = bytes_of(view.run(level)).saturating_mul(FULL);
+            match limits.get(level) {
+                // A merge of level 0 rewrites the base level, which must therefore not grow without end.
+                Some(limit) if level == base => bytes / limit,
+                // After much data was deleted, these levels are far too large. Level 0 must not wait for them.
+                limit => (bytes / limit.unwrap_or(&1)).min(3 * FULL),
+            }
+        };
+        let (score, level) = (1..LEVELS).map(|level| (score(level), level)).max()?;
+        if view.runs >= runs && view.runs as u64 * FULL / runs as u64 >= score {
+            return Self::of_level_0(view, table_bytes);
+        }
+        let cost = |table: &&Arc<Sstable>| {
+            let below = overlapping(view.run(level - 1), table.first(), table.last());
+            bytes_of(below).saturating_mul(FULL) / table.bytes().max(1)
+        };
+        let table = view.run(level).iter().filter(|_| score >= FULL).min_by_key(cost)?;
+        Some(Self::down(view, vec![Arc::new([Arc::clone(table)])], level - 1))
+    }
+
+    /// The step that merges all of level 0, unless it is empty.
+    pub(super) fn of_level_0(view: &View, table_bytes: u64) -> Option<Self> {
+        let flushes = view.all.iter().skip(LEVELS).rev().cloned().collect();
+        (view.runs > 0).then(|| Self::down(view, flushes, base(view, table_bytes)))
+    }
+
+    /// Merges runs with the tables of the target that they overlap.
+    fn down(view: &View, mut inputs: Vec<Run>, target: usize) -> Self {
+        let tables = || inputs.iter().flat_map(|run| run.iter());
+        let first = tables().map(|table| table.first()).min().unwrap_or_default();
+        let last = tables().map(|table| table.last()).max().unwrap_or_default();
+        let below = Run::from(overlapping(view.run(target), first, last));
+        let kind = if below.is_empty() && inputs.len() == 1 { Kind::Move } else { Kind::Merge };
+        inputs.push(below);
+        Self { inputs, target, kind }
+    }
+
+    /// The step for a table with much garbage, if there is one. Older runs come first: once their deleted values
+    /// are gone, the newer ones need no tombstones.
+    pub(super) fn of_garbage(view: &View) -> Option<Self> {
+        let share = |table: &&Arc<Sstable>| table.garbage().saturating_mul(FULL) / table.bytes().max(1);
+        view.all.iter().enumerate().find_map(|(target, run)| {
+            let table = run.iter().max_by_key(share).filter(|table| share(table) >= FULL / GARBAGE_PART)?;
+            Some(Self { inputs: vec![Arc::new([Arc::clone(table)])], target, kind: Kind::Rewrite })
+        })
+    }
+
+    fn tables(&self) -> impl Iterator<Item = &Arc<Sstable>> {
+        self.inputs.iter().flat_map(|run| run.iter())
+    }
+
+    /// The numbers of the tables that leave their runs.
+    pub(super) fn ids(&self) -> Vec<u64> {
+        self.tables().map(|table| table.id()).collect()
+    }
+
+    /// Returns the tables that enter the target. `go_on` is called for each entry, and ends the step without a
+    /// result if it returns false.
+    pub(super) fn run(
+        &self,
+        view: &View,
+        files: &TableFiles,
+        table_bytes: u64,
+        go_on: &mut dyn FnMut() -> bool,
+    ) -> Result<Option<Vec<Arc<Sstable>>>> {
+        if self.kind == Kind::Move {
+            return Ok(Some(self.tables().cloned().collect()));
+        }
+        let scan = |run: &Run| {
+            let run = Arc::clone(run);
+            let tables = (0..run.len()).filter_map(move |at| run.get(at).map(|table| table.scan()));
+            Box::new(tables.flatten()) as Box<dyn Iterator<Item = Item> + Send>
+        };
+        let mut entries = Runs::new(self.inputs.iter().map(scan), END)?;
+        // The new tables know nothing of the garbage in the old ones, so it must be removed now.
+        let has_garbage = self.tables().any(|table| table.garbage() > 0);
+        let above = if has_garbage { view.all.split_at(self.target + 1).1 } else { &[] };
+        let mut newer = Newer { runs: without(above, &self.ids()), entries: None };
+        let mut writer = files.writer(depth(self.target, base(view, table_bytes)), table_bytes);
+        while let Some((key, value)) = entries.next()? {
+            if !go_on() {
+                return Ok(None);
+            }
+            if !newer.contains(&key)? && (value.is_some() || self.needs_tombstone(view, &key)?) {
+                writer.write((key, value))?;
+            }
+        }
+        let tables = writer.finish()?;
+        let is_counted = self.tables().all(|table| table.is_counted());
+        for table in &tables {
+            table.is_counted.fetch_or(is_counted, Ordering::AcqRel);
+            if self.kind == Kind::Rewrite {
+                // The tombstones that are left are needed.
+                table.garbage.store(0, Ordering::Release);
+            }
+        }
+        Ok(Some(tables))
+    }
+
+    /// Whether an older run may contain a key. Only a rewrite has the time to look it up.
+    fn needs_tombstone(&self, view: &View, key: &[u8]) -> Result<bool> {
+        for table in view.below(self.target).iter().filter_map(|run| table_for(run, key)) {
+            if self.kind != Kind::Rewrite || table.get(Hashed::new(key))?.is_some() {
+                return Ok(true);
+            }
+        }
+        Ok(false)
+    }
+}
+
+/// The keys of the runs that are newer than a step's target.
+struct Newer {
+    runs: Vec<Run>,
+    entries: Option<Runs>,
+}
+
+impl Newer {
+    /// Whether they contain a key. Keys must be asked for in ascending order.
+    fn contains(&mut self, key: &[u8]) -> Result<bool> {
+        if let Some(entries) = &mut self.entries {
+            for _ in 0..SKIPPED_MAX {
+                match entries.peek() {
+                    Some(next) if next < key => drop(entries.next()?),
+                    next => return Ok(next == Some(key)),
+                }
+            }
+        }
+        Ok(self.entries.insert(range(&self.runs, key, END)?).peek() == Some(key))
+    }
+}

@@ -1,0 +1,83 @@
+//! The scrub reads all tables again and again, slowly, and compares them with their checksums. So damage is found
+//! while other owners still have the data, even on a replica that nobody reads. It continues after a restart.
+
+use std::fs::{self, File};
+use std::io::{self, ErrorKind as IoErrorKind, Read, Seek, SeekFrom};
+use std::time::Duration;
+
+use xxhash_rust::xxh3::Xxh3;
+
+use super::background::TICK;
+use super::sstable::Sstable;
+use super::tables::Tables;
+use crate::unreadable::is_unreadable;
+
+/// The longest time for a pass over all tables.
+const PASS: Duration = Duration::from_secs(24 * 60 * 60);
+/// The least bytes that a step reads. Small databases are checked more often.
+const STEP_BYTES_MIN: u64 = 1 << 20;
+/// The file with the position, in the table folder.
+const POSITION: &str = "scrub";
+
+/// The position of the scrub. A pass goes from the newest table to the oldest, so new tables do not prolong it.
+pub(super) struct Scrub {
+    /// The tables with this number and above are checked.
+    checked: u64,
+    /// The table that is partly read: its number, and the count and the hash of the bytes so far.
+    begun: Option<(u64, u64, Xxh3)>,
+}
+
+impl Scrub {
+    /// Continues where the last run has ended.
+    pub(super) fn resume(tables: &Tables) -> Self {
+        let stored = fs::read_to_string(tables.folder.join(POSITION)).ok();
+        Self { checked: stored.and_then(|text| text.parse().ok()).unwrap_or(u64::MAX), begun: None }
+    }
+
+    /// Reads the share of one `TICK`. Returns the number of a table that seems damaged.
+    pub(super) fn step(&mut self, tables: &Tables) -> Option<u64> {
+        let (view, before) = (tables.view(), self.checked);
+        let mut left = (view.bytes / (PASS.as_secs() / TICK.as_secs())).max(STEP_BYTES_MIN);
+        let mut damaged = None;
+        while left > 0 && damaged.is_none() {
+            let begun = self.begun.as_ref().and_then(|(id, ..)| view.iter().find(|table| table.id() == *id));
+            let next =
+                || view.iter().filter(|table| table.id() < self.checked).max_by_key(|table| table.id());
+            let Some(table) = begun.or_else(next) else {
+                self.checked = u64::MAX;
+                break;
+            };
+            let is_whole = match self.read(table, &mut left) {
+                Ok(None) => break,
+                Ok(Some(checksum)) => checksum == table.table.checksum().into_u128(),
+                // Other errors, such as a lack of file descriptors, say nothing about the table.
+                Err(error) => error.kind() != IoErrorKind::NotFound && !is_unreadable(&error),
+            };
+            self.checked = table.id();
+            damaged = (!is_whole).then_some(table.id());
+        }
+        if self.checked != before && damaged.is_none() {
+            // Without the file, the next run starts a new pass.
+            let _lost = fs::write(tables.folder.join(POSITION), self.checked.to_string());
+        }
+        damaged
+    }
+
+    /// Reads on in a table, at most `left` bytes. Returns its checksum at the end of the file.
+    fn read(&mut self, table: &Sstable, left: &mut u64) -> io::Result<Option<u128>> {
+        let begun = self.begun.take().filter(|(id, ..)| *id == table.id());
+        let (id, mut offset, mut hash) = begun.unwrap_or_else(|| (table.id(), 0, Xxh3::new()));
+        let (mut file, mut chunk) = (File::open(&*table.table.path)?, vec![0; 64 << 10]);
+        file.seek(SeekFrom::Start(offset))?;
+        while *left > 0 {
+            let count = file.read(&mut chunk)?;
+            if count == 0 {
+                return Ok(Some(hash.digest128()));
+            }
+            hash.update(chunk.split_at(count).0);
+            (offset, *left) = (offset + count as u64, left.saturating_sub(count as u64));
+        }
+        self.begun = Some((id, offset, hash));
+        Ok(None)
+    }
+}

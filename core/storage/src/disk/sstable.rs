@@ -1,0 +1,246 @@
+//! Table files: sorted, immutable, with an index and a Bloom filter. The crate `lsm-tree` writes and reads them.
+//! A file that has left the table list is deleted when its last reader ends.
+
+use std::fs;
+use std::io::ErrorKind as IoErrorKind;
+use std::path::{Path, PathBuf};
+use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
+
+use bytes::Bytes;
+use lsm_tree::table::Writer;
+use lsm_tree::table::filter::standard_bloom;
+use lsm_tree::{Cache, Checksum, DescriptorTable, InternalValue, Table, ValueType};
+use rustix::process::{Resource, getrlimit};
+
+use super::list::Listed;
+use super::runs::Item;
+use super::table::Entry;
+use crate::unreadable::is_unreadable;
+use ringkeep_base::error::{Error, Result};
+
+/// Maximum number of open table files, and at most a quarter of the files that the process may open. macOS allows
+/// only 256 by default.
+const DESCRIPTORS: u64 = 256;
+
+/// An open table file.
+pub(super) struct Sstable {
+    pub(super) table: Table,
+    /// Estimated bytes that a rewrite would free: deleted values, and tombstones.
+    pub(super) garbage: AtomicU64,
+    /// Whether the values that its tombstones delete count as garbage of the older tables.
+    pub(super) is_counted: AtomicBool,
+}
+
+/// A key with its hash for Bloom filters.
+#[derive(Clone, Copy)]
+pub(super) struct Hashed<'a>(pub(super) &'a [u8], u64);
+
+impl<'a> Hashed<'a> {
+    pub(super) fn new(key: &'a [u8]) -> Self {
+        Self(key, standard_bloom::Builder::get_hash(key))
+    }
+}
+
+impl Sstable {
+    pub(super) fn id(&self) -> u64 {
+        self.table.id()
+    }
+
+    pub(super) fn first(&self) -> &[u8] {
+        self.table.metadata.key_range.min()
+    }
+
+    pub(super) fn last(&self) -> &[u8] {
+        self.table.metadata.key_range.max()
+    }
+
+    pub(super) fn bytes(&self) -> u64 {
+        self.table.metadata.file_size
+    }
+
+    pub(super) fn garbage(&self) -> u64 {
+        self.garbage.load(Ordering::Acquire)
+    }
+
+    pub(super) fn is_counted(&self) -> bool {
+        self.is_counted.load(Ordering::Acquire)
+    }
+
+    /// Returns the value or tombstone of a key.
+    pub(super) fn get(&self, Hashed(key, hash): Hashed<'_>) -> Result<Option<InternalValue>> {
+        self.table.get(key, u64::MAX, hash).map_err(table_error)
+    }
+
+    /// Reads all entries, past the block cache.
+    pub(super) fn scan(&self) -> Box<dyn Iterator<Item = Item> + Send> {
+        match self.table.scan() {
+            Ok(entries) => Box::new(entries),
+            Err(error) => Box::new(std::iter::once(Err(error))),
+        }
+    }
+
+    /// Deletes the file once nobody reads it.
+    pub(super) fn delete(&self) {
+        self.table.is_deleted.store(true, Ordering::Release);
+    }
+
+    /// Its entry in the table list.
+    pub(super) fn listed(&self) -> Listed {
+        let listed = Listed::new(self.id(), self.table.checksum().into_u128());
+        Listed { garbage: self.garbage(), is_counted: self.is_counted(), ..listed }
+    }
+}
+
+/// Opens and creates the table files of one engine.
+pub(super) struct TableFiles {
+    folder: PathBuf,
+    cache: Arc<Cache>,
+    descriptors: Arc<DescriptorTable>,
+    /// The next number. None is used twice: the last reader of a removed table deletes the file of its number.
+    pub(super) next: AtomicU64,
+}
+
+impl TableFiles {
+    pub(super) fn new(folder: PathBuf, cache_bytes: u64) -> Self {
+        let limit = getrlimit(Resource::Nofile).current.unwrap_or(u64::MAX);
+        let descriptors = usize::try_from(DESCRIPTORS.min(limit / 4)).unwrap_or_default();
+        Self {
+            folder,
+            cache: Arc::new(Cache::with_capacity_bytes(cache_bytes)),
+            descriptors: Arc::new(DescriptorTable::new(descriptors)),
+            next: AtomicU64::new(0),
+        }
+    }
+
+    pub(super) fn new_id(&self) -> u64 {
+        self.next.fetch_add(1, Ordering::AcqRel)
+    }
+
+    fn path(&self, id: u64) -> PathBuf {
+        self.folder.join(id.to_string())
+    }
+
+    /// Opens a table. `depth` is 0 in level 0, and grows with each level in use. The small upper levels keep
+    /// their filters and indexes in memory, the others in the block cache.
+    pub(super) fn open(&self, listed: &Listed, depth: u8) -> Result<Arc<Sstable>> {
+        let (path, checksum) = (self.path(listed.id), Checksum::from_raw(listed.checksum));
+        let (cache, descriptors) = (Arc::clone(&self.cache), Some(Arc::clone(&self.descriptors)));
+        let table = match Table::recover(path, checksum, 0, 0, cache, descriptors, depth == 0, depth <= 1) {
+            Err(lsm_tree::Error::Io(error)) if error.kind() == IoErrorKind::NotFound => {
+                return Err(Error::corrupt(format!("table {} is missing", listed.id)));
+            }
+            opened => opened.map_err(table_error)?,
+        };
+        let is_counted = listed.is_counted || table.tombstone_count() == 0;
+        Ok(Arc::new(Sstable { table, garbage: listed.garbage.into(), is_counted: is_counted.into() }))
+    }
+
+    /// Starts a sorted run of tables with about `table_bytes` each.
+    pub(super) fn writer(&self, depth: u8, table_bytes: u64) -> RunWriter<'_> {
+        RunWriter { files: self, depth, table_bytes, open: None, unfinished: None, tables: Vec::new() }
+    }
+}
+
+/// A table that is being written.
+struct Draft {
+    writer: Writer,
+    bytes: u64,
+    tombstone_bytes: u64,
+}
+
+/// Writes a sorted run. If it is dropped before `finish`, its files are deleted.
+pub(super) struct RunWriter<'a> {
+    files: &'a TableFiles,
+    depth: u8,
+    table_bytes: u64,
+    open: Option<Draft>,
+    unfinished: Option<PathBuf>,
+    tables: Vec<Arc<Sstable>>,
+}
+
+impl RunWriter<'_> {
+    /// Adds an entry after all earlier ones.
+    pub(super) fn write(&mut self, (key, value): Entry) -> Result<()> {
+        let draft = match &mut self.open {
+            Some(draft) => draft,
+            none => {
+                let id = self.files.new_id();
+                let path = self.unfinished.insert(self.files.path(id)).clone();
+                let mut writer = Writer::new(path, id, self.depth).map_err(write_error)?;
+                if self.depth >= 3 {
+                    // A large level has more filters and indexes than the cache can hold.
+                    writer = writer.use_partitioned_index().use_partitioned_filter();
+                }
+                none.insert(Draft { writer, bytes: 0, tombstone_bytes: 0 })
+            }
+        };
+        draft.bytes += (key.len() + value.as_ref().map_or(0, Bytes::len)) as u64;
+        // The order of the runs says which version is the newest, so entries need no sequence numbers.
+        let item = if let Some(value) = value {
+            InternalValue::from_components(key, value, 0, ValueType::Value)
+        } else {
+            draft.tombstone_bytes += key.len() as u64;
+            InternalValue::new_tombstone(key, 0)
+        };
+        draft.writer.write(item).map_err(write_error)?;
+        if draft.bytes >= self.table_bytes { self.end_table() } else { Ok(()) }
+    }
+
+    fn end_table(&mut self) -> Result<()> {
+        let Some(draft) = self.open.take() else { return Ok(()) };
+        if let Some((id, checksum)) = draft.writer.finish().map_err(write_error)? {
+            let listed = Listed { garbage: draft.tombstone_bytes, ..Listed::new(id, checksum.into_u128()) };
+            self.tables.push(self.files.open(&listed, self.depth)?);
+        }
+        self.unfinished = None;
+        Ok(())
+    }
+
+    /// Returns the tables, which are durable.
+    pub(super) fn finish(mut self) -> Result<Vec<Arc<Sstable>>> {
+        self.end_table()?;
+        Ok(std::mem::take(&mut self.tables))
+    }
+}
+
+impl Drop for RunWriter<'_> {
+    fn drop(&mut self) {
+        self.tables.iter().for_each(|table| table.delete());
+        if let Some(path) = &self.unfinished {
+            // If the removal fails, the next start deletes the file.
+            let _stays = fs::remove_file(path);
+        }
+    }
+}
+
+/// Converts an `lsm-tree` error of a read.
+pub(super) fn table_error(error: lsm_tree::Error) -> Error {
+    match error {
+        lsm_tree::Error::Io(error) => match error.kind() {
+            // Damaged lengths or offsets cause these errors.
+            IoErrorKind::UnexpectedEof | IoErrorKind::InvalidInput | IoErrorKind::InvalidData => {
+                Error::corrupt(format!("a table is damaged: {error}")).with_source(error)
+            }
+            _ if is_unreadable(&error) => {
+                Error::corrupt(format!("a table cannot be read: {error}")).with_source(error)
+            }
+            _ => Error::io("tables", error),
+        },
+        error => Error::corrupt(format!("a table is damaged: {error}")).with_source(error),
+    }
+}
+
+/// Converts an `lsm-tree` error of a write.
+pub(super) fn write_error(error: lsm_tree::Error) -> Error {
+    match error {
+        lsm_tree::Error::Io(error) => Error::io("tables", error),
+        error => table_error(error),
+    }
+}
+
+/// Adds the table folder to an error message.
+pub(super) fn in_folder(error: Error, folder: &Path) -> Error {
+    let message = format!("{} (in {})", error.message(), folder.display());
+    Error::new(error.kind(), message).with_source(error)
+}
