@@ -60,10 +60,6 @@ pub(crate) struct State {
     /// What the replica has so far, while it is partial. Otherwise empty.
     sections: Vec<Section>,
     reported: Option<catching_up::Reported>,
-    /// Unix milliseconds at which the next value expires, or 0 if unknown.
-    pub(crate) due_ms: u64,
-    /// The same for values that were written since the last scan for expired values began.
-    pub(crate) noted_ms: u64,
     /// The locks that this leader knows, each with the uptime in milliseconds of its next checkpoint.
     pub(crate) checkpoints: BTreeMap<Bytes, u64>,
     /// The engine batch with the last promised term. Answers wait until it is on disk.
@@ -117,8 +113,6 @@ impl Shard {
             changed,
             is_current: false,
             reported: None,
-            due_ms: 0,
-            noted_ms: u64::MAX,
             checkpoints: BTreeMap::new(),
             promise_lsn: None,
             written: None,
@@ -314,7 +308,6 @@ impl State {
         let (mut batch, mut frees, mut records) = (Batch::new(), true, SmallVec::new());
         let has_followers = self.leading.as_mut().is_some_and(|leading| !leading.followers().is_empty());
         for (key, record) in changes {
-            self.note_expiry(record.as_ref());
             frees &= record.is_none();
             let record = record.as_ref().map(Record::encode);
             keys::put_record(&mut batch, id, generation, &key, record.clone());
@@ -352,17 +345,6 @@ impl State {
     /// Whether the replica has all records of one position.
     pub(crate) fn is_consistent(&self) -> bool {
         self.notes.replica_state != ReplicaState::Incomplete && !self.is_partial()
-    }
-
-    /// When the next value expires, in Unix milliseconds. 0 if unknown, `u64::MAX` if none does.
-    pub(crate) fn next_expiry_ms(&self) -> u64 {
-        self.due_ms.min(self.noted_ms)
-    }
-
-    fn note_expiry(&mut self, record: Option<&Record>) {
-        if let Some(expiry) = record.and_then(|record| record.expiry).filter(|one| one.countdown.is_none()) {
-            self.noted_ms = self.noted_ms.min(expiry.at_ms);
-        }
     }
 
     /// The stored record of a key.

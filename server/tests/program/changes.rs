@@ -82,5 +82,5 @@ fn wait_returns_once_any_node_may_stop() {
     assert_eq!(first.run(&["status", "--json"]).json()["partitions_moving"], 0);
     others[0].terminate();
     let refused = first.run(&["wait", "--timeout", "1s"]);
-    assert!(refused.code == 3 && refused.err.contains("not healthy"), "{refused:?}");
+    assert!(refused.code == 4 && refused.err.contains("not healthy"), "{refused:?}");
 }

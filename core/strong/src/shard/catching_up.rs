@@ -139,7 +139,7 @@ impl State {
         self.changed.add(void);
         self.outcomes.replace(&backlog);
         backlog.trim(|_, _| false);
-        (self.notes, self.backlog, self.committed, self.due_ms) = (notes, backlog, Time(0), 0);
+        (self.notes, self.backlog, self.committed) = (notes, backlog, Time(0));
         self.sections.clear();
         self.checkpoints.clear();
         Ok(())

@@ -64,7 +64,7 @@ fn answers_fit_one_order_while_an_owner_is_replaced() {
 
 #[test]
 fn answers_fit_one_order_if_a_new_owner_begins_as_a_learner() {
-    exhausts(LEARNING);
+    exhausts(World { elections: 2, ..LEARNING });
 }
 
 #[test]
@@ -109,6 +109,7 @@ fn answers_fit_one_order_during_moves() {
     exhausts(World { candidates: PLAIN.candidates, damages: 1, ..MOVING });
     exhausts(World { stages: ABANDONED, damages: 1, ..MOVING });
     exhausts(World { copies: true, ..MOVING });
+    exhausts(LEARNING);
     exhausts(World { candidates: 0b01000, power: 1, ..MOVING });
 }
 
