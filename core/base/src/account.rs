@@ -13,7 +13,9 @@ use parking_lot::Mutex;
 use super::env::Env;
 use super::error::{Error, ErrorKind, Result};
 use super::settings::Settings;
-pub use scope::{Scope, attempt, check_room, hold, is_turn_over, keep, page_bytes, turn, work};
+pub use scope::{
+    Scope, attempt, check_room, hold, is_left_out, is_turn_over, keep, page_bytes, read_disk, turn, work,
+};
 
 mod scope;
 #[cfg(test)]
@@ -25,6 +27,10 @@ const CONNECTION_BYTES: usize = 32 << 10;
 pub const REQUEST_BYTES: usize = 4 << 10;
 /// The charge for the structures around one key or argument.
 pub const ITEM_BYTES: usize = 128;
+/// The charge for the position of a scan in one partition, without its keys.
+pub const CURSOR_BYTES: usize = 512;
+/// The memory that one read of the disk can take: a block with a record of the largest size.
+pub const READ_BYTES: usize = 16 << 20;
 /// Charges above this size leave a sixteenth of the account free, so that small requests still pass.
 const SMALL_BYTES: usize = 64 << 10;
 /// Bytes of work after which other clients get a turn: about a millisecond of reading and copying.
@@ -113,6 +119,7 @@ impl Accounts {
             work: AtomicUsize::new(0),
             yielding: tokio::sync::Mutex::default(),
             waiting: tokio::sync::Mutex::default(),
+            reading: Mutex::default(),
         })
     }
 
@@ -148,6 +155,8 @@ pub struct Account {
     yielding: tokio::sync::Mutex<()>,
     /// The queue of operations whose results found no room.
     waiting: tokio::sync::Mutex<()>,
+    /// Held during the one read of the disk that needs no room in the account.
+    reading: Mutex<()>,
 }
 
 /// The purpose of a charge.
@@ -234,8 +243,8 @@ impl Account {
         let fits = input + results + more <= most;
         match purpose {
             Purpose::Input | Purpose::Request | Purpose::Connection => fits && input + more <= most / 2,
-            // An operation that is alone always runs. Otherwise a page with a large value from each of many
-            // members could never be read.
+            // An operation that is alone always runs. Otherwise the largest record and its copy in a reply
+            // would never fit beside the input.
             Purpose::Results => fits || results.saturating_sub(own) <= all / 16,
         }
     }

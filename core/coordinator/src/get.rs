@@ -243,6 +243,7 @@ impl Coordinator {
             held.push((*node, record.map(|bytes| encoding::hash_of(&bytes)).transpose()?));
         }
         let hash = merged.hash();
+        account::hold(encoding::encoded_len(&merged))?;
         let merged = Merged { record: encoding::encode(&merged), captured, pending };
         let up_to_date: Vec<NodeNumber> =
             held.into_iter().filter(|(_, theirs)| *theirs == Some(hash)).map(|(node, _)| node).collect();

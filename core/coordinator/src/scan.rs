@@ -41,7 +41,7 @@ struct Listed {
 type Lists = BTreeMap<NodeNumber, Listed>;
 
 impl Coordinator {
-    /// Coordinates one page of a scan.
+    /// Coordinates one page of a scan. In a client's page, the last record may be left out, and is empty then.
     ///
     /// # Errors
     /// `QuorumUnavailable` when some partition's level cannot be met, `Timeout`, …
@@ -152,7 +152,10 @@ impl Coordinator {
 
     async fn list_here(&self, request: &ScanRequest, topology: &Topology) -> Result<Listed> {
         let query = query(request, list_bytes(topology));
-        let page = self.replica.page_in_pieces(&query).await?;
+        let mut page = self.replica.page_in_pieces(&query).await?;
+        if topology.members.len() > 1 {
+            page = page.without_large_records(list_bytes(topology));
+        }
         if let Some(lsn) = self.replica.all_unsynced() {
             self.until_synced(lsn, topology.members.len() == 1, request.deadline).await?;
         }
@@ -297,7 +300,7 @@ fn merge_lists(
         }
         let (key, mut first, mut record) = (key.clone(), None, Record::default());
         // The members that hold exactly the first record, and whether another one has a different record.
-        let (mut holders, mut differs) = (Nodes::new(), false);
+        let (mut holders, mut differs, mut is_left_out) = (Nodes::new(), false, false);
         while let Some((_, index)) = keys.first().filter(|(next, _)| **next == key)
             && let Some(source) = sources.get_mut(index)
         {
@@ -307,7 +310,9 @@ fn merge_lists(
             } else {
                 differs = true;
             }
-            if first.is_none() {
+            if bytes.is_empty() {
+                is_left_out = true;
+            } else if first.is_none() {
                 record = encoding::decode(&bytes)?;
                 first = Some(bytes);
             } else if differs {
@@ -316,7 +321,9 @@ fn merge_lists(
             keys.replace_first(source.next_key());
         }
         let lacks = |owner: &NodeNumber| listed.contains(owner) && !holders.contains(owner);
-        if differs || holders.len() < listed.len() && owners(&key).iter().any(lacks) {
+        if is_left_out {
+            record = Record::default();
+        } else if differs || holders.len() < listed.len() && owners(&key).iter().any(lacks) {
             differing.push(key.clone());
         }
         items.push((key, record));

@@ -8,7 +8,7 @@ use bytes::Bytes;
 use super::copies::{CopyId, CopyRole, CopyState};
 use super::merkle::Region;
 use super::store::Replica;
-use ringkeep_base::account::{self, ITEM_BYTES};
+use ringkeep_base::account::{self, CURSOR_BYTES, ITEM_BYTES};
 use ringkeep_base::error::{Error, ErrorKind, Result};
 use ringkeep_base::ids::{BucketId, CopyNumber, PartitionId};
 use ringkeep_causality::{RecordHash, encoding};
@@ -104,6 +104,23 @@ pub struct ReplicaPage {
     pub more: bool,
 }
 
+impl ReplicaPage {
+    /// Ends the page at the first record that the coordinator has to read by itself, and leaves this one empty.
+    #[must_use]
+    pub fn without_large_records(mut self, bytes_max: u32) -> Self {
+        if let Some(at) =
+            self.items.iter().position(|item| account::is_left_out(item.record.len(), bytes_max))
+        {
+            self.items.truncate(at + 1);
+            self.more = true;
+            if let Some(item) = self.items.last_mut() {
+                item.record = Bytes::new();
+            }
+        }
+        self
+    }
+}
+
 impl Replica {
     /// The buckets with records in a copy, in order.
     ///
@@ -139,6 +156,7 @@ impl Replica {
     /// The same as for `page`.
     pub async fn page_in_pieces(self: &Arc<Self>, query: &PageQuery) -> Result<ReplicaPage> {
         let mut listing = PageListing::new(self, query);
+        account::hold(listing.sources.iter().map(|one| CURSOR_BYTES + one.from.len() + one.to.len()).sum())?;
         loop {
             let read = move |replica: &Self| {
                 let ended = listing.read(replica, PIECE_ITEMS)?;

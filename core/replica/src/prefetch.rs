@@ -6,12 +6,9 @@ use bytes::Bytes;
 
 use super::copies::CopyId;
 use super::store::Replica;
-use ringkeep_base::account::{self, Charge, Scope};
+use ringkeep_base::account::{self, Charge, READ_BYTES, Scope};
 use ringkeep_base::error::{Error, ErrorKind, Result};
 use ringkeep_base::ids::BucketId;
-
-/// The charge for a client's read on another thread: a value of the largest size.
-const ASIDE_BYTES: usize = 8 << 20;
 
 /// A read that may run on another thread. There are hundreds of threads, and a read continues there after its
 /// client has gone. So it holds a charge.
@@ -29,7 +26,7 @@ impl Aside {
             return None;
         }
         let mut charge = account.results();
-        charge.force(ASIDE_BYTES);
+        charge.force(READ_BYTES);
         Some(Self { scope: Some(scope), _charge: Some(charge) })
     }
 

@@ -11,6 +11,7 @@ use bytes::{Bytes, BytesMut};
 use smallvec::SmallVec;
 
 use crate::key::{Bounds, DATA, STRONG, is_own};
+use ringkeep_base::account::Scope;
 use ringkeep_base::env::BoxFuture;
 use ringkeep_base::error::{Error, Result};
 use ringkeep_base::settings::Durability;
@@ -200,11 +201,20 @@ impl ScanPage {
     #[must_use]
     pub fn without_values_above(self, bytes_max: usize) -> Vec<(Bytes, Option<Bytes>)> {
         let is_small = |value: &Bytes| value.len() <= bytes_max;
-        // A slice keeps its whole block in memory. So copy what may share a block with a large value.
-        let copies = !self.items.iter().all(|(_, value)| is_small(value));
-        let kept = |bytes: Bytes| if copies { Bytes::copy_from_slice(&bytes) } else { bytes };
+        // A slice keeps its whole block in memory. So copy what may share a block with a large value. A client
+        // could also choose a page that ends just before one.
+        let copies = Scope::current().is_some() || !self.items.iter().all(|(_, value)| is_small(value));
+        let size = |(key, value): &(Bytes, Bytes)| key.len() + if is_small(value) { value.len() } else { 0 };
+        let mut buffer = BytesMut::with_capacity(if copies { self.items.iter().map(size).sum() } else { 0 });
+        let mut kept = |bytes: Bytes| {
+            if !copies {
+                return bytes;
+            }
+            buffer.extend_from_slice(&bytes);
+            buffer.split().freeze()
+        };
         let items = self.items.into_iter();
-        items.map(|(key, value)| (kept(key), Some(value).filter(is_small).map(kept))).collect()
+        items.map(|(key, value)| (kept(key), Some(value).filter(is_small).map(&mut kept))).collect()
     }
 }
 

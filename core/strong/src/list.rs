@@ -12,7 +12,7 @@ use super::keys;
 use super::record::{ExpiryPolicy, Record};
 use super::shard::Shard;
 use super::transact::Transaction;
-use ringkeep_base::account::{self, ITEM_BYTES};
+use ringkeep_base::account::{self, CURSOR_BYTES, ITEM_BYTES};
 use ringkeep_base::env::Deadline;
 use ringkeep_base::error::{Error, ErrorKind, Result};
 use ringkeep_base::ids::Time;
@@ -55,6 +55,12 @@ impl Strong {
     /// storage engine.
     pub async fn list(self: &Arc<Self>, listing: &Listing, deadline: Deadline) -> Result<Listed> {
         let mut cursors = self.cursors(listing)?;
+        account::hold(
+            cursors
+                .iter()
+                .map(|one| CURSOR_BYTES + one.next.as_ref().map_or(0, Bytes::len) + one.end.len())
+                .sum(),
+        )?;
         let mut page = Listed { partitions: Vec::new(), items: Vec::new(), more: false, now: Time(0) };
         let mut keys = NextKeys::default();
         let items = (share(listing.items_max, cursors.len()) as usize).min(PIECE_ITEMS);

@@ -30,7 +30,7 @@ use super::rights::Rights;
 use super::scratch::with_scratch;
 use super::transport::{Duplex, FrameReceiver, FrameSender, Transport};
 use answering::Answers;
-use charging::{Admitted, NoRoom, REFUSAL, charging};
+use charging::{Admitted, NoRoom, REFUSAL, charging, writes};
 use ending::EndOnDrop;
 use ringkeep_base::account::{Account, Scope};
 use ringkeep_base::env::{Deadline, Env};
@@ -198,11 +198,12 @@ impl Connection {
 
     /// Sends a request, from any thread. `done` runs once: with the response, at the deadline, or at the end.
     pub fn submit(&self, request: &Request, deadline: Deadline, mut done: Done) {
-        let mut principal = None;
+        let (mut principal, mut reader) = (None, None);
         if origin::is_charged(request)
             && let Some(scope) = Scope::current()
         {
             principal = Some(scope.account().principal());
+            reader = (!writes(request)).then(|| scope.clone());
             done = charging(scope, request, done);
         }
         let requests_max = self.limits.requests_in_flight_max;
@@ -216,6 +217,11 @@ impl Connection {
             }
             Inserted::Closed(done) => return done(Err(self.ended())),
         };
+        if reader.is_some()
+            && let Some(scope) = self.pending.lock().scope_mut(id)
+        {
+            *scope = reader;
+        }
         if wake {
             self.sweep.notify_one();
         }
@@ -315,7 +321,8 @@ impl Connection {
     }
 
     async fn read(self: &Arc<Self>, mut receiver: Box<dyn FrameReceiver>, answers: &mut Answers) {
-        let mut frames = Vec::new();
+        let (mut frames, connection) = (Vec::new(), Arc::clone(self));
+        receiver.ask_before_responses(Box::new(move |id, bytes| connection.admit_response(id, bytes)));
         let mut closing = pin!(self.closing.wait());
         let (mut deaf, mut arrivals) = (DEAF_MIN, Arrivals::default());
         let mut rights = Rights::new(self.grant.clone(), self.theirs.token.clone());

@@ -6,6 +6,7 @@ use super::codec::{Reader, put_epoch, put_short_bytes, put_trace};
 use super::merkle::{put_count, read_list};
 use super::message::{EMPTY, KEY_BYTES_MAX};
 use super::transaction::{FoundValue, put_found, read_found};
+use ringkeep_base::account::is_left_out;
 use ringkeep_base::error::Result;
 use ringkeep_base::ids::{BucketId, Epoch, PartitionId, Time, TraceId};
 
@@ -89,6 +90,19 @@ impl Listing {
 }
 
 impl Listed {
+    /// Ends the list at the first value that the coordinator has to read by itself, and gives it the version 0.
+    #[must_use]
+    pub fn without_large_values(mut self, bytes_max: u32) -> Self {
+        if let Some(at) = self.items.iter().position(|(_, found)| is_left_out(found.value.len(), bytes_max)) {
+            self.items.truncate(at + 1);
+            self.more = true;
+            if let Some((_, found)) = self.items.last_mut() {
+                *found = FoundValue { version: Time(0), expires: None, value: Bytes::new() };
+            }
+        }
+        self
+    }
+
     /// Encodes everything except the last value, which it returns.
     pub(super) fn put(&self, head: &mut Vec<u8>) -> &Bytes {
         head.put_u64_le(self.now.0);

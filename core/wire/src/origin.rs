@@ -28,10 +28,10 @@ pub fn principal_at(address: Option<IpAddr>) -> Principal {
     Principal { id: principal_id("address", name.as_bytes()), writes: true }
 }
 
-/// Whether the receiver of a request holds values for the client that caused it.
+/// Whether the receiver of a request reads values for the client that caused it.
 pub(super) fn is_charged(request: &Request) -> bool {
     request.kind().is_coordinated()
-        || matches!(request, Request::Fetch { full: true, .. } | Request::Page { .. } | Request::List(_))
+        || matches!(request, Request::Fetch { .. } | Request::Page { .. } | Request::List(_))
 }
 
 /// Begins the body of a `Forwarded` frame. The request follows.

@@ -2,7 +2,7 @@
 
 use bytes::{BufMut, Bytes};
 
-use super::codec::{Reader, put_dot, put_epoch, put_long_bytes, put_short_bytes};
+use super::codec::{Reader, put_dot, put_epoch, put_length, put_short_bytes};
 use super::failure;
 use super::frame::Kind;
 use super::listing::Listed;
@@ -180,7 +180,8 @@ impl Response {
     pub(super) fn is_copied(&self) -> bool {
         match self {
             Self::Transacted { outcome: Outcome::Done { results, .. }, .. } => results.len() > 1,
-            other => matches!(other, Self::Page { .. } | Self::Listed(_)),
+            Self::Page { items, .. } => items.len() > 1,
+            other => matches!(other, Self::Listed(_)),
         }
     }
 
@@ -224,7 +225,13 @@ impl Response {
                 head.put_u64_le(now.0);
                 head.put_slice(&[u8::from(*more), u8::from(*counts)]);
                 head.put_u32_le(u32::try_from(items.len()).expect("a frame holds fewer than 2^32 items"));
-                items.iter().for_each(|item| put_item(head, item));
+                if let Some((last, others)) = items.split_last() {
+                    for item in others {
+                        let content = put_item(head, item);
+                        head.put_slice(content);
+                    }
+                    return put_item(head, last);
+                }
             }
             Self::Written { dot, seen, owners, fallbacks, now } => {
                 head.put_u64_le(now.0);
@@ -331,11 +338,13 @@ impl Response {
     }
 }
 
-fn put_item(head: &mut Vec<u8>, item: &PageItem) {
+/// Appends an item up to its content, which it returns.
+fn put_item<'a>(head: &mut Vec<u8>, item: &'a PageItem) -> &'a Bytes {
     head.put_u32_le(item.bucket.0);
     head.put_u16_le(item.partition.0);
     put_short_bytes(head, &item.key);
-    put_long_bytes(head, &item.content);
+    put_length(head, &item.content);
+    &item.content
 }
 
 fn read_items(reader: &mut Reader) -> Result<Vec<PageItem>> {

@@ -15,12 +15,14 @@ use tokio::io::{AsyncReadExt, AsyncWrite};
 use tokio::net::TcpStream;
 use tokio_util::either::Either;
 
-use super::reply::{Reply, Version};
+use super::reply::{Reply, Version, head};
 
 /// Initial size of the input buffer.
 pub(super) const INPUT_BYTES: usize = 16 << 10;
 /// Size of the output at which it is sent. No further command starts until it has shrunk.
 pub(super) const OUTPUT_BYTES: usize = 64 << 10;
+/// Values of this size are not copied into the output.
+const IN_PLACE_BYTES: usize = 1 << 20;
 /// A larger output buffer is charged, and freed once it is sent.
 const OUTPUT_BYTES_KEPT: usize = 4 << 10;
 
@@ -117,24 +119,53 @@ impl Output {
         self.length >= OUTPUT_BYTES
     }
 
-    /// Appends a reply. The charge is forced, because the copy takes the place of values that were charged.
+    /// Appends a reply. The charge is forced, because the output takes the place of values that were charged.
     pub(super) fn push(&mut self, reply: &Reply, version: Version) {
-        let (bytes, before) = (reply.byte_len(), self.open.len());
-        if bytes > OUTPUT_BYTES {
-            // Reserve once, because growing step by step would copy the buffer each time.
-            self.open.reserve(bytes);
-        }
-        reply.write(&mut self.open, version);
-        self.length += self.open.len() - before;
+        let bytes = reply.byte_len();
         self.charge.account().work(bytes);
+        match reply {
+            // A large value is sent in place.
+            Reply::Bulk(value) if value.len() >= IN_PLACE_BYTES => {
+                self.write(|out| head(out, b'$', value.len()));
+                self.close();
+                self.length += value.len();
+                self.full.push_back(self.charge.account().results().attach(value.len(), value.clone()));
+                self.write(|out| out.extend_from_slice(b"\r\n"));
+            }
+            Reply::Array(replies) if has_large_value(reply) => {
+                self.write(|out| head(out, b'*', replies.len()));
+                replies.iter().for_each(|reply| self.push(reply, version));
+            }
+            _ => self.write(|out| {
+                if bytes > OUTPUT_BYTES {
+                    // Reserve once, because growing step by step would copy the buffer each time.
+                    out.reserve(bytes);
+                }
+                reply.write(out, version);
+            }),
+        }
+    }
+
+    fn write(&mut self, write: impl FnOnce(&mut BytesMut)) {
+        let before = self.open.len();
+        write(&mut self.open);
+        self.length += self.open.len() - before;
         // Sending shortens the capacity, but frees nothing.
         self.charge.force(self.charge.bytes().max(self.open.capacity().saturating_sub(OUTPUT_BYTES_KEPT)));
         if self.open.len() >= OUTPUT_BYTES {
-            let next = self.charge.account().results();
-            let (charge, open) = (std::mem::replace(&mut self.charge, next), std::mem::take(&mut self.open));
-            let size = charge.bytes() + OUTPUT_BYTES_KEPT;
-            self.full.push_back(charge.attach(size, open.freeze()));
+            self.close();
         }
+    }
+
+    /// Moves the open buffer to the full ones.
+    fn close(&mut self) {
+        if self.open.is_empty() {
+            return;
+        }
+        let next = self.charge.account().results();
+        let (charge, open) = (std::mem::replace(&mut self.charge, next), std::mem::take(&mut self.open));
+        let size = charge.bytes() + OUTPUT_BYTES_KEPT;
+        self.full.push_back(charge.attach(size, open.freeze()));
     }
 
     /// Sends as much as the stream accepts. Ready once at most `left` bytes remain.
@@ -170,6 +201,14 @@ impl Output {
         }
         self.held = false;
         Poll::Ready(Ok(()))
+    }
+}
+
+fn has_large_value(reply: &Reply) -> bool {
+    match reply {
+        Reply::Bulk(value) => value.len() >= IN_PLACE_BYTES,
+        Reply::Array(replies) => replies.iter().any(has_large_value),
+        _ => false,
     }
 }
 

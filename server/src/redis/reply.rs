@@ -133,7 +133,8 @@ impl From<Error> for Reply {
     }
 }
 
-fn head(out: &mut BytesMut, kind: u8, number: impl itoa::Integer) {
+/// Appends the first line of a reply: its kind and a number.
+pub(super) fn head(out: &mut BytesMut, kind: u8, number: impl itoa::Integer) {
     line(out, kind, itoa::Buffer::new().format(number).as_bytes());
 }
 

@@ -114,7 +114,7 @@ impl Drop for Stopping {
 
 async fn connect(address: &str, port: Port) -> TcpStream {
     let mut stream = TcpStream::connect(address).await.unwrap();
-    if port == Port::Redis {
+    if port != Port::Http {
         stream.write_all(b"AUTH reader\r\n").await.unwrap();
         // The reply is an error if the account is used up.
         while stream.read_u8().await.is_ok_and(|byte| byte != b'\n') {}

@@ -1,4 +1,4 @@
-//! Attacks real nodes with random requests of a reader, on all three ports. A node may hold at most 128 MiB for
+//! Attacks real nodes with random requests of a reader, on all three ports. A node may hold at most 64 MiB for
 //! it and pause others for at most 100 ms of CPU time. Others are served meanwhile, and nothing stays behind.
 //!
 //! The requests come from the tables of commands, routes and messages, so a new one is attacked at once.
@@ -22,18 +22,17 @@ use std::time::Duration;
 use attack::Attack;
 use futures_util::future::join_all;
 use node::{Measured, NodeProcess};
-use requests::{Generator, LARGE_KEYS, MEDIUM_KEYS, Port};
+use requests::{Generator, LARGE_KEYS, MEDIUM_KEYS, Port, SIBLING_KEYS};
 use ringkeep::{Client, Env};
 use ringkeep_base::settings::TlsSettings;
-use ringkeep_ring::{BucketSettings, Replicas};
+use ringkeep_ring::{BucketSettings, Replicas, Resolver};
 use ringkeep_store::remote::ConnectOptions;
 use ringkeep_wire::{Token, hash};
 
 #[global_allocator]
 static ALLOCATOR: peak_alloc::PeakAlloc = peak_alloc::PeakAlloc;
 
-/// The aim is 64 MiB. With values of 8 MiB, some attacks reach 82: see `docs/KNOWN_ISSUES.md`.
-const BYTES_MAX: usize = 128 << 20;
+const BYTES_MAX: usize = 64 << 20;
 const PAUSE_MAX: Duration = Duration::from_millis(100);
 /// Charges that may remain after an attack: cursors, and the connections of the honest client.
 const LEFT_BYTES_MAX: usize = 3 << 20;
@@ -76,7 +75,13 @@ impl Target {
         let mut options = ConnectOptions::parse(&uri).unwrap();
         (options.tls, options.token) = (tls.clone(), Some(Token::new("admin").unwrap()));
         let honest = Client::connect_by(options, env.clone()).await.unwrap();
-        honest.create_bucket(BucketSettings::eventual("eventual", Replicas::Count(3))).await.unwrap();
+        let eventual = BucketSettings::eventual("eventual", Replicas::Count(3));
+        honest.create_bucket(BucketSettings { resolver: Resolver::Siblings, ..eventual }).await.unwrap();
+        for key in SIBLING_KEYS.iter().chain(&SIBLING_KEYS) {
+            // Without a context, the second write becomes a sibling. Together they are the largest record.
+            honest.bucket("eventual").put(*key, vec![b'7'; (8 << 20) - (64 << 10)]).await.unwrap();
+        }
+        assert_eq!(honest.bucket("eventual").read(SIBLING_KEYS[0]).await.unwrap().siblings().len(), 2);
         for bucket in [honest.default_bucket(), honest.bucket("eventual")] {
             for (keys, bytes) in [(&LARGE_KEYS[..], 8 << 20), (&MEDIUM_KEYS[..], 60_000)] {
                 for key in keys {
@@ -87,6 +92,14 @@ impl Target {
             assert!(bucket.put_many(long).await.iter().all(Result::is_ok));
             // A scan loads all shards.
             bucket.count(Default::default()).await.unwrap();
+        }
+        // Lists leave out large values. Each must still appear in its page.
+        for (bucket, large) in [(honest.default_bucket(), 4), (honest.bucket("eventual"), 4 + 2 * 3)] {
+            let (mut scan, mut found) = (bucket.scan(Default::default()), 0);
+            while let Some(item) = scan.next().await.unwrap() {
+                found += item.entry.siblings().iter().filter(|value| value.bytes.len() > 7 << 20).count();
+            }
+            assert_eq!(found, large);
         }
         let mut target = Self { env, tls, nodes, honest, idle_bytes: Vec::new(), _directory: directory };
         target.settle().await;
@@ -142,11 +155,16 @@ async fn attack(size: usize, each: bool) {
     let words = attack::subcommands(&target.nodes[0]).await;
     let generator = Generator::new(seed, target.honest.topology().unwrap(), words);
     let mut rounds: Vec<_> = generator.known_attacks().into_iter().map(|attack| vec![attack]).collect();
+    rounds.extend(generator.attacks_on_large_records());
     if each {
         rounds.extend(generator.attack_with_each().into_iter().map(|attack| vec![attack]));
     }
     for _ in 0..variable("RINGKEEP_ROUNDS", 4) {
-        rounds.push([Port::Wire, Port::Redis, Port::Http].map(|port| generator.mixed_attack(port)).into());
+        rounds.push(
+            [Port::Wire, Port::Redis, Port::Http, Port::EventualRedis]
+                .map(|port| generator.mixed_attack(port))
+                .into(),
+        );
     }
     let (mut worst, mut failures) = ((0, Duration::ZERO), Vec::new());
     for (attacks, round) in rounds.iter().zip(usize::try_from(seed).unwrap()..) {
@@ -171,11 +189,11 @@ async fn attack(size: usize, each: bool) {
 }
 
 #[tokio::test]
-async fn a_reader_holds_at_most_128_mib_and_pauses_nobody_for_100_ms() {
+async fn a_reader_holds_at_most_64_mib_and_pauses_nobody_for_100_ms() {
     attack(1, true).await;
 }
 
 #[tokio::test]
 async fn the_limits_of_a_reader_also_hold_on_the_nodes_that_work_for_it() {
-    attack(3, false).await;
+    attack(4, false).await;
 }

@@ -126,6 +126,8 @@ fn serve() {
         room_wait_max: Duration::from_millis(200),
         ..GatewaySettings::new("127.0.0.1:0")
     };
+    let eventual = GatewaySettings { bucket: "eventual".to_owned(), ..redis.clone() };
+    let eventual = runtime.block_on(Gateway::open(&node, eventual)).unwrap();
     let (gateway, page) = (runtime.block_on(Gateway::open(&node, redis)).unwrap(), page.unwrap());
     let longest = Arc::new(AtomicU64::new(0));
     let (timer, pause) = (env.clone(), Arc::clone(&longest));
@@ -136,7 +138,13 @@ fn serve() {
             pause.fetch_max(thread_micros() - before, Ordering::Relaxed);
         }
     });
-    println!("{MARK}{} {} {}", node.address().unwrap(), gateway.address(), page.address());
+    println!(
+        "{MARK}{} {} {} {}",
+        node.address().unwrap(),
+        gateway.address(),
+        page.address(),
+        eventual.address()
+    );
     for line in std::io::stdin().lines() {
         if line.unwrap() == "compact" {
             node.engine().flush().unwrap();

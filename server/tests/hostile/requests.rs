@@ -22,6 +22,8 @@ use crate::attack::{Attack, Message};
 
 /// Keys with values of 8 MiB, and of 60 kB. The last of each has a partition of its own.
 pub(crate) const LARGE_KEYS: [&str; 4] = ["{a}1", "{a}2", "{a}3", "large"];
+/// Keys of the eventual bucket with two siblings of almost 8 MiB. Two are neighbours in a table.
+pub(crate) const SIBLING_KEYS: [&str; 3] = ["{a}4", "{a}5", "siblings"];
 pub(crate) const MEDIUM_KEYS: [&str; 2] = ["{a}m", "medium"];
 const WORDS: [&str; 12] =
     ["0", "1", "-1", "3", "10000", "8000000", "*", "*0*0*0*1", "MATCH", "COUNT", "get", "all"];
@@ -34,6 +36,8 @@ pub(crate) enum Port {
     Wire,
     Redis,
     Http,
+    /// A second gateway, for the eventual bucket.
+    EventualRedis,
 }
 
 pub(crate) struct Generator {
@@ -101,6 +105,7 @@ impl Generator {
         match self.below(8) {
             0 => MEDIUM_KEYS[0].into(),
             1 => format!("{{a}}{:04000}", self.below(600)).into(),
+            2 | 3 => self.pick(&SIBLING_KEYS[..2]).into(),
             _ => self.pick(&LARGE_KEYS[..3]).into(),
         }
     }
@@ -229,11 +234,11 @@ impl Generator {
     }
 
     fn entries(&self, port: Port) -> usize {
-        [self.frames.len(), COMMANDS.len(), ROUTES.len()][port as usize]
+        [self.frames.len(), COMMANDS.len(), ROUTES.len(), COMMANDS.len()][port as usize]
     }
 
     fn messages(&self, port: Port, index: usize) -> Vec<Message> {
-        [Self::wire, Self::redis, Self::http][port as usize](self, index)
+        [Self::wire, Self::redis, Self::http, Self::redis][port as usize](self, index)
     }
 
     fn attack(&self, port: Port, messages: Vec<Message>, ms: u64) -> Attack {
@@ -249,7 +254,7 @@ impl Generator {
                 // A reader's other requests are only refused, so they need no long attack.
                 let reads = match port {
                     Port::Wire => self.frames[index].0.is_coordinated(),
-                    Port::Redis => !COMMANDS[index].writes,
+                    Port::Redis | Port::EventualRedis => !COMMANDS[index].writes,
                     Port::Http => ROUTES[index].right == ringkeep_admin::Right::Watch,
                 };
                 let attack = self.attack(port, self.messages(port, index), if reads { 100 } else { 10 });
@@ -263,11 +268,62 @@ impl Generator {
     pub(crate) fn mixed_attack(&self, port: Port) -> Attack {
         let reads = |index: &usize| match port {
             Port::Wire => self.frames[*index].0.is_coordinated() || self.below(8) == 0,
-            Port::Redis => !COMMANDS[*index].writes,
+            Port::Redis | Port::EventualRedis => !COMMANDS[*index].writes,
             Port::Http => true,
         };
         let chosen = std::iter::repeat_with(|| self.below(self.entries(port))).filter(reads).take(4);
         self.attack(port, chosen.flat_map(|index| self.messages(port, index)).collect(), 400)
+    }
+
+    /// Reads and scans of the largest records, on ports that fill the account together.
+    pub(crate) fn attacks_on_large_records(&self) -> Vec<Vec<Attack>> {
+        let (epoch, need, timeout_ms) = (self.topology.epoch, RequestedLevel::Default, 60_000);
+        let read = |key: &'static str| {
+            let (key, route) = (Bytes::from(key), self.route("eventual"));
+            let route = Route { partition: self.topology.partition_of(route.bucket, &key), ..route };
+            frame(&Request::Read { route, key, need, timeout_ms })
+        };
+        let scan = |bucket, after: &str| {
+            frame(&Request::Scan {
+                bucket: self.bucket(bucket),
+                epoch,
+                trace: TraceId(1),
+                after: after.to_owned().into(),
+                inclusive: false,
+                end: Bytes::new(),
+                prefix: Bytes::new(),
+                items_max: u32::MAX,
+                bytes_max: u32::MAX,
+                values: true,
+                need,
+                timeout_ms,
+                sloppy: false,
+            })
+        };
+        let attack = |port, messages: &[Message], reads| {
+            let messages = messages.iter().cycle().take(30).cloned().collect();
+            Attack { port, messages, connections: 4, reads, duration: Duration::from_millis(500) }
+        };
+        let scans =
+            ["", "medium", "{a}1", "{a}3"].map(|after| [scan("default", after), scan("eventual", after)]);
+        let siblings = SIBLING_KEYS.map(|key| command(&["RINGKEEP.READ", key]));
+        let open = [command(&["MULTI"]), command(&[&b"ECHO"[..], &self.filler[..4 << 20]])];
+        let mut rounds = Vec::new();
+        for (port, messages) in [
+            (Port::Wire, &SIBLING_KEYS.map(read)[..]),
+            (Port::Wire, scans.as_flattened()),
+            (Port::EventualRedis, &siblings),
+            (Port::EventualRedis, &[command(&["SCAN", "0", "COUNT", "10000"])]),
+        ] {
+            let input = Attack { messages: open.to_vec(), ..attack(Port::Redis, &open, false) };
+            rounds.extend([vec![attack(port, messages, false)], vec![input, attack(port, messages, true)]]);
+        }
+        // Each waiting scan has a position in each partition.
+        for bucket in ["default", "eventual"] {
+            let messages = repeated(scan(bucket, &"z".repeat(4_000)), 300);
+            rounds.push(vec![Attack { messages, ..attack(Port::Wire, &open, true) }]);
+        }
+        rounds
     }
 
     /// Attacks that have worked before, or that need a sequence which chance rarely finds.

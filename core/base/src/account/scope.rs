@@ -11,7 +11,7 @@ use bytes::Bytes;
 use parking_lot::Mutex;
 use tokio_util::either::Either;
 
-use super::{Account, Charge, ITEM_BYTES, Purpose, REQUEST_WORK, SMALL_BYTES};
+use super::{Account, Charge, ITEM_BYTES, Purpose, READ_BYTES, REQUEST_WORK, SMALL_BYTES};
 use crate::env::Deadline;
 use crate::error::Result;
 
@@ -88,6 +88,21 @@ impl Scope {
         let mut results = attempt.results.lock();
         let all = results.bytes() + bytes;
         results.set(all).inspect_err(|_| attempt.lacked.store(all, Relaxed))
+    }
+
+    /// Charges a result before it arrives from another member.
+    ///
+    /// # Errors
+    /// `Overloaded` if the account has no room.
+    pub fn reserve(&self, bytes: usize) -> Result<Charge> {
+        let own = self.attempt.upgrade().map_or(0, |attempt| attempt.results.lock().bytes());
+        if !self.account.has_room(Purpose::Results, own, bytes) {
+            self.note_lack(own + bytes);
+            return Err(self.account.refusal());
+        }
+        let mut charge = self.account.results();
+        charge.force(bytes);
+        Ok(charge)
     }
 
     /// Notes that a part of the operation has found no room for this many bytes, here or on another member. So
@@ -174,6 +189,25 @@ pub fn hold(bytes: usize) -> Result<()> {
     SCOPE.try_with(|scope| scope.hold(bytes)).unwrap_or(Ok(()))
 }
 
+/// Runs a read of the disk, whose size nobody knows before. One read of a client may exceed its account. Each
+/// further one at the same time needs room for the largest record, or blocks until the first has ended. So more
+/// threads give a client no more memory.
+pub fn read_disk<T>(read: impl FnOnce() -> T) -> T {
+    let Ok(account) = SCOPE.try_with(|scope| Arc::clone(&scope.account)) else { return read() };
+    if let Some(_first) = account.reading.try_lock() {
+        return read();
+    }
+    // Charge first, then check, so that two threads cannot take the same room.
+    let mut charge = account.results();
+    charge.force(READ_BYTES);
+    if account.held() <= account.bytes_max() / 8 * 7 {
+        return read();
+    }
+    drop(charge);
+    let _first = account.reading.lock();
+    read()
+}
+
 /// Checks whether all results of the running `attempt` have found room. For callers that tolerate failed parts.
 ///
 /// # Errors
@@ -201,6 +235,13 @@ pub fn keep(size: usize, bytes: &mut Bytes) {
 pub fn page_bytes(bytes_max: u32, lists: usize) -> u32 {
     let share = SCOPE.try_with(|scope| (scope.account.bytes_max() / 8 / lists.max(1)).max(SMALL_BYTES));
     share.ok().and_then(|share| u32::try_from(share).ok()).map_or(bytes_max, |share| share.min(bytes_max))
+}
+
+/// Whether a member's list for a page leaves out a value, and ends with its key. The coordinator then reads
+/// this value by itself. Otherwise a client's page would hold a large value of each member.
+#[must_use]
+pub fn is_left_out(value_bytes: usize, list_bytes_max: u32) -> bool {
+    value_bytes > list_bytes_max as usize && SCOPE.try_with(|_| ()).is_ok()
 }
 
 /// Counts work: bytes that were read, copied or compared.

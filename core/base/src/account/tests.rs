@@ -85,6 +85,31 @@ async fn an_operation_waits_for_room_until_its_deadline() {
 }
 
 #[tokio::test]
+async fn further_reads_of_the_disk_are_charged() {
+    let (_, accounts) = accounts();
+    let scope = Scope::new(accounts.of(READER));
+    let held = Scope::enter(Some(scope), || read_disk(|| (accounts.held(), read_disk(|| accounts.held()))));
+    assert_eq!((held, accounts.held()), ((0, READ_BYTES), 0));
+}
+
+#[tokio::test]
+async fn a_full_account_reads_the_disk_on_one_thread_at_a_time() {
+    let (_, accounts) = accounts();
+    let (account, reading) = (accounts.of(READER), AtomicUsize::new(0));
+    let mut unread = account.results();
+    unread.force(30 * MIB);
+    let read = || {
+        assert_eq!(reading.fetch_add(1, Relaxed), 0);
+        std::thread::yield_now();
+        reading.fetch_sub(1, Relaxed);
+    };
+    let reads = || {
+        Scope::enter(Some(Scope::new(Arc::clone(&account))), || (0..200).for_each(|_| _ = read_disk(read)))
+    };
+    std::thread::scope(|threads| (0..8).for_each(|_| drop(threads.spawn(reads))));
+}
+
+#[tokio::test]
 async fn many_tasks_of_a_client_get_one_turn_together() {
     let (env, accounts) = accounts();
     let (account, done) = (accounts.of(READER), Arc::new(AtomicUsize::new(0)));

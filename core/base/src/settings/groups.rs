@@ -47,7 +47,7 @@ define_settings! {
         /// default keeps every core busy. A higher limit costs memory, but does not increase throughput.
         client_requests: u32 = 1_024, 1..=1 << 20;
         /// Memory that a node keeps for one client that may only read, on all ports together. Half of it is for
-        /// requests and connections, which count 32 KiB each. Short-lived copies are not counted.
+        /// requests and connections, which count 32 KiB each. One read of the disk comes on top: up to 16 MiB.
         reader_bytes: u64 = 40 << 20, 40 << 20..=1 << 40;
         /// Like `reader_bytes`, for a client that may write.
         writer_bytes: u64 = 256 << 20, 40 << 20..=1 << 40;

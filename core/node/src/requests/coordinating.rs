@@ -16,13 +16,15 @@ use ringkeep_base::account;
 use ringkeep_base::env::{BoxFuture, Deadline};
 use ringkeep_base::error::{Error, ErrorKind, Result};
 use ringkeep_base::ids::{BucketId, NodeNumber, Time};
-use ringkeep_causality::CausalContext;
+use ringkeep_causality::{CausalContext, Record, encoding};
 use ringkeep_client::{
-    Caller, ReadRequest, ScanRequest, ScannedPage, TopologySource, WriteRequest, Written, level_of,
+    Caller, ReadRequest, ScanRequest, ScannedPage, TopologySource, TransactRequest, WriteRequest, Written,
+    level_of, record_of,
 };
 use ringkeep_membership::chain::Change;
 use ringkeep_replica::CopyRole;
 use ringkeep_ring::Kind;
+use ringkeep_wire::strong::{Outcome, Step};
 use ringkeep_wire::{Connection, Request, Response, Role, Route};
 
 impl NodeCore {
@@ -304,17 +306,38 @@ impl NodeCore {
             caller: Caller::Thread,
             trace,
         };
-        let page = account::attempt(scan.deadline, || self.scan_here(&scan)).await;
+        let answer = || async { scan_response(&topology, bucket, self.scan_here(&scan).await?) };
+        let page = account::attempt(scan.deadline, answer).await;
         let served = Served { operation: Operation::Scan, bucket, trace, from_member: false };
-        let page = self.latencies.served(&served, scan.deadline, page)?;
-        Ok(scan_response(&topology, bucket, page))
+        self.latencies.served(&served, scan.deadline, page)
     }
 
     /// Coordinates one page of a scan, in a bucket of either kind.
     pub(crate) async fn scan_here(self: &Arc<Self>, request: &ScanRequest) -> Result<ScannedPage> {
-        match self.topology.is_strong(request.bucket) {
-            true => self.scan_strong(request).await,
-            false => self.serving()?.coordinator.scan(request).await,
+        let mut page = match self.topology.is_strong(request.bucket) {
+            true => self.scan_strong(request).await?,
+            false => self.serving()?.coordinator.scan(request).await?,
+        };
+        if let Some((key, record)) = page.items.last_mut().filter(|(_, record)| record.clock.is_empty()) {
+            *record = Box::pin(self.read_left_out(request, key.clone())).await?;
+        }
+        Ok(page)
+    }
+
+    /// Reads the large record that the lists for a page have left out. It is empty if it was deleted meanwhile.
+    async fn read_left_out(self: &Arc<Self>, scan: &ScanRequest, key: Bytes) -> Result<Record> {
+        let ScanRequest { bucket, level, need, sloppy, deadline, caller, trace, .. } = *scan;
+        if !self.topology.is_strong(bucket) {
+            let read = ReadRequest { bucket, key, level, need, sloppy, deadline, caller, trace };
+            let (record, _) = self.read_anywhere(&read, false).await?;
+            return Ok(record.as_ref().map(encoding::decode).transpose()?.unwrap_or_default());
+        }
+        let get = TransactRequest::new(bucket, vec![Step::Get { key }], deadline, trace);
+        match self.transact_anywhere(&get).await?.outcome {
+            Outcome::Done { mut results, .. } => {
+                Ok(results.pop().flatten().map(record_of).unwrap_or_default())
+            }
+            _ => Err(Error::new(ErrorKind::Internal, "a read was refused")),
         }
     }
 }

@@ -72,7 +72,7 @@ impl ReplicaService {
             None => true,
         };
         let began = self.env.now();
-        let page = replica.page_in_pieces(&query).await?;
+        let page = replica.page_in_pieces(&query).await?.without_large_records(bytes_max);
         if partition.is_some() {
             // Only repair lists a single partition.
             self.throttle.rest(began).await;

@@ -8,6 +8,7 @@ use super::checks::{RequestChecks, check_kind};
 use crate::health::Rejections;
 use crate::lifecycle::{NodeContext, Serving};
 use crate::topology::{Handshakes, NodeTopology};
+use ringkeep_base::account;
 use ringkeep_base::env::Env;
 use ringkeep_base::error::{Error, ErrorKind, Result};
 use ringkeep_base::ids::{Dot, NodeNumber, Time, TraceId};
@@ -224,7 +225,16 @@ impl ReplicaService {
         }
         // The capture time must be earlier than the read, however long this thread is paused in between.
         let now = replica.now();
-        let record = replica.read(copy, route.bucket, key)?;
+        let response = match replica.read(copy, route.bucket, key)? {
+            record if full => {
+                account::hold(record.as_ref().map_or(0, Bytes::len))?;
+                Response::Record { record, now }
+            }
+            record => {
+                let hash = record.map(|bytes| encoding::hash_of(&bytes)).transpose()?.map(|hash| hash.0);
+                Response::Digest { hash, now }
+            }
+        };
         replica.synced(replica.unsynced(route.bucket, key)).await?;
         if !self.counts(&replica, copy, route) {
             return Err(Error::new(
@@ -236,11 +246,7 @@ impl ReplicaService {
             // The copy may have been dropped in the meantime.
             return Ok(stale);
         }
-        if full {
-            return Ok(Response::Record { record, now });
-        }
-        let hash = record.map(|bytes| encoding::hash_of(&bytes)).transpose()?.map(|hash| hash.0);
-        Ok(Response::Digest { hash, now })
+        Ok(response)
     }
 
     /// Whether a copy counts towards read quorums. See `Coordinator::counts`.

@@ -139,8 +139,8 @@ impl NodeCore {
             Request::Fetch { route, key, full } => {
                 self.topology.catch_up(route.epoch).await;
                 self.handshakes.check_asker(hello)?;
-                account::turn().await;
-                self.replicas.fetch(route, &key, full).await
+                let fetch = || self.replicas.fetch(route, &key, full);
+                account::attempt(self.env.deadline(self.settings.timeout()), fetch).await
             }
             Request::Ingest(batch) => {
                 self.topology.catch_up(batch.route.epoch).await;
@@ -198,18 +198,20 @@ pub(super) fn scan_response(
     topology: &Topology,
     bucket: BucketId,
     page: ringkeep_client::ScannedPage,
-) -> Response {
+) -> Result<Response> {
     let (mut bytes, mut more) = (0, page.more);
     let mut items = Vec::with_capacity(page.items.len());
     for (key, record) in page.items {
-        let content = encoding::encode(&record);
-        if bytes + content.len() > PAGE_BYTES_MAX as usize && !items.is_empty() {
+        let length = encoding::encoded_len(&record);
+        if bytes + length > PAGE_BYTES_MAX as usize && !items.is_empty() {
             more = true;
             break;
         }
-        bytes += key.len() + content.len();
+        account::hold(length)?;
+        let content = encoding::encode(&record);
+        bytes += key.len() + length;
         let partition = topology.partition_of(bucket, &key);
         items.push(PageItem { bucket, partition, key, content });
     }
-    Response::Page { items, more, counts: true, now: page.now }
+    Ok(Response::Page { items, more, counts: true, now: page.now })
 }

@@ -5,6 +5,7 @@ use std::collections::BTreeSet;
 use std::sync::Arc;
 use std::time::Duration;
 
+use futures_util::TryFutureExt;
 use futures_util::future::{join, join_all};
 
 use super::checks::{bucket_for, check_kind};
@@ -16,6 +17,7 @@ use ringkeep_base::env::{BoxFuture, Deadline};
 use ringkeep_base::error::{Error, ErrorKind, Result};
 use ringkeep_base::ids::{PartitionId, Time};
 use ringkeep_base::settings::Durability;
+use ringkeep_causality::Record;
 use ringkeep_client::{
     Caller, LocalReplica, Origin, ScanRequest, ScannedPage, TopologySource, TransactRequest, Transacted,
     record_of,
@@ -25,7 +27,7 @@ use ringkeep_membership::chain::Change;
 use ringkeep_ring::{Kind, Topology};
 use ringkeep_strong::{Answer, Strong, Transaction};
 use ringkeep_wire::listing::{Listed, Listing, share};
-use ringkeep_wire::strong::{Outcome, RequestId, ShardId, Step};
+use ringkeep_wire::strong::{FoundValue, Outcome, RequestId, ShardId, Step};
 use ringkeep_wire::{Connection, Request, Response, Role};
 
 impl NodeCore {
@@ -189,7 +191,8 @@ impl NodeCore {
                 self.handshakes.check_asker(hello)?;
                 let limit = self.env.deadline(Duration::from_millis(self.settings.timeouts.peer_ms));
                 let strong = &self.serving()?.strong;
-                Box::pin(account::attempt(limit, || strong.list(&listing, limit))).await.map(Response::Listed)
+                let listed = Box::pin(account::attempt(limit, || strong.list(&listing, limit))).await?;
+                Ok(Response::Listed(listed.without_large_values(listing.bytes_max)))
             }
             _ => Err(Error::invalid("not a request to a replica of a strong bucket")),
         }
@@ -365,7 +368,11 @@ impl NodeCore {
             other => Err(other),
         };
         let asked = coordinator.ask_all(Request::List(listing.clone()), limit, Coverage::all(others), accept);
-        let (asked, own) = join(asked, strong.list(&listing, limit)).await;
+        let own = strong.list(&listing, limit).map_ok(|own| match topology.members.len() {
+            1 => own,
+            _ => own.without_large_values(listing.bytes_max),
+        });
+        let (asked, own) = join(asked, own).await;
         // The caller finds new leaders for the shards of members that did not answer, or asks them again.
         Ok(asked.replies.into_values().chain(own.ok()).collect())
     }
@@ -395,7 +402,9 @@ fn merged(lists: Vec<Listed>, items_max: usize) -> ScannedPage {
     let more = bound.is_some() || items.len() > items_max;
     items.truncate(items_max);
     let end = items.last().map(|(key, _)| key.clone()).unwrap_or_default();
-    let items = items.into_iter().map(|(key, found)| (key, record_of(found))).collect();
+    let record =
+        |found: FoundValue| if found.version == Time(0) { Record::default() } else { record_of(found) };
+    let items = items.into_iter().map(|(key, found)| (key, record(found))).collect();
     ScannedPage { items, more, last: end, now }
 }
 

@@ -140,7 +140,8 @@ impl Engine for DiskEngine {
     }
 
     fn get(&self, key: &[u8]) -> Result<Option<Bytes>> {
-        self.shared.get(key).inspect(|value| account::work(value.as_ref().map_or(0, Bytes::len)))
+        account::read_disk(|| self.shared.get(key))
+            .inspect(|value| account::work(value.as_ref().map_or(0, Bytes::len)))
     }
 
     fn is_slow(&self) -> bool {
@@ -183,7 +184,8 @@ impl Engine for DiskEngine {
     }
 
     fn scan(&self, from: &[u8], to: &[u8], items_max: usize, bytes_max: usize) -> Result<ScanPage> {
-        self.shared.scan(from, to, items_max, bytes_max).inspect(|page| account::work(page.byte_len()))
+        account::read_disk(|| self.shared.scan(from, to, items_max, bytes_max))
+            .inspect(|page| account::work(page.byte_len()))
     }
 
     fn drop_range(&self, from: &[u8], to: &[u8]) -> Result<()> {

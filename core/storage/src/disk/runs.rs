@@ -2,10 +2,13 @@
 //! Simpler than the merge of `lsm-tree`, which also supports reads of old snapshots.
 
 use bytes::Bytes;
-use lsm_tree::InternalValue;
+use lsm_tree::{InternalValue, UserKey};
 
 use super::tables::table_error;
 use ringkeep_base::error::Result;
+
+/// After a value of this size, a scan reads the next block only if it needs it. That block may be as large.
+pub(super) const LARGE_BYTES: usize = 1 << 20;
 
 /// An entry as `lsm-tree` returns it.
 pub(super) type Item = lsm_tree::Result<InternalValue>;
@@ -21,6 +24,8 @@ pub(super) struct Runs {
     /// Newest first.
     runs: Vec<Run>,
     to: Vec<u8>,
+    /// The key of the large value that was returned last, while the runs still stand at it.
+    returned: Option<UserKey>,
 }
 
 impl Runs {
@@ -29,7 +34,7 @@ impl Runs {
         runs: impl Iterator<Item = Box<dyn Iterator<Item = Item> + Send>>,
         to: &[u8],
     ) -> Result<Self> {
-        let mut merged = Self { runs: Vec::new(), to: to.to_vec() };
+        let mut merged = Self { runs: Vec::new(), to: to.to_vec(), returned: None };
         for rest in runs {
             let mut run = Run { head: None, rest };
             run.advance(to)?;
@@ -41,12 +46,23 @@ impl Runs {
     }
 
     /// The next key.
-    pub(super) fn peek(&self) -> Option<&[u8]> {
-        self.runs.iter().filter_map(Run::key).min()
+    pub(super) fn peek(&mut self) -> Result<Option<&[u8]>> {
+        self.pass_returned()?;
+        Ok(self.runs.iter().filter_map(Run::key).min())
+    }
+
+    fn pass_returned(&mut self) -> Result<()> {
+        let Some(key) = self.returned.take() else { return Ok(()) };
+        for run in self.runs.iter_mut().filter(|run| run.key() == Some(&key)) {
+            run.advance(&self.to)?;
+        }
+        self.runs.retain(|run| run.head.is_some());
+        Ok(())
     }
 
     /// Returns the next key with its newest value.
     pub(super) fn next(&mut self) -> Result<Option<(Bytes, Option<Bytes>)>> {
+        self.pass_returned()?;
         let Some(mut newest) = self.runs.first().map(|_| 0) else { return Ok(None) };
         let mut shared = false;
         for number in 1..self.runs.len() {
@@ -58,6 +74,10 @@ impl Runs {
             }
         }
         let Some(run) = self.runs.get_mut(newest) else { return Ok(None) };
+        if let Some(item) = run.head.as_ref().filter(|item| item.value.len() >= LARGE_BYTES) {
+            self.returned = Some(item.key.user_key.clone());
+            return Ok(Some((item.key.user_key.clone().into(), Some(item.value.clone().into()))));
+        }
         let item = run.advance(&self.to)?;
         let ended = run.head.is_none();
         if shared && let Some(item) = &item {

@@ -7,7 +7,7 @@ use std::sync::Arc;
 use bytes::Bytes;
 
 use super::dropped::Drop;
-use super::runs::Runs;
+use super::runs::{LARGE_BYTES, Runs};
 use super::table::{Entry, MemoryTable};
 use super::tables::View;
 use crate::engine::ScanPage;
@@ -74,7 +74,7 @@ impl Merge<'_> {
             }
         }
         let Some(least) = least.cloned() else { return self.tables.next() };
-        match self.tables.peek().map(|key| key.cmp(&least[..])) {
+        match self.tables.peek()?.map(|key| key.cmp(&least[..])) {
             Some(std::cmp::Ordering::Less) => return self.tables.next(),
             Some(std::cmp::Ordering::Equal) => drop(self.tables.next()?),
             _ => {}
@@ -122,7 +122,11 @@ pub(super) fn page(
             break;
         }
         bytes += key.len() + value.len();
+        page.more = value.len() >= LARGE_BYTES && (bytes >= bytes_max || page.items.len() + 1 >= items_max);
         page.items.push((key, value));
+        if page.more {
+            break;
+        }
     }
     Ok(page)
 }

@@ -116,6 +116,9 @@ impl Connection {
 
     fn send_response(&self, id: u64, response: &Response, account: Option<&Arc<Account>>) -> Result<()> {
         with_scratch(|head| {
+            // The operation has ended, so nothing else covers the values and their copy.
+            let mut copying = account.filter(|_| response.is_copied()).map(Account::results);
+            copying.iter_mut().for_each(|charge| charge.force(2 * response.content_bytes()));
             if response.is_copied() {
                 // A buffer that grows by doubling would take up to three times the memory.
                 head.reserve(response.content_bytes());
@@ -128,6 +131,7 @@ impl Connection {
                 return self.send(response.kind(), id, head, &account.results().attach(bytes, tail.clone()));
             }
             head.extend_from_slice(tail);
+            drop(copying);
             let body = account.results().attach(head.capacity(), Bytes::from(std::mem::take(head)));
             self.send(response.kind(), id, &[], &body)
         })

@@ -10,6 +10,7 @@ use crate::hello::Role;
 use crate::request::Request;
 use crate::response::Response;
 use crate::strong::Step;
+use crate::transport::Admission;
 use ringkeep_base::account::{Charge, ITEM_BYTES, Principal, REQUEST_BYTES, REQUEST_WORK, Scope};
 use ringkeep_base::error::{Error, ErrorKind, Result};
 
@@ -69,6 +70,20 @@ impl Connection {
         charge.set(REQUEST_BYTES + copies * frame.body.len()).map_err(|_| NoRoom)?;
         account.work(frame.body.len());
         Ok(Some(Admitted { scope, charge }))
+    }
+
+    /// Charges a large response before it is received. If it finds no room, its request fails.
+    pub(super) fn admit_response(&self, id: u64, bytes: usize) -> Admission {
+        let scope = self.pending.lock().scope_mut(id).cloned();
+        match scope.map(|scope| scope.map(|scope| scope.reserve(bytes)).transpose()) {
+            Some(Ok(charge)) => Admission::Receive(charge),
+            Some(Err(error)) => {
+                let done = self.pending.lock().take(id);
+                done.into_iter().for_each(|done| done(Ok(Response::Failed(error.clone()))));
+                Admission::Skip
+            }
+            None => Admission::Skip,
+        }
     }
 }
 
