@@ -172,6 +172,11 @@ fn a_rolling_reboot_with_wrong_clocks_does_no_harm() {
 #[test]
 fn the_first_write_after_a_clock_is_set_back_succeeds() {
     play(1, async |world, strong, eventual| {
+        // A read alone tells the client a time that the node has never issued.
+        world.cluster.apply(&Fault::Skew { node: 0, ahead_ms: HOUR_MS });
+        eventual.get("k").await.unwrap();
+        world.cluster.apply(&Fault::Skew { node: 0, ahead_ms: 0 });
+        eventual.put("k", "after a read").await.unwrap();
         for bucket in [strong, eventual] {
             world.cluster.apply(&Fault::Skew { node: 0, ahead_ms: HOUR_MS });
             world.env.sleep(seconds(1)).await;
