@@ -23,7 +23,7 @@ use attack::Attack;
 use futures_util::future::join_all;
 use node::{Measured, NodeProcess};
 use requests::{Generator, LARGE_KEYS, MEDIUM_KEYS, Port, SIBLING_KEYS};
-use ringkeep::{Client, Env};
+use ringkeep::{Bucket, Client, Env};
 use ringkeep_base::settings::TlsSettings;
 use ringkeep_ring::{BucketSettings, Replicas, Resolver};
 use ringkeep_store::remote::ConnectOptions;
@@ -61,6 +61,24 @@ fn write_secrets(directory: &Path) {
     std::fs::write(directory.join("tokens"), entry("reader") + &entry("admin")).unwrap();
 }
 
+/// Counts the large values in a scan. A client gives each attempt only two seconds, so a busy machine needs several.
+async fn large_values(bucket: &Bucket) -> usize {
+    let count = async || {
+        let (mut scan, mut found) = (bucket.scan(Default::default()), 0);
+        while let Some(item) = scan.next().await? {
+            found += item.entry.siblings().iter().filter(|value| value.bytes.len() > 7 << 20).count();
+        }
+        Ok::<_, ringkeep::Error>(found)
+    };
+    let deadline = bucket.env().deadline(PATIENCE);
+    loop {
+        match count().await {
+            Ok(found) => return found,
+            Err(error) => assert!(error.retryable() && !deadline.passed(), "{error}"),
+        }
+    }
+}
+
 impl Target {
     async fn start(size: usize) -> Self {
         let (directory, env) =
@@ -81,7 +99,6 @@ impl Target {
             // Without a context, the second write becomes a sibling. Together they are the largest record.
             honest.bucket("eventual").put(*key, vec![b'7'; (8 << 20) - (64 << 10)]).await.unwrap();
         }
-        assert_eq!(honest.bucket("eventual").read(SIBLING_KEYS[0]).await.unwrap().siblings().len(), 2);
         for bucket in [honest.default_bucket(), honest.bucket("eventual")] {
             for (keys, bytes) in [(&LARGE_KEYS[..], 8 << 20), (&MEDIUM_KEYS[..], 60_000)] {
                 for key in keys {
@@ -90,17 +107,10 @@ impl Target {
             }
             let long = (0..300).map(|number| (format!("{{a}}{number:04000}"), "v"));
             assert!(bucket.put_many(long).await.iter().all(Result::is_ok));
-            // A scan loads all shards.
-            bucket.count(Default::default()).await.unwrap();
         }
-        // Lists leave out large values. Each must still appear in its page.
-        for (bucket, large) in [(honest.default_bucket(), 4), (honest.bucket("eventual"), 4 + 2 * 3)] {
-            let (mut scan, mut found) = (bucket.scan(Default::default()), 0);
-            while let Some(item) = scan.next().await.unwrap() {
-                found += item.entry.siblings().iter().filter(|value| value.bytes.len() > 7 << 20).count();
-            }
-            assert_eq!(found, large);
-        }
+        // A scan loads all shards. The members' lists leave out large values, but each must appear in its page.
+        assert_eq!(large_values(&honest.default_bucket()).await, LARGE_KEYS.len());
+        assert_eq!(large_values(&honest.bucket("eventual")).await, LARGE_KEYS.len() + 2 * SIBLING_KEYS.len());
         let mut target = Self { env, tls, nodes, honest, idle_bytes: Vec::new(), _directory: directory };
         target.settle().await;
         target.nodes.iter_mut().for_each(NodeProcess::compact);
