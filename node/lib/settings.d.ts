@@ -30,11 +30,7 @@ export interface LimitSettings {
   clock_skew_ms?: number | undefined
   record_age_ms?: number | undefined
   client_requests?: number | undefined
-  reader_bytes?: number | undefined
-  writer_bytes?: number | undefined
   requests_in_flight?: number | undefined
-  peer_bytes_in_flight?: number | undefined
-  outcome_bytes?: number | undefined
   frame_bytes?: number | undefined
   connections?: number | undefined
   connections_per_address?: number | undefined
@@ -46,8 +42,6 @@ export interface LimitSettings {
  * restore replicas sooner, and leave less to other requests. They are in bytes per second.
  */
 export interface RepairSettings {
-  hints_max?: number | undefined
-  hint_bytes_max?: number | undefined
   handoff_in_flight_max?: number | undefined
   anti_entropy_interval_ms?: number | undefined
   cross_dc_bytes_per_second_max?: number | undefined
@@ -56,8 +50,6 @@ export interface RepairSettings {
 /** How a node stores data on disk. */
 export interface StorageSettings {
   sync_interval_ms?: number | undefined
-  memtable_bytes?: number | undefined
-  block_cache_bytes?: number | undefined
   clock_lease_ms?: number | undefined
 }
 
@@ -83,6 +75,7 @@ export interface Settings {
   slow_log_ms?: number | undefined
   protocol_version_max?: number | undefined
   threads?: number | undefined
+  memory_bytes?: number | undefined
   tls?: TlsConfig | undefined
   timeouts?: TimeoutSettings | undefined
   limits?: LimitSettings | undefined

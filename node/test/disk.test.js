@@ -42,7 +42,7 @@ test('a_write_that_waits_for_an_fsync_leaves_the_event_loop_to_others', async (t
 test('a_cold_read_leaves_the_event_loop_to_others', async (t) => {
   const dir = fs.mkdtempSync(path.join(os.tmpdir(), 'ringkeep-disk-'))
   t.after(() => fs.rmSync(dir, { recursive: true, force: true }))
-  const config = { storage: { memtable_bytes: 65536 } }
+  const config = { memory_bytes: 1 << 20 }
   const before = await open(dir, { config })
   await before.put('cold', Buffer.alloc(4096, 7))
   // Writers wait while several full memtables are not flushed. So after 16 of them, the first key is in a table.

@@ -118,11 +118,7 @@ class LimitSettings(TypedDict, total=False):
     clock_skew_ms: int
     record_age_ms: int
     client_requests: int
-    reader_bytes: int
-    writer_bytes: int
     requests_in_flight: int
-    peer_bytes_in_flight: int
-    outcome_bytes: int
     frame_bytes: int
     connections: int
     connections_per_address: int
@@ -132,8 +128,6 @@ class LimitSettings(TypedDict, total=False):
 class RepairSettings(TypedDict, total=False):
     """How nodes repair replicas that lack writes, and how much traffic this may cause."""
 
-    hints_max: int
-    hint_bytes_max: int
     handoff_in_flight_max: int
     anti_entropy_interval_ms: int
     cross_dc_bytes_per_second_max: int
@@ -143,8 +137,6 @@ class StorageSettings(TypedDict, total=False):
     """How a node stores data on disk."""
 
     sync_interval_ms: int
-    memtable_bytes: int
-    block_cache_bytes: int
     clock_lease_ms: int
 
 
@@ -161,6 +153,7 @@ class Settings(TypedDict, total=False):
     slow_log_ms: int
     protocol_version_max: int
     threads: int
+    memory_bytes: int
     timeouts: TimeoutSettings
     limits: LimitSettings
     repair: RepairSettings

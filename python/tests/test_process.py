@@ -370,7 +370,7 @@ def test_writes_go_on_after_a_moment_without_file_descriptors(run: Run, tmp_path
         """
         import resource, sys, ringkeep
         resource.setrlimit(resource.RLIMIT_NOFILE, (64, 64))
-        with ringkeep.open(sys.argv[1], storage={"memtable_bytes": 1 << 20}, durability="sync") as db:
+        with ringkeep.open(sys.argv[1], memory_bytes=16 << 20, durability="sync") as db:
             db["first"] = "1"
             # With a few left, a new log file can be created, but nothing can be opened after it.
             for left in [0, 1, 2, 3] * 3:
@@ -416,7 +416,7 @@ def test_clients_leave_file_descriptors_to_the_store(run: Run, tmp_path: os.Path
         import resource, subprocess, sys, time, ringkeep
         resource.setrlimit(resource.RLIMIT_NOFILE, (128, resource.getrlimit(resource.RLIMIT_NOFILE)[1]))
         # Keeps connections without a handshake for a minute, so that they are there during all writes.
-        settings = {"storage": {"memtable_bytes": 1 << 20}, "timeouts": {"connect_ms": 60_000}}
+        settings = {"memory_bytes": 16 << 20, "timeouts": {"connect_ms": 60_000}}
         with ringkeep.open(sys.argv[1], listen="127.0.0.1:0", create=True, attach=bool(sys.argv[3]), **settings) as db:
             address = sys.argv[1] + "/attach.sock" if sys.argv[3] else db.address
             crowd = subprocess.Popen([sys.executable, "-c", sys.argv[2], address], stdin=subprocess.PIPE,
@@ -445,7 +445,7 @@ def test_a_closed_store_keeps_neither_files_nor_memory(run: Run, monkeypatch: py
             with open("/proc/self/statm") as file:
                 return int(file.read().split()[1]) * os.sysconf("SC_PAGE_SIZE") >> 20
         for path in (None, sys.argv[1]):
-            db = ringkeep.open(path, storage={"memtable_bytes": 256 << 20})
+            db = ringkeep.open(path, memory_bytes=4 << 30)
             for number in range(40):
                 db[f"k{number}"] = os.urandom(2 << 20)
             full = megabytes()

@@ -33,6 +33,8 @@ pub const CURSOR_BYTES: usize = 512;
 pub const READ_BYTES: usize = 16 << 20;
 /// Charges above this size leave a sixteenth of the account free, so that small requests still pass.
 const SMALL_BYTES: usize = 64 << 10;
+/// Each account has this much room, even if others have used up the limit for all.
+const ASSURED_BYTES: usize = 1 << 20;
 /// Bytes of work after which other clients get a turn: about a millisecond of reading and copying.
 const TURN_BYTES: usize = 1 << 20;
 /// The work of decoding a frame, or of running a step or an operation, in bytes.
@@ -59,6 +61,9 @@ struct Shared {
     env: Env,
     reader_bytes: usize,
     writer_bytes: usize,
+    /// The limit for all accounts together, and their charges.
+    all_bytes: usize,
+    all: Usage,
     requests_max: usize,
     connections_max: usize,
     refused: AtomicU64,
@@ -76,10 +81,13 @@ impl Accounts {
     #[must_use]
     pub fn new(env: &Env, settings: &Settings) -> Arc<Self> {
         let size = |bytes: u64| usize::try_from(bytes).unwrap_or(usize::MAX);
+        let memory = settings.memory();
         let shared = Arc::new(Shared {
             env: env.clone(),
-            reader_bytes: size(settings.limits.reader_bytes),
-            writer_bytes: size(settings.limits.writer_bytes),
+            reader_bytes: size(memory.reader),
+            writer_bytes: size(memory.writer),
+            all_bytes: size(memory.accounts),
+            all: Usage::default(),
             requests_max: settings.limits.client_requests as usize,
             connections_max: settings.limits.connections_per_address as usize,
             refused: AtomicU64::new(0),
@@ -112,8 +120,7 @@ impl Accounts {
             shared: Arc::clone(&self.shared),
             id,
             writes: AtomicBool::new(false),
-            input: AtomicUsize::new(0),
-            results: AtomicUsize::new(0),
+            usage: Usage::default(),
             requests: AtomicUsize::new(0),
             connections: AtomicUsize::new(0),
             work: AtomicUsize::new(0),
@@ -132,7 +139,7 @@ impl Accounts {
     /// Bytes that are charged to all accounts together.
     #[must_use]
     pub fn held(&self) -> usize {
-        self.table.lock().accounts.values().map(|account| account.held()).sum()
+        self.shared.all.held()
     }
 }
 
@@ -142,11 +149,7 @@ pub struct Account {
     shared: Arc<Shared>,
     id: u64,
     writes: AtomicBool,
-    /// Bytes of connections, requests and the state of sessions. They get half of the account, so that the
-    /// requests among them always find room for their results.
-    input: AtomicUsize,
-    /// Bytes of results, from the read until the client has received them.
-    results: AtomicUsize,
+    usage: Usage,
     requests: AtomicUsize,
     connections: AtomicUsize,
     /// Bytes of work since the client last yielded.
@@ -157,6 +160,39 @@ pub struct Account {
     waiting: tokio::sync::Mutex<()>,
     /// Held during the one read of the disk that needs no room in the account.
     reading: Mutex<()>,
+}
+
+/// The charges of one account, or of all.
+#[derive(Debug, Default)]
+struct Usage {
+    /// Bytes of connections, requests and the state of sessions. They get half of the limit, so that the
+    /// requests among them always find room for their results.
+    input: AtomicUsize,
+    /// Bytes of results, from the read until the client has received them.
+    results: AtomicUsize,
+}
+
+impl Usage {
+    fn held(&self) -> usize {
+        self.input.load(Relaxed) + self.results.load(Relaxed)
+    }
+
+    /// Whether a charge of `own` bytes may grow by `more`, within a limit of `all`.
+    fn has_room(&self, all: usize, purpose: Purpose, own: usize, more: usize) -> bool {
+        let (input, results) = (self.input.load(Relaxed), self.results.load(Relaxed));
+        let most = if own + more > SMALL_BYTES { all - all / 16 } else { all };
+        let fits = input + results + more <= most;
+        match purpose {
+            Purpose::Input | Purpose::Request | Purpose::Connection => fits && input + more <= most / 2,
+            // An operation that is alone always runs. Otherwise the largest record and its copy in a reply
+            // would never fit beside the input.
+            Purpose::Results => fits || results.saturating_sub(own) <= all / 16,
+        }
+    }
+
+    fn counter(&self, purpose: Purpose) -> &AtomicUsize {
+        if purpose == Purpose::Results { &self.results } else { &self.input }
+    }
 }
 
 /// The purpose of a charge.
@@ -186,13 +222,13 @@ impl Account {
     /// Bytes that are charged now.
     #[must_use]
     pub fn held(&self) -> usize {
-        self.input.load(Relaxed) + self.results.load(Relaxed)
+        self.usage.held()
     }
 
     /// Whether forced charges exceed the account. The node then starts nothing new for this client.
     #[must_use]
     pub fn is_overdrawn(&self) -> bool {
-        self.held() > self.bytes_max() || self.input.load(Relaxed) > self.bytes_max() / 2
+        self.held() > self.bytes_max() || self.usage.input.load(Relaxed) > self.bytes_max() / 2
     }
 
     /// Returns an empty charge for input: connections, requests and the state of sessions.
@@ -238,27 +274,16 @@ impl Account {
 
     /// Whether a charge of `own` bytes may grow by `more`.
     fn has_room(&self, purpose: Purpose, own: usize, more: usize) -> bool {
-        let (input, results, all) = (self.input.load(Relaxed), self.results.load(Relaxed), self.bytes_max());
-        let most = if own + more > SMALL_BYTES { all - all / 16 } else { all };
-        let fits = input + results + more <= most;
-        match purpose {
-            Purpose::Input | Purpose::Request | Purpose::Connection => fits && input + more <= most / 2,
-            // An operation that is alone always runs. Otherwise the largest record and its copy in a reply
-            // would never fit beside the input.
-            Purpose::Results => fits || results.saturating_sub(own) <= all / 16,
-        }
-    }
-
-    fn counter(&self, purpose: Purpose) -> &AtomicUsize {
-        if purpose == Purpose::Results { &self.results } else { &self.input }
+        let Shared { all, all_bytes, .. } = &*self.shared;
+        self.usage.has_room(self.bytes_max(), purpose, own, more)
+            && (self.held() + more <= ASSURED_BYTES || all.has_room(*all_bytes, purpose, own, more))
     }
 
     /// The error for a request that finds no room.
     #[must_use]
     pub fn refusal(&self) -> Error {
-        let setting = if self.writes.load(Relaxed) { "writer_bytes" } else { "reader_bytes" };
         let text = format!(
-            "this client holds {} bytes of the node's memory, and has no room for more (limits.{setting}): \
+            "this client holds {} bytes of the node's memory, and there is no room for more (memory_bytes): \
              read the replies, or send fewer requests at once",
             self.held()
         );
@@ -340,12 +365,13 @@ impl Charge {
     /// Changes the charge even if the account has no room. For memory that takes the place of other memory,
     /// such as an encoded reply, and for the results of writes that have taken effect.
     pub fn force(&mut self, bytes: usize) {
-        let (counter, before) =
-            (self.account.counter(self.purpose), std::mem::replace(&mut self.bytes, bytes));
-        if bytes > before {
-            counter.fetch_add(bytes - before, Relaxed);
-        } else if bytes < before {
-            counter.fetch_sub(before - bytes, Relaxed);
+        let before = std::mem::replace(&mut self.bytes, bytes);
+        for usage in [&self.account.usage, &self.account.shared.all] {
+            if bytes > before {
+                usage.counter(self.purpose).fetch_add(bytes - before, Relaxed);
+            } else if bytes < before {
+                usage.counter(self.purpose).fetch_sub(before - bytes, Relaxed);
+            }
         }
     }
 

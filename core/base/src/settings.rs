@@ -14,6 +14,7 @@ use super::secrets::check_public;
 use super::versions::VersionRange;
 pub use address::{check_bound, is_loopback, parse_address};
 pub use groups::{LimitSettings, RepairSettings, StorageSettings, TimeoutSettings};
+pub use memory::MemoryShares;
 pub use path::check_path;
 use table::define_settings;
 pub use table::{Group, Setting};
@@ -23,6 +24,7 @@ mod address;
 #[cfg(test)]
 mod fuzz;
 mod groups;
+mod memory;
 mod path;
 mod table;
 mod tls;
@@ -134,6 +136,10 @@ define_settings! {
         /// Number of threads that serve requests. 0 means one per core; nodes in applications use at most
         /// four.
         threads: u32 = 0, 0..=1_024;
+        /// Memory of the node, for its cache, write buffers and requests. A node without a `path` also keeps its
+        /// data in it, and refuses writes when it is full. 0 means a quarter of the memory of the machine or
+        /// container, and with a `path` at most 512 MiB. Below 256 MiB, large requests can exceed it.
+        memory_bytes: u64 = 0, 0..=1 << 50;
         /// TLS certificates.
         tls: TlsSettings = TlsSettings::default();
         /// Time limits between nodes.
@@ -234,6 +240,9 @@ impl Settings {
 
     fn check_ranges(&self, faults: &mut Vec<String>) {
         faults.extend(self.groups().iter().flat_map(|group| &group.settings).filter_map(Setting::fault));
+        if (1..1 << 20).contains(&self.memory_bytes) {
+            faults.push(format!("memory_bytes={} is less than 1 MiB: give it in bytes", self.memory_bytes));
+        }
         if !self.partitions.is_power_of_two() {
             faults.push(format!("partitions={} is not a power of two", self.partitions));
         }

@@ -28,7 +28,7 @@ impl InFlightLimit {
     /// partition moves.
     #[must_use]
     pub fn new(settings: &Settings) -> Self {
-        let bytes = u32::try_from(settings.limits.peer_bytes_in_flight / PERMIT_BYTES).unwrap_or(u32::MAX);
+        let bytes = u32::try_from(settings.memory().peer / PERMIT_BYTES).unwrap_or(u32::MAX);
         let all = (settings.limits.requests_in_flight.min(bytes) / 2).max(1);
         Self { free: Arc::new(Semaphore::new(all as usize)), all }
     }

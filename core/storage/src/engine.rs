@@ -293,6 +293,8 @@ pub struct EngineStats {
     pub damages: u64,
     /// Whether the disk is full. Only writes that free space are accepted then.
     pub is_full: bool,
+    /// How much of its limit an engine in memory has used, in percent. `None` without a limit.
+    pub memory_percent: Option<u64>,
     /// Whether the disk fails to store data. Writes are refused, now or once the memtables are full.
     pub is_failing: bool,
 }

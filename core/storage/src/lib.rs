@@ -6,6 +6,7 @@ pub mod disk;
 pub mod engine;
 pub mod key;
 pub mod memory;
+mod memory_map;
 mod merge;
 #[cfg(test)]
 mod model_tests;

@@ -2,7 +2,7 @@
 //! outlives its engine. Killing the process loses only buffered batches. A machine crash loses the last batches
 //! since the last sync; a random number from the caller decides how many. The behaviour is deterministic.
 
-use std::collections::{BTreeMap, VecDeque};
+use std::collections::VecDeque;
 use std::ops::Bound;
 use std::path::Path;
 use std::sync::Arc;
@@ -10,8 +10,9 @@ use std::sync::Arc;
 use bytes::Bytes;
 use parking_lot::{Mutex, MutexGuard};
 
-use super::engine::{Batch, Cached, Engine, EngineStats, Lsn, Opening, Operation, ScanPage, dropped};
+use super::engine::{Batch, Cached, Engine, EngineStats, Lsn, Opening, ScanPage, dropped};
 use super::key::Bounds;
+use super::memory_map::{Change, Map, size_of_all};
 use super::tree_key::TreeKey;
 use ringkeep_base::account;
 use ringkeep_base::env::BoxFuture;
@@ -24,7 +25,8 @@ const DROPPED_MAX: usize = 64;
 /// Maximum number of unsynced batches. Beyond it the oldest become durable, as an operating system would do.
 const PENDING_MAX: usize = 16_384;
 
-type Map = BTreeMap<TreeKey, Bytes>;
+/// The memory of an entry besides its key and value: its place in a tree with half-empty nodes, and its allocation.
+const ENTRY_BYTES: u64 = 160;
 
 /// A simulated disk, which survives crashes. Only one engine can be open on it. Clones share the disk.
 #[derive(Clone, Debug, Default)]
@@ -36,6 +38,8 @@ struct State {
     current: Map,
     /// Size of `current` in bytes. Kept up to date, so that `stats` does not have to count under the lock.
     bytes: u64,
+    /// The limit for the memory of `current`.
+    bytes_max: Option<u64>,
     /// Whether a machine crash loses unsynced batches. If not, `durable` and `pending` stay empty.
     loses_unsynced: bool,
     /// The data that survives a machine crash.
@@ -64,55 +68,12 @@ struct State {
     synced: bool,
 }
 
-#[derive(Clone, Debug)]
-enum Change {
-    Batch(Batch),
-    Drop(Bytes, Bytes),
-}
-
-impl Change {
-    /// Applies the change to a map. Returns the bytes added and removed.
-    fn apply_to(self, map: &mut Map) -> (u64, u64) {
-        let (mut came, mut went) = (0, 0);
-        match self {
-            Self::Batch(batch) => {
-                for Operation { key, value } in batch.into_operations() {
-                    let before = match value {
-                        Some(value) => {
-                            came += size(&key, &value);
-                            // A clone would allocate a reference counter for each value.
-                            map.insert(TreeKey::new(&key), value)
-                        }
-                        None => map.remove(&TreeKey::new(&key)),
-                    };
-                    went += before.map_or(0, |before| size(&key, &before));
-                }
-            }
-            Self::Drop(from, to) => {
-                let bounds = (Bound::Included(&*from), Bound::Excluded(&*to));
-                let gone: Vec<TreeKey> = map.range::<[u8], _>(bounds).map(|(key, _)| key.clone()).collect();
-                for key in gone {
-                    went += map.remove(&key).map_or(0, |value| size(key.bytes(), &value));
-                }
-            }
-        }
-        (came, went)
-    }
-}
-
-fn size(key: &[u8], value: &[u8]) -> u64 {
-    key.len() as u64 + value.len() as u64
-}
-
-fn size_of_all(map: &Map) -> u64 {
-    map.iter().map(|(key, value)| size(key.bytes(), value)).sum()
-}
-
 impl Default for State {
     fn default() -> Self {
         Self {
             current: Map::new(),
             bytes: 0,
+            bytes_max: None,
             loses_unsynced: true,
             durable: Map::new(),
             pending: VecDeque::new(),
@@ -195,6 +156,12 @@ impl State {
         }
     }
 
+    /// The used part of the limit.
+    fn percent(&self) -> Option<u64> {
+        let used = self.bytes + self.current.len() as u64 * ENTRY_BYTES;
+        self.bytes_max.map(|most| used * 100 / most.max(1))
+    }
+
     fn sync(&mut self) {
         self.write_back(self.pending.len());
     }
@@ -223,6 +190,13 @@ impl MemoryDisk {
     #[must_use]
     pub fn faithful() -> Self {
         Self(Arc::new(Mutex::new(State { loses_unsynced: false, ..State::default() })))
+    }
+
+    /// Limits the memory of the data. Beyond it, the disk is full.
+    #[must_use]
+    pub fn limited_to(self, bytes: u64) -> Self {
+        self.0.lock().bytes_max = Some(bytes);
+        self
     }
 
     /// Simulates `kill -9` of the process that has the disk open. Only buffered batches are lost.
@@ -356,6 +330,10 @@ impl Engine for MemoryEngine {
         batch.check()?;
         batch.copy_values();
         let mut state = self.writable(batch.uses_reserve(), batch.may_be_buffered())?;
+        if state.percent() >= Some(100) && !batch.uses_reserve() {
+            let text = "the node's memory is full: delete keys, or raise memory_bytes";
+            return Err(Error::new(ErrorKind::StorageFull, text));
+        }
         state.check(&batch)?;
         Ok(state.push(Change::Batch(batch)))
     }
@@ -429,7 +407,8 @@ impl Engine for MemoryEngine {
             applied: state.applied,
             synced: state.synced(),
             memory_bytes: state.bytes,
-            is_full: state.full,
+            is_full: state.full || state.percent() >= Some(100),
+            memory_percent: state.percent(),
             is_failing: state.failing,
             ..EngineStats::default()
         }

@@ -143,7 +143,7 @@ impl Strong {
             update_bytes_max: (settings.limits.frame_bytes as usize / 2)
                 .min(UPDATE_PARTS_MAX * backlog::RECORD_BYTES),
         };
-        let outcome_bytes = usize::try_from(settings.limits.outcome_bytes).unwrap_or(usize::MAX);
+        let outcome_bytes = usize::try_from(settings.memory().outcomes).unwrap_or(usize::MAX);
         let strong = Self {
             outcomes: Outcomes::new(outcome_bytes),
             unannounced: Unannounced::default(),

@@ -87,6 +87,11 @@ pub async fn joined(node: &Node) -> Result<()> {
     }
 }
 
+/// The disk of a node without a path. It outlives the node.
+fn memory_disk(settings: &Settings) -> Option<MemoryDisk> {
+    settings.path.is_none().then(|| MemoryDisk::faithful().limited_to(settings.memory().data))
+}
+
 impl Cluster {
     /// Starts a cluster. Returns once every node serves and knows all others.
     ///
@@ -107,7 +112,7 @@ impl Cluster {
             settings.listen = Some("127.0.0.1:0".to_owned());
             settings.create = first.is_none();
             settings.seeds = first.iter().cloned().collect();
-            let disk = settings.path.is_none().then(MemoryDisk::faithful);
+            let disk = memory_disk(&settings);
             let mut slot = Slot { settings, disk, node: None };
             let node = cluster.open(index, &slot).await?;
             node.ready(Some(START)).await?;
@@ -136,7 +141,7 @@ impl Cluster {
         let seeds = running.filter_map(|node| node.address().map(str::to_owned)).collect();
         let listen = Some("127.0.0.1:0".to_owned());
         let settings = Settings { seeds, listen, create: false, ..settings };
-        let disk = settings.path.is_none().then(MemoryDisk::faithful);
+        let disk = memory_disk(&settings);
         self.board.grow();
         let mut slot = Slot { settings, disk, node: None };
         let node = self.open(index, &slot).await?;

@@ -32,7 +32,7 @@ impl Limits {
     pub fn of(settings: &Settings) -> Self {
         Self {
             frame_bytes_max: settings.limits.frame_bytes,
-            peer_bytes_in_flight_max: settings.limits.peer_bytes_in_flight,
+            peer_bytes_in_flight_max: settings.memory().peer,
             requests_in_flight_max: settings.limits.requests_in_flight,
             connections_max: settings.limits.connections,
             connections_per_address_max: settings.limits.connections_per_address,

@@ -96,8 +96,8 @@ fn settings(path: PathBuf, seeds: Vec<String>) -> Settings {
     let mut settings =
         Settings { path, listen, admin, create, seeds, tls, timeout_ms: 60_000, ..Settings::default() };
     (settings.timeouts.connect_ms, settings.timeouts.peer_ms) = (60_000, 20_000);
-    // Values are in tables and not cached, so each read allocates.
-    (settings.storage.memtable_bytes, settings.storage.block_cache_bytes) = (1 << 20, 0);
+    // Large values are in tables and not cached, so each read allocates.
+    settings.memory_bytes = 16 << 20;
     // Repair would add memory that belongs to no client.
     settings.repair.anti_entropy_interval_ms = 0;
     settings

@@ -38,7 +38,7 @@ fn notes(node: &Serving) -> String {
 fn a_node_with_a_full_disk_still_accepts_deletes_and_restarts() {
     let disk = Disk::mount();
     let path = disk.path().join("data").display().to_string();
-    let serve = || Serving::start(&["--create", "--path", &path, "--set", "storage.memtable_bytes=1048576"]);
+    let serve = || Serving::start(&["--create", "--path", &path, "--set", "memory_bytes=16777216"]);
     let mut node = serve();
     let value = vec![b'x'; 1 << 20];
     let put = |node: &Serving, key: usize| node.run_with(&["put", &format!("k{key}")], &value);

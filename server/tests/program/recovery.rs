@@ -15,7 +15,7 @@ fn writes_go_on_while_the_disk_of_one_node_of_three_is_broken() {
     let path = folder.path().join("broken").display().to_string();
     let first = Serving::start(&["--create"]);
     let _second = Serving::start(&["--seeds", &first.address]);
-    let small = "storage.memtable_bytes=1048576";
+    let small = "memory_bytes=16777216";
     let broken = Serving::start(&["--seeds", &first.address, "--path", &path, "--set", small]);
     first.until_healthy(3);
     first.run(&["buckets", "create", "carts", "--kind", "eventual"]).ok();

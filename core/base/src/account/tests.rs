@@ -38,8 +38,21 @@ async fn an_account_shrinks_with_the_role_of_its_holder() {
     let (_, accounts) = accounts();
     let account = accounts.of(Principal { writes: true, ..READER });
     let mut input = account.input();
-    input.set(100 * MIB).unwrap();
+    input.set(50 * MIB).unwrap();
     assert!(Arc::ptr_eq(&accounts.of(READER), &account) && account.is_overdrawn());
+}
+
+#[tokio::test]
+async fn all_accounts_together_have_a_limit_which_lets_small_clients_pass() {
+    let (_, accounts) = accounts();
+    let mut unread: Vec<_> = (0..100).map(|id| accounts.of(Principal { id, ..READER }).results()).collect();
+    unread.retain_mut(|charge| charge.try_set(30 * MIB));
+    assert_eq!(unread.len(), 6);
+    unread[0].force(100 * MIB);
+    let mut small = accounts.of(Principal { id: 100, ..READER }).input();
+    assert!(small.try_set(MIB) && !small.try_set(2 * MIB));
+    drop(unread);
+    assert!(small.try_set(2 * MIB));
 }
 
 #[tokio::test]
@@ -104,7 +117,7 @@ async fn a_full_account_reads_the_disk_on_one_thread_at_a_time() {
         reading.fetch_sub(1, Relaxed);
     };
     let reads = || {
-        Scope::enter(Some(Scope::new(Arc::clone(&account))), || (0..200).for_each(|_| _ = read_disk(read)))
+        Scope::enter(Some(Scope::new(Arc::clone(&account))), || (0..200).for_each(|_| read_disk(read)));
     };
     std::thread::scope(|threads| (0..8).for_each(|_| drop(threads.spawn(reads))));
 }

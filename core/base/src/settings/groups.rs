@@ -46,19 +46,8 @@ define_settings! {
         /// certificate or an address. Further requests fail as `Overloaded`, and clients retry them. The
         /// default keeps every core busy. A higher limit costs memory, but does not increase throughput.
         client_requests: u32 = 1_024, 1..=1 << 20;
-        /// Memory that a node keeps for one client that may only read, on all ports together. Half of it is for
-        /// requests and connections, which count 32 KiB each. One read of the disk comes on top: up to 16 MiB.
-        reader_bytes: u64 = 40 << 20, 40 << 20..=1 << 40;
-        /// Like `reader_bytes`, for a client that may write.
-        writer_bytes: u64 = 256 << 20, 40 << 20..=1 << 40;
         /// Maximum number of requests in flight on one connection. Further ones fail as `Overloaded`.
         requests_in_flight: u32 = 65_536, 1..=1 << 20;
-        /// Maximum number of bytes in flight to another node. Beyond it, requests fail as `Overloaded`. A
-        /// higher limit costs memory while a node is slow.
-        peer_bytes_in_flight: u64 = 64 << 20, 1 << 20..=1 << 40;
-        /// Maximum memory for the outcomes of recent writes, by which a node recognises repeated ones. Each
-        /// takes about 160 bytes. Beyond it, the token with the most outcomes loses its oldest ones early.
-        outcome_bytes: u64 = 8 << 20, 1 << 20..=1 << 30;
         /// Maximum size of a message between nodes. Checked before memory is allocated for it.
         frame_bytes: u32 = 16 << 20, 1 << 20..=16 << 20;
         /// Maximum number of connections that a node accepts. Each needs a file descriptor and some memory.
@@ -76,11 +65,6 @@ define_settings! {
     /// How nodes repair replicas that lack writes. Within a data centre, repair needs no rate limit:
     /// it slows down by itself while a node has requests.
     pub struct RepairSettings {
-        /// Maximum number of keys with pending hints. Beyond it, whole partitions are compared instead. The
-        /// default covers some minutes of writes; after a longer outage, a comparison costs less than hints.
-        hints_max: u64 = 500_000, 0..=1 << 32;
-        /// Maximum size of the keys with pending hints. They are also kept in memory.
-        hint_bytes_max: u64 = 64 << 20, 0..=1 << 40;
         /// Maximum number of hinted records in flight to one owner. Records of one partition travel in
         /// batches of up to 128, and a batch above this limit travels alone.
         handoff_in_flight_max: u32 = 16, 1..=4_096;
@@ -99,11 +83,6 @@ define_settings! {
         /// Time between two calls of fdatasync with `durability = "interval"`. A longer time means fewer disk
         /// writes, and more that a power failure can lose.
         sync_interval_ms: u64 = 1_000, 1..=3_600_000;
-        /// Size at which the memtable, and the log behind it, are flushed to disk. Larger ones mean fewer
-        /// disk writes, more memory and a slower start after a crash.
-        memtable_bytes: u64 = 32 << 20, 64 << 10..=4 << 30;
-        /// Size of the block cache, which all tables share. A larger cache answers more reads from memory.
-        block_cache_bytes: u64 = 64 << 20, 0..=1 << 40;
         /// How far ahead clock times are reserved on disk, so that a restart never uses one twice. A longer
         /// time means fewer disk writes, and a clock that is further ahead after a crash.
         clock_lease_ms: u64 = 10_000, 1_000..=TIMEOUT_MS_MAX;

@@ -23,12 +23,16 @@ const FOREIGN_REMEMBERED: Duration = Duration::from_secs(30);
 
 /// A certificate with fewer days left is a problem.
 const EXPIRY_DAYS: u64 = 14;
+/// A node without a disk warns once its data has taken this much of its room.
+const MEMORY_LOW_PERCENT: u64 = 80;
 
 /// A kind of problem.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
 pub(crate) enum ProblemKind {
     /// The disk is full, so only reads and deletes work.
     DiskFull,
+    /// A node without a disk has little memory left for data.
+    MemoryLow,
     /// The disk failed to store data.
     DiskFailing,
     /// The disk has not answered for seconds.
@@ -53,8 +57,9 @@ pub(crate) enum ProblemKind {
 
 impl ProblemKind {
     /// All kinds.
-    pub(super) const ALL: [Self; 11] = [
+    pub(super) const ALL: [Self; 12] = [
         Self::DiskFull,
+        Self::MemoryLow,
         Self::DiskFailing,
         Self::DiskHanging,
         Self::ClockWrong,
@@ -71,6 +76,7 @@ impl ProblemKind {
     pub(super) fn name(self) -> &'static str {
         match self {
             Self::DiskFull => "disk_full",
+            Self::MemoryLow => "memory_low",
             Self::DiskFailing => "disk_failing",
             Self::DiskHanging => "disk_hanging",
             Self::ClockWrong => "clock_wrong",
@@ -134,8 +140,18 @@ impl ProblemMonitor {
         let mut found = Problems::new();
         let stats = self.engine.stats();
         if stats.is_full {
-            let text = "the disk is full: reads and deletes work, writes fail. Free some space, or add more";
+            let text = match stats.memory_percent {
+                Some(100..) => {
+                    "the memory is full: reads and deletes work, writes fail. Delete keys, or raise \
+                    memory_bytes"
+                }
+                _ => "the disk is full: reads and deletes work, writes fail. Free some space, or add more",
+            };
             found.insert(ProblemKind::DiskFull, text.to_owned());
+        } else if stats.memory_percent >= Some(MEMORY_LOW_PERCENT) {
+            let text =
+                "the memory is nearly full, and writes will fail soon: delete keys, or raise memory_bytes";
+            found.insert(ProblemKind::MemoryLow, text.to_owned());
         }
         if stats.is_failing {
             let text = "the disk has failed: this node stores no more data. Check the disk, then restart or \

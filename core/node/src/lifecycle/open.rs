@@ -35,6 +35,7 @@ use ringkeep_wire::{Hello, Listener, Role, TcpTransport, Tokens, Transport, serv
 
 pub(crate) async fn open(settings: Settings, env: Env) -> Result<Node> {
     settings.validate()?;
+    let settings = settings.sized_for_machine();
     let engine = engine(&settings, &env)?;
     let transport =
         TcpTransport::new(&env, ringkeep_wire::Limits::of(&settings)).secured_by(&settings.tls)?;
@@ -45,7 +46,10 @@ pub(crate) async fn open(settings: Settings, env: Env) -> Result<Node> {
 pub(crate) fn engine(settings: &Settings, env: &Env) -> Result<Arc<dyn Engine>> {
     Ok(match &settings.path {
         Some(path) => Arc::new(DiskEngine::open(path, DiskSettings::new(settings, env.boot()))?),
-        None => Arc::new(MemoryEngine::open(&MemoryDisk::faithful(), settings.durability)?),
+        None => {
+            let disk = MemoryDisk::faithful().limited_to(settings.memory().data);
+            Arc::new(MemoryEngine::open(&disk, settings.durability)?)
+        }
     })
 }
 

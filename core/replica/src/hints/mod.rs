@@ -29,6 +29,8 @@ use ringkeep_storage::{Batch, Engine};
 
 /// Pause after the disk refused a write, for example because it is full.
 const REST: Duration = Duration::from_secs(1);
+/// The memory of a hint without its key.
+const HINT_BYTES: u64 = 128;
 /// Changes stored per batch: few enough not to delay other writers.
 const CHANGES: usize = 1_024;
 
@@ -36,7 +38,9 @@ impl HintLimits {
     /// Takes the limits from the settings.
     #[must_use]
     pub fn of(settings: &Settings) -> Self {
-        Self { keys_max: settings.repair.hints_max, bytes_max: settings.repair.hint_bytes_max }
+        // Half of the share is for the keys, and half for the tree around them.
+        let half = settings.memory().hints / 2;
+        Self { keys_max: half / HINT_BYTES, bytes_max: half }
     }
 }
 

@@ -22,7 +22,7 @@ const SILENT: &(dyn Fn(u64) + Send + Sync) = &|_| {};
 fn settings() -> Settings {
     let mut settings = Settings { partitions: 16, ..crate::eventual() };
     settings.limits.clock_skew_ms = 500;
-    settings.storage.memtable_bytes = 64 << 10;
+    settings.memory_bytes = 1 << 20;
     settings
 }
 

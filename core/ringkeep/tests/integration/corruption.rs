@@ -26,7 +26,7 @@ fn flips(usual: usize) -> usize {
 
 fn settings() -> Settings {
     let mut settings = Settings { partitions: PARTITIONS, ..crate::eventual() };
-    settings.storage.memtable_bytes = 64 << 10;
+    settings.memory_bytes = 1 << 20;
     settings
 }
 

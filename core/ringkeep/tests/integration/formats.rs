@@ -75,7 +75,7 @@ fn write_contents(release: &Path, contents: &impl Serialize) {
 
 fn settings() -> Settings {
     let mut settings = Settings { partitions: 4, ..crate::eventual() };
-    settings.storage.memtable_bytes = 64 << 10;
+    settings.memory_bytes = 1 << 20;
     settings
 }
 

@@ -22,6 +22,7 @@ mod inquiry;
 mod jobs;
 mod local;
 mod lost;
+mod memory;
 mod moves;
 mod overload;
 mod promises;

@@ -81,8 +81,8 @@ async fn member(first: Option<&Node>, pause_switch: &PauseSwitch) -> Node {
         n: 2,
         ..crate::eventual()
     };
-    // Half of it is for requests to other members.
-    settings.limits.peer_bytes_in_flight = 1 << 20;
+    // A sixteenth of it is for requests to other members.
+    settings.memory_bytes = 128 << 20;
     let (clock, seed) = (Arc::new(SystemClock), u64::from(first.is_none()));
     let env = Env::new(tokio::runtime::Handle::current(), clock, seed, String::new());
     let node = Node::open(settings, env.with_pause_switch(pause_switch.clone())).await.unwrap();
@@ -96,7 +96,7 @@ async fn large_records_that_wait_for_other_owners_have_a_memory_limit() {
     let first = member(None, &PauseSwitch::default()).await;
     let _second = member(Some(&first), &paused).await;
     let db = first.default_bucket();
-    db.put("large", vec![7; 300_000]).w(2).timeout(crate::PATIENCE).await.unwrap();
+    db.put("large", vec![7; 5_000_000]).w(2).timeout(crate::PATIENCE).await.unwrap();
     paused.begin();
     let read = |ms| db.get("large").r(2).timeout(Duration::from_millis(ms)).into_future();
     let refused = async {
@@ -108,6 +108,6 @@ async fn large_records_that_wait_for_other_owners_have_a_memory_limit() {
     assert_eq!(refused.kind(), ErrorKind::Overloaded);
     let reads = tokio::join!(read(60_000), read(60_000), read(60_000));
     for found in [waits, reads.0, reads.1, reads.2] {
-        assert_eq!(found.unwrap().unwrap().len(), 300_000);
+        assert_eq!(found.unwrap().unwrap().len(), 5_000_000);
     }
 }

@@ -43,7 +43,7 @@ async fn the_space_of_deleted_keys_comes_back() {
     let mut settings = Settings { partitions: 16, ..crate::eventual() };
     settings.limits.record_age_ms = 1_000;
     settings.timeouts.peer_ms = 2_000;
-    settings.storage.memtable_bytes = 256 << 10;
+    settings.memory_bytes = 4 << 20;
     let path = Some(directory.path().to_owned());
     let options = ClusterOptions { size: 3, n: 3, path, settings };
     let cluster = Cluster::start(options).await.unwrap();

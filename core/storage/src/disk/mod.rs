@@ -87,8 +87,8 @@ impl DiskSettings {
         Self {
             durability: settings.durability,
             sync_interval: Duration::from_millis(settings.storage.sync_interval_ms),
-            memtable_bytes: settings.storage.memtable_bytes,
-            block_cache_bytes: settings.storage.block_cache_bytes,
+            memtable_bytes: settings.memory().memtable,
+            block_cache_bytes: settings.memory().block_cache,
             boot: boot.to_owned(),
             faults: file::Faults::default(),
         }

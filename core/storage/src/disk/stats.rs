@@ -27,6 +27,7 @@ impl Shared {
             torn_bytes: self.found.torn_bytes,
             damages: self.damage.count(),
             is_full: self.log.reserve.is_spent(),
+            memory_percent: None,
             is_failing: is_refused || self.log.is_failing(),
         }
     }

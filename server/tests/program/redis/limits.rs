@@ -25,7 +25,7 @@ pub(super) async fn crowded() -> (Node, Gateway, Charge) {
     let settings = GatewaySettings { room_wait_max, ..GatewaySettings::new("127.0.0.1:0") };
     let gateway = Gateway::open(&node, settings).await.unwrap();
     let mut unread = node.accounts().of(principal_at(Some([127, 0, 0, 1].into()))).results();
-    unread.force(240 << 20);
+    unread.force(unread.account().bytes_max() / 16 * 15);
     (node, gateway, unread)
 }
 
@@ -89,7 +89,7 @@ async fn a_request_that_finds_no_room_in_time_ends_its_connection() {
 #[tokio::test]
 async fn a_client_with_too_many_unread_replies_is_disconnected() {
     let (node, gateway, mut unread) = crowded().await;
-    unread.force(128 << 20);
+    unread.force(unread.account().bytes_max() / 2);
     node.default_bucket().put("k", vec![b'v'; 8_000_000]).await.unwrap();
     let mut slow = Talk::to(&gateway).await;
     // More than the sockets buffer.

@@ -1,0 +1,147 @@
+//! Divides `memory_bytes` among the parts of a node, and finds its default for this machine
+//! (see `docs/decisions/0046-memory.md`).
+
+use std::fs;
+use std::path::Path;
+
+use super::Settings;
+
+const MIB: u64 = 1 << 20;
+/// The default of a node with a disk. A node without one takes no more than this for its work.
+const USUAL_BYTES: u64 = 512 * MIB;
+/// The smallest account in which the largest record and its copy in a reply find room.
+const ACCOUNT_BYTES_MIN: u64 = 40 * MIB;
+
+/// The shares of `memory_bytes`, in bytes.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub struct MemoryShares {
+    /// The cache for blocks of tables.
+    pub block_cache: u64,
+    /// One memtable. Up to three more wait for their flush.
+    pub memtable: u64,
+    /// The keys and values of a node without a disk. They take the place of the cache and the memtables.
+    pub data: u64,
+    /// The accounts of all clients together.
+    pub accounts: u64,
+    /// The account of one client that may write.
+    pub writer: u64,
+    /// The account of one client that may only read.
+    pub reader: u64,
+    /// The keys with pending hints.
+    pub hints: u64,
+    /// The outcomes of recent writes.
+    pub outcomes: u64,
+    /// The messages that wait for one other node. Most of their bytes belong to requests, too.
+    pub peer: u64,
+}
+
+impl Settings {
+    /// Divides `memory_bytes`. If it is 0, the result is the same on every machine.
+    #[must_use]
+    pub fn memory(&self) -> MemoryShares {
+        let all = if self.memory_bytes == 0 { USUAL_BYTES } else { self.memory_bytes };
+        let work = if self.path.is_some() { all } else { all.min(USUAL_BYTES) };
+        // Three sixteenths are left for the outcomes, the state of shards, messages and compactions.
+        let sixteenth = work / 16;
+        MemoryShares {
+            block_cache: 2 * sixteenth,
+            memtable: sixteenth.min(4 << 30),
+            data: all - 10 * sixteenth,
+            accounts: (6 * sixteenth).max(ACCOUNT_BYTES_MIN + 24 * MIB),
+            writer: (4 * sixteenth).max(ACCOUNT_BYTES_MIN),
+            reader: ACCOUNT_BYTES_MIN,
+            hints: sixteenth.max(MIB),
+            outcomes: (sixteenth / 4).max(MIB),
+            peer: (2 * sixteenth).max(16 * MIB),
+        }
+    }
+
+    /// Replaces a `memory_bytes` of 0 by the default for this machine or container.
+    #[must_use]
+    pub fn sized_for_machine(self) -> Self {
+        self.sized_for(machine_bytes(Path::new("/")))
+    }
+
+    fn sized_for(self, machine_bytes: Option<u64>) -> Self {
+        let quarter = machine_bytes.map_or(USUAL_BYTES, |bytes| (bytes / 4).max(MIB));
+        match (self.memory_bytes, &self.path) {
+            (0, Some(_)) => Self { memory_bytes: quarter.min(USUAL_BYTES), ..self },
+            (0, None) => Self { memory_bytes: quarter, ..self },
+            _ => self,
+        }
+    }
+}
+
+/// The memory of the machine, or the lowest limit of this process's control groups. Only Linux tells them.
+fn machine_bytes(root: &Path) -> Option<u64> {
+    let read = |path: &Path| fs::read_to_string(root.join(path)).unwrap_or_default();
+    let total = read(Path::new("proc/meminfo"));
+    let total = total.lines().find_map(|line| line.strip_prefix("MemTotal:")?.trim().strip_suffix(" kB"));
+    let mut limits: Vec<u64> =
+        total.and_then(|kib| kib.parse::<u64>().ok()?.checked_mul(1 << 10)).into_iter().collect();
+    for line in read(Path::new("proc/self/cgroup")).lines() {
+        let (folder, file, group) = match line.splitn(3, ':').collect::<Vec<_>>()[..] {
+            [_, "", group] => ("sys/fs/cgroup", "memory.max", group),
+            [_, names, group] if names.split(',').any(|name| name == "memory") => {
+                ("sys/fs/cgroup/memory", "memory.limit_in_bytes", group)
+            }
+            _ => continue,
+        };
+        // A container sees its own group at the top, whatever its name is.
+        for group in Path::new(group.trim_start_matches('/')).ancestors() {
+            limits.extend(read(&Path::new(folder).join(group).join(file)).trim().parse::<u64>().ok());
+        }
+    }
+    limits.into_iter().min()
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn machine(files: &[(&str, &str)]) -> Option<u64> {
+        let root = tempfile::tempdir().unwrap();
+        for (name, text) in files {
+            let path = root.path().join(name);
+            fs::create_dir_all(path.parent().unwrap()).unwrap();
+            fs::write(path, text).unwrap();
+        }
+        machine_bytes(root.path())
+    }
+
+    #[test]
+    fn the_default_is_a_quarter_of_the_lowest_limit() {
+        let total = ("proc/meminfo", "MemTotal:        8388608 kB\nMemFree: 1 kB\n");
+        let nested = [
+            total,
+            ("proc/self/cgroup", "0::/pods/one\n"),
+            ("sys/fs/cgroup/pods/one/memory.max", "max\n"),
+            ("sys/fs/cgroup/pods/memory.max", "1073741824\n"),
+        ];
+        let older = [
+            total,
+            ("proc/self/cgroup", "5:cpu:/other\n4:memory:/docker/one\n"),
+            ("sys/fs/cgroup/memory/memory.limit_in_bytes", "536870912\n"),
+        ];
+        for (files, on_disk, in_memory) in
+            [(&[][..], 512, 512), (&[total], 512, 2_048), (&nested, 256, 256), (&older, 128, 128)]
+        {
+            let sized =
+                |path| Settings { path, ..Settings::default() }.sized_for(machine(files)).memory_bytes;
+            assert_eq!([sized(Some("data".into())), sized(None)], [on_disk * MIB, in_memory * MIB]);
+        }
+        let given = Settings { memory_bytes: 4 << 30, ..Settings::default() };
+        assert_eq!(given.sized_for(machine(&older)).memory_bytes, 4 << 30);
+    }
+
+    #[test]
+    fn the_shares_fit_into_the_setting() {
+        for memory_bytes in [256 * MIB, 512 * MIB, 100 << 30] {
+            let shares = |path| Settings { path, memory_bytes, ..Settings::default() }.memory();
+            let work = |one: MemoryShares| one.accounts + one.hints + one.outcomes + one.peer;
+            let (disk, none) = (shares(Some("data".into())), shares(None));
+            assert!(work(disk) + disk.block_cache + 4 * disk.memtable < memory_bytes);
+            assert!(work(none) + none.data < memory_bytes);
+        }
+    }
+}

@@ -1,0 +1,82 @@
+//! Nodes without a disk at the limit of `memory_bytes`: they warn, refuse writes, and go on after deletes.
+
+use ringkeep::{Bucket, ErrorKind, Node, Settings};
+use ringkeep_testing::{Cluster, ClusterOptions};
+
+use crate::PATIENCE;
+
+const MEMORY_BYTES: u64 = 32 << 20;
+const VALUE_BYTES: usize = 50_000;
+
+fn small(settings: Settings) -> Settings {
+    let timeout_ms = u64::try_from(PATIENCE.as_millis()).unwrap();
+    Settings { memory_bytes: MEMORY_BYTES, partitions: 8, timeout_ms, ..settings }
+}
+
+async fn cluster(size: usize, settings: Settings) -> Cluster {
+    Cluster::start(ClusterOptions { size, n: 3, path: None, settings }).await.unwrap()
+}
+
+async fn put(bucket: &Bucket, number: usize) -> Result<(), ErrorKind> {
+    bucket.put(format!("k{number}"), vec![7; VALUE_BYTES]).await.map(drop).map_err(|error| error.kind())
+}
+
+/// Writes until a write is refused. Returns the number of stored keys.
+async fn fill(bucket: &Bucket, watched: &Node) -> usize {
+    let mut warned = false;
+    for number in 0..usize::try_from(MEMORY_BYTES).unwrap() / VALUE_BYTES {
+        if let Err(kind) = put(bucket, number).await {
+            assert_eq!((kind, warned), (ErrorKind::StorageFull, true));
+            return number;
+        }
+        warned |= watched.metrics()["problem_memory_low"] > 0.0;
+    }
+    panic!("the values alone exceed memory_bytes");
+}
+
+/// Checks that reads and deletes work, and writes afterwards.
+async fn recover(bucket: &Bucket, stored: usize) {
+    for number in 0..stored {
+        assert!(bucket.get(format!("k{number}")).await.unwrap().is_some());
+        bucket.delete(format!("k{number}")).await.unwrap();
+    }
+    for number in 0..stored / 2 {
+        put(bucket, number).await.unwrap();
+    }
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_node_without_a_disk_warns_then_refuses_writes_until_keys_are_deleted() {
+    for settings in [Settings::default(), crate::eventual()] {
+        for size in [1, 3] {
+            let cluster = cluster(size, small(settings.clone())).await;
+            let (node, client) = (cluster.node(0).unwrap(), cluster.client().await.unwrap());
+            let stored = fill(&client.default_bucket(), &node).await;
+            assert!(stored > 150, "{stored}");
+            recover(&client.default_bucket(), stored).await;
+        }
+    }
+}
+
+/// The leader has room for writes that its followers cannot take.
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn full_followers_do_not_block_the_deletes_of_a_larger_leader() {
+    let mut cluster =
+        cluster(1, Settings { memory_bytes: 8 * MEMORY_BYTES, ..small(Settings::default()) }).await;
+    for _ in 0..2 {
+        cluster.join(small(Settings::default())).await.unwrap();
+    }
+    cluster.settle(PATIENCE).await.unwrap();
+    let (bucket, follower) = (cluster.node(0).unwrap().default_bucket(), cluster.node(1).unwrap());
+    let stored = fill(&bucket, &follower).await;
+    // Each shard gets further writes, also those that the large node leads.
+    let mut refused = 0;
+    for number in stored..stored + 100 {
+        match put(&bucket, number).await {
+            Ok(()) => {}
+            Err(kind) => refused += usize::from(kind == ErrorKind::StorageFull),
+        }
+    }
+    assert!(refused > 50, "{refused}");
+    recover(&bucket, stored).await;
+}
