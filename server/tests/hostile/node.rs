@@ -96,8 +96,8 @@ fn settings(path: PathBuf, seeds: Vec<String>) -> Settings {
     let mut settings =
         Settings { path, listen, admin, create, seeds, tls, timeout_ms: 60_000, ..Settings::default() };
     (settings.timeouts.connect_ms, settings.timeouts.peer_ms) = (60_000, 20_000);
-    // Values are in tables and not cached, so each read allocates.
-    (settings.storage.memtable_bytes, settings.storage.block_cache_bytes) = (1 << 20, 0);
+    // Large values are in tables and not cached, so each read allocates.
+    settings.memory_bytes = 16 << 20;
     // Repair would add memory that belongs to no client.
     settings.repair.anti_entropy_interval_ms = 0;
     settings
@@ -126,6 +126,8 @@ fn serve() {
         room_wait_max: Duration::from_millis(200),
         ..GatewaySettings::new("127.0.0.1:0")
     };
+    let eventual = GatewaySettings { bucket: "eventual".to_owned(), ..redis.clone() };
+    let eventual = runtime.block_on(Gateway::open(&node, eventual)).unwrap();
     let (gateway, page) = (runtime.block_on(Gateway::open(&node, redis)).unwrap(), page.unwrap());
     let longest = Arc::new(AtomicU64::new(0));
     let (timer, pause) = (env.clone(), Arc::clone(&longest));
@@ -136,7 +138,13 @@ fn serve() {
             pause.fetch_max(thread_micros() - before, Ordering::Relaxed);
         }
     });
-    println!("{MARK}{} {} {}", node.address().unwrap(), gateway.address(), page.address());
+    println!(
+        "{MARK}{} {} {} {}",
+        node.address().unwrap(),
+        gateway.address(),
+        page.address(),
+        eventual.address()
+    );
     for line in std::io::stdin().lines() {
         if line.unwrap() == "compact" {
             node.engine().flush().unwrap();

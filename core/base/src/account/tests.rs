@@ -38,8 +38,21 @@ async fn an_account_shrinks_with_the_role_of_its_holder() {
     let (_, accounts) = accounts();
     let account = accounts.of(Principal { writes: true, ..READER });
     let mut input = account.input();
-    input.set(100 * MIB).unwrap();
+    input.set(50 * MIB).unwrap();
     assert!(Arc::ptr_eq(&accounts.of(READER), &account) && account.is_overdrawn());
+}
+
+#[tokio::test]
+async fn all_accounts_together_have_a_limit_which_lets_small_clients_pass() {
+    let (_, accounts) = accounts();
+    let mut unread: Vec<_> = (0..100).map(|id| accounts.of(Principal { id, ..READER }).results()).collect();
+    unread.retain_mut(|charge| charge.try_set(30 * MIB));
+    assert_eq!(unread.len(), 6);
+    unread[0].force(100 * MIB);
+    let mut small = accounts.of(Principal { id: 100, ..READER }).input();
+    assert!(small.try_set(MIB) && !small.try_set(2 * MIB));
+    drop(unread);
+    assert!(small.try_set(2 * MIB));
 }
 
 #[tokio::test]
@@ -82,6 +95,31 @@ async fn an_operation_waits_for_room_until_its_deadline() {
     });
     waited.unwrap();
     assert_eq!(account.held(), 0);
+}
+
+#[tokio::test]
+async fn further_reads_of_the_disk_are_charged() {
+    let (_, accounts) = accounts();
+    let scope = Scope::new(accounts.of(READER));
+    let held = Scope::enter(Some(scope), || read_disk(|| (accounts.held(), read_disk(|| accounts.held()))));
+    assert_eq!((held, accounts.held()), ((0, READ_BYTES), 0));
+}
+
+#[tokio::test]
+async fn a_full_account_reads_the_disk_on_one_thread_at_a_time() {
+    let (_, accounts) = accounts();
+    let (account, reading) = (accounts.of(READER), AtomicUsize::new(0));
+    let mut unread = account.results();
+    unread.force(30 * MIB);
+    let read = || {
+        assert_eq!(reading.fetch_add(1, Relaxed), 0);
+        std::thread::yield_now();
+        reading.fetch_sub(1, Relaxed);
+    };
+    let reads = || {
+        Scope::enter(Some(Scope::new(Arc::clone(&account))), || (0..200).for_each(|_| read_disk(read)));
+    };
+    std::thread::scope(|threads| (0..8).for_each(|_| drop(threads.spawn(reads))));
 }
 
 #[tokio::test]

@@ -24,15 +24,19 @@ const FOREIGN_REMEMBERED: Duration = Duration::from_secs(30);
 
 /// A certificate with fewer days left is a problem.
 const EXPIRY_DAYS: u64 = 14;
+/// A node without a disk warns once its data has taken this much of its room.
+const MEMORY_LOW_PERCENT: u64 = 80;
 
 /// The texts of the problems with which a member stores no writes. Gossip carries only the texts.
 const DISK_FULL: &str = "the disk is full: reads and deletes work, writes fail. Free some space, or add more";
+const MEMORY_FULL: &str =
+    "the memory is full: reads and deletes work, writes fail. Delete keys, or raise memory_bytes";
 const DISK_FAILING: &str =
     "the disk has failed: this node stores no more data. Check the disk, then restart or replace the node";
 
 /// Whether a member with this problem refuses writes.
 pub(super) fn refuses_writes(problem: &str) -> bool {
-    [DISK_FULL, DISK_FAILING].contains(&problem)
+    [DISK_FULL, MEMORY_FULL, DISK_FAILING].contains(&problem)
 }
 
 /// A kind of problem.
@@ -40,6 +44,8 @@ pub(super) fn refuses_writes(problem: &str) -> bool {
 pub(crate) enum ProblemKind {
     /// The disk is full, so only reads and deletes work.
     DiskFull,
+    /// A node without a disk has little memory left for data.
+    MemoryLow,
     /// The disk failed to store data.
     DiskFailing,
     /// The disk has not answered for seconds.
@@ -66,8 +72,9 @@ pub(crate) enum ProblemKind {
 
 impl ProblemKind {
     /// All kinds.
-    pub(super) const ALL: [Self; 12] = [
+    pub(super) const ALL: [Self; 13] = [
         Self::DiskFull,
+        Self::MemoryLow,
         Self::DiskFailing,
         Self::DiskHanging,
         Self::ClockWrong,
@@ -85,6 +92,7 @@ impl ProblemKind {
     pub(super) fn name(self) -> &'static str {
         match self {
             Self::DiskFull => "disk_full",
+            Self::MemoryLow => "memory_low",
             Self::DiskFailing => "disk_failing",
             Self::DiskHanging => "disk_hanging",
             Self::ClockWrong => "clock_wrong",
@@ -149,7 +157,12 @@ impl ProblemMonitor {
         let mut found = Problems::new();
         let stats = self.engine.stats();
         if stats.is_full {
-            found.insert(ProblemKind::DiskFull, DISK_FULL.to_owned());
+            let text = if stats.memory_percent >= Some(100) { MEMORY_FULL } else { DISK_FULL };
+            found.insert(ProblemKind::DiskFull, text.to_owned());
+        } else if stats.memory_percent >= Some(MEMORY_LOW_PERCENT) {
+            let text =
+                "the memory is nearly full, and writes will fail soon: delete keys, or raise memory_bytes";
+            found.insert(ProblemKind::MemoryLow, text.to_owned());
         }
         if stats.is_failing {
             found.insert(ProblemKind::DiskFailing, DISK_FAILING.to_owned());

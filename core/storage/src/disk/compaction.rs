@@ -194,12 +194,12 @@ impl Newer {
     fn contains(&mut self, key: &[u8]) -> Result<bool> {
         if let Some(entries) = &mut self.entries {
             for _ in 0..SKIPPED_MAX {
-                match entries.peek() {
+                match entries.peek()? {
                     Some(next) if next < key => drop(entries.next()?),
                     next => return Ok(next == Some(key)),
                 }
             }
         }
-        Ok(self.entries.insert(range(&self.runs, key, END)?).peek() == Some(key))
+        Ok(self.entries.insert(range(&self.runs, key, END)?).peek()? == Some(key))
     }
 }

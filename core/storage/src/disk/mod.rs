@@ -95,8 +95,8 @@ impl DiskSettings {
         Self {
             durability: settings.durability,
             sync_interval: Duration::from_millis(settings.storage.sync_interval_ms),
-            memtable_bytes: settings.storage.memtable_bytes,
-            block_cache_bytes: settings.storage.block_cache_bytes,
+            memtable_bytes: settings.memory().memtable,
+            block_cache_bytes: settings.memory().block_cache,
             boot: boot.to_owned(),
             table_bytes: tables::TABLE_BYTES,
             faults: file::Faults::default(),
@@ -149,7 +149,8 @@ impl Engine for DiskEngine {
     }
 
     fn get(&self, key: &[u8]) -> Result<Option<Bytes>> {
-        self.shared.get(key).inspect(|value| account::work(value.as_ref().map_or(0, Bytes::len)))
+        account::read_disk(|| self.shared.get(key))
+            .inspect(|value| account::work(value.as_ref().map_or(0, Bytes::len)))
     }
 
     fn is_slow(&self) -> bool {
@@ -192,7 +193,8 @@ impl Engine for DiskEngine {
     }
 
     fn scan(&self, from: &[u8], to: &[u8], items_max: usize, bytes_max: usize) -> Result<ScanPage> {
-        self.shared.scan(from, to, items_max, bytes_max).inspect(|page| account::work(page.byte_len()))
+        account::read_disk(|| self.shared.scan(from, to, items_max, bytes_max))
+            .inspect(|page| account::work(page.byte_len()))
     }
 
     fn drop_range(&self, from: &[u8], to: &[u8]) -> Result<()> {

@@ -6,7 +6,7 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 
-use super::runs::Runs;
+use super::runs::{LARGE_BYTES, Runs};
 use super::shared::Shared;
 use super::table::{Entry, MemoryTable};
 use crate::engine::ScanPage;
@@ -79,7 +79,7 @@ impl Merge<'_> {
         #[cfg(test)]
         super::size_tests::ENTRIES_READ.with(|count| count.set(count.get() + 1));
         let Some(least) = least.cloned() else { return self.tables.next() };
-        match self.tables.peek().map(|key| key.cmp(&least[..])) {
+        match self.tables.peek()?.map(|key| key.cmp(&least[..])) {
             Some(std::cmp::Ordering::Less) => return self.tables.next(),
             Some(std::cmp::Ordering::Equal) => drop(self.tables.next()?),
             _ => {}
@@ -156,7 +156,11 @@ impl Shared {
                     break;
                 }
                 (bytes, tombstones) = (bytes + key.len() + value.len(), 0);
+                page.more = value.len() >= LARGE_BYTES && (bytes >= bytes_max || page.items.len() + 1 >= items_max);
                 page.items.push((key, value));
+                if page.more {
+                    break;
+                }
             }
             return Ok(page);
         }
