@@ -373,6 +373,11 @@ pub trait Engine: Send + Sync + fmt::Debug {
     /// The same as for `get`.
     fn scan(&self, from: &[u8], to: &[u8], items_max: usize, bytes_max: usize) -> Result<ScanPage>;
 
+    /// Estimates the size of the tables with `from <= key < to`, without reading them. 0 for an engine in memory.
+    fn estimate_bytes(&self, _from: &[u8], _to: &[u8]) -> u64 {
+        0
+    }
+
     /// Deletes all keys with `from <= key < to` by one small write. The engine removes them in the background, at
     /// a cost in proportion to the range. `apply` refuses puts there until then, so do not use a dropped range again.
     ///

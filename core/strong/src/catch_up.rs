@@ -19,7 +19,7 @@ use ringkeep_base::error::Result;
 use ringkeep_base::planted::{self, Bug};
 use ringkeep_storage::Engine;
 use ringkeep_storage::key::{after, prefix_bounds};
-use ringkeep_wire::strong::{Digest, Page, Position, Progress, ShardId};
+use ringkeep_wire::strong::{BatchInfo, Digest, Page, Position, Progress, ShardId};
 
 /// The size of a page: small enough not to delay other requests.
 const PAGE_BYTES: usize = 128 << 10;
@@ -146,7 +146,7 @@ impl Builder<'_> {
             enough = self.bytes + self.page_bytes;
         }
         let listed = listed.iter().filter(|(_, entry)| changed::version_of(entry) > since.version);
-        let recent = state.backlog.later_than(since.version).flat_map(|info| info.keys());
+        let recent = state.backlog.later_than(since.version).flat_map(BatchInfo::keys);
         let all = listed.map(|(key, _)| key).chain(diverged).map(|key| &**key).chain(recent);
         let range = Range { end: stop.as_ref().or(range.end), ..range };
         for key in all.filter(|key| range.contains(key)).collect::<BTreeSet<_>>() {

@@ -157,6 +157,11 @@ pub(crate) fn shard(shard: ShardId) -> Bounds {
     key::prefix_bounds(whole.get(..SHARD_BYTES).unwrap_or_default())
 }
 
+/// The key range of all shards in a partition.
+pub(crate) fn partition(partition: PartitionId) -> Bounds {
+    key::prefix_bounds(&[&[STRONG][..], &partition.0.to_be_bytes()].concat())
+}
+
 /// A generation that is greater than all earlier ones of any shard in this engine.
 pub(crate) fn new_generation(engine: &dyn Engine) -> u64 {
     engine.stats().applied.0 + 1

@@ -121,11 +121,6 @@ impl Follower {
         matches!(self.mode, Mode::Following)
     }
 
-    /// Whether the follower lacks more than the batches that are on their way to it.
-    pub(crate) fn is_behind(&self, position: Position) -> bool {
-        !self.is_following() || self.is_failing && self.stored < position.version
-    }
-
     /// Whether the follower has confirmed this term, and keeps up.
     fn is_in_sync(&self) -> bool {
         self.is_following() && !self.is_failing && self.stored > Time(0)
@@ -208,6 +203,13 @@ impl Leading {
     /// of this term: until then, a majority may have them and still elect a leader without them.
     pub(crate) fn committed(&self) -> Time {
         if self.committed >= self.first { self.committed } else { Time(0) }
+    }
+
+    /// The followers that lack more than the batches that are on their way to them.
+    pub(crate) fn behind_followers(&self, position: Position) -> impl Iterator<Item = &Follower> {
+        self.followers
+            .iter()
+            .filter(move |one| !one.is_following() || one.is_failing && one.stored < position.version)
     }
 
     /// The version up to which all owners have the batches. `own` is the leader's last one.

@@ -8,9 +8,12 @@ use std::sync::Arc;
 use std::sync::atomic::Ordering;
 use std::time::Duration;
 
+use bytes::Bytes;
 use futures_util::{StreamExt, stream};
 
 use super::Strong;
+use super::keys;
+use super::leading::{Follower, Mode};
 use super::outcomes::KEPT_SECONDS;
 use super::shard::{Shard, State};
 use ringkeep_base::env::Deadline;
@@ -66,6 +69,9 @@ pub struct Lag {
     pub followers: BTreeMap<NodeNumber, usize>,
     /// This node's own replicas that no leader has brought up to date yet.
     pub own: usize,
+    /// An estimate of the bytes that this node has still to copy or compare for them. Lists of changed keys do not
+    /// count.
+    pub bytes: u64,
 }
 
 /// The shards that still need maintenance.
@@ -75,6 +81,18 @@ struct Work {
     due: BTreeSet<ShardId>,
     /// Those whose replica on this node may lack writes, for example because the node has just started.
     unconfirmed: BTreeSet<ShardId>,
+}
+
+/// The first key that a follower's catch-up has still to copy or compare, if any.
+fn compared_from(state: &State, follower: &Follower) -> Option<Bytes> {
+    let is_listed = |position: Option<Position>| position.is_some_and(|at| state.knows_changes_since(at));
+    match &follower.mode {
+        Mode::Following => None,
+        Mode::Asking => (!is_listed(Some(follower.position))).then(Bytes::new),
+        Mode::CatchingUp(progress) => {
+            progress.sections.iter().find(|one| !is_listed(one.position)).map(|one| one.from.clone())
+        }
+    }
 }
 
 fn behind() -> Error {
@@ -158,17 +176,26 @@ impl Strong {
         let mut lag = Lag { own: self.unconfirmed.load(Ordering::Acquire), ..Lag::default() };
         let Some(topology) = self.deps.source.current() else { return lag };
         let shards: Vec<_> = self.shards.read().values().cloned().collect();
+        // An estimate cannot tell the buckets of a partition apart, so it begins at the first key that is left.
+        let mut left: BTreeMap<(NodeNumber, PartitionId), Bytes> = BTreeMap::new();
         for shard in shards {
-            let State { leading: Some(leading), backlog, .. } = &mut *shard.state.lock() else { continue };
-            for follower in
-                leading.followers().iter().filter(|follower| follower.is_behind(backlog.position()))
-            {
-                if self.is_owner(follower.node, shard.id) && !topology.is_removed(follower.node) {
+            let (id, state) = (shard.id, shard.state.lock());
+            let Some(leading) = &state.leading else { continue };
+            for follower in leading.behind_followers(state.backlog.position()) {
+                if self.is_owner(follower.node, id) && !topology.is_removed(follower.node) {
                     *lag.followers.entry(follower.node).or_default() += 1;
+                    if let Some(from) = compared_from(&state, follower) {
+                        let from = keys::record(id, state.notes.generation, &from);
+                        let first = left.entry((follower.node, id.partition)).or_insert_with(|| from.clone());
+                        *first = from.min(first.clone());
+                    }
                 }
             }
         }
-        lag
+        let bytes = |((_, partition), from): (_, Bytes)| {
+            self.engine().estimate_bytes(&from, &keys::partition(partition).to)
+        };
+        Lag { bytes: left.into_iter().map(bytes).sum(), ..lag }
     }
 
     /// The partitions with a shard whose replica on this node may lack data.

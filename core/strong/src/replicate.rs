@@ -140,7 +140,7 @@ impl Strong {
             let was_page = matches!(answer, Updated::CatchingUp(_));
             match self.answered(node, &one, answer) {
                 Some(Lane::Pages) if was_page => {
-                    self.channel(node, Lane::Pages).push_first(one.shard, one.term)
+                    self.channel(node, Lane::Pages).push_first(one.shard, one.term);
                 }
                 Some(lane) => self.channel(node, lane).push(one.shard, one.term),
                 None => {}

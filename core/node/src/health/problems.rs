@@ -135,6 +135,8 @@ pub(crate) struct ProblemMonitor {
     foreign: Mutex<Option<(String, Instant)>>,
     /// Problems that were already logged and published as events.
     published: Mutex<Problems>,
+    /// The most bytes that running copies had left, and when.
+    copying: Mutex<Option<(u64, Instant)>>,
 }
 
 impl ProblemMonitor {
@@ -149,6 +151,7 @@ impl ProblemMonitor {
             serving: Arc::clone(&context.serving),
             foreign: Mutex::default(),
             published: Mutex::default(),
+            copying: Mutex::default(),
         }
     }
 
@@ -177,7 +180,10 @@ impl ProblemMonitor {
         if let Some(topology) = self.topology.current() {
             self.add_common(&topology, &mut found);
             let lag = self.serving.get().map(|serving| serving.strong.lag()).unwrap_or_default();
-            found.extend(lag_text(&lag, &topology).map(|text| (ProblemKind::ReplicasBehind, text)));
+            found.extend(
+                lag_text(&lag, self.time_left(lag.bytes), &topology)
+                    .map(|text| (ProblemKind::ReplicasBehind, text)),
+            );
         }
         if self.peers.pool().lacks_descriptors() {
             let text = "the process has few file descriptors left and refuses connections: raise its limit (ulimit -n)";
@@ -202,6 +208,15 @@ impl ProblemMonitor {
             found.insert(ProblemKind::TwoClusters, text);
         }
         found
+    }
+
+    /// The time that copies will take at their speed so far.
+    fn time_left(&self, bytes: u64) -> Option<Duration> {
+        let (mut copying, now) = (self.copying.lock(), self.env.now());
+        *copying = copying.filter(|(most, _)| *most >= bytes).or(Some((bytes, now))).filter(|_| bytes > 0);
+        let (most, began) = (*copying)?;
+        let elapsed_ms = u64::try_from(now.saturating_duration_since(began).as_millis()).ok()?;
+        elapsed_ms.saturating_mul(bytes).checked_div(most - bytes).map(Duration::from_millis)
     }
 
     /// Adds the problems of the whole cluster.
@@ -277,15 +292,23 @@ pub(crate) fn shared_problems(mut problems: Problems) -> Vec<String> {
 }
 
 /// Describes the replicas that are behind, if there are any.
-fn lag_text(lag: &Lag, topology: &Topology) -> Option<String> {
+fn lag_text(lag: &Lag, time_left: Option<Duration>, topology: &Topology) -> Option<String> {
     let own = (lag.own > 0).then(|| format!("{} on this node", lag.own));
     let others = lag.followers.iter().map(|(number, count)| {
         let id = topology.members.get(number).map_or("", |member| member.id.as_str());
         format!("{count} on {id} (n{number})")
     });
     let places: Vec<_> = own.into_iter().chain(others).collect();
+    let left = match (lag.bytes / 1_000_000, time_left) {
+        (0, _) => String::new(),
+        (megabytes, None) => format!("; about {megabytes} MB are left to copy"),
+        (megabytes, Some(time)) => format!("; about {megabytes} MB and {} s are left", time.as_secs() + 1),
+    };
     (!places.is_empty()).then(|| {
-        format!("replicas are behind: {}. Run \"ringkeep wait\" before you stop a node", places.join(", "))
+        format!(
+            "replicas are behind: {}{left}. Run \"ringkeep wait\" before you stop a node",
+            places.join(", ")
+        )
     })
 }
 

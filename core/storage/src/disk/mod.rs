@@ -201,6 +201,10 @@ impl Engine for DiskEngine {
         self.shared.drop_range(from, to)
     }
 
+    fn estimate_bytes(&self, from: &[u8], to: &[u8]) -> u64 {
+        self.shared.tables.view().estimate_bytes(from, to)
+    }
+
     fn reclaim(&self) -> Result<()> {
         self.shared.reclaim()
     }

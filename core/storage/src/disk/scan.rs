@@ -156,7 +156,8 @@ impl Shared {
                     break;
                 }
                 (bytes, tombstones) = (bytes + key.len() + value.len(), 0);
-                page.more = value.len() >= LARGE_BYTES && (bytes >= bytes_max || page.items.len() + 1 >= items_max);
+                page.more =
+                    value.len() >= LARGE_BYTES && (bytes >= bytes_max || page.items.len() + 1 >= items_max);
                 page.items.push((key, value));
                 if page.more {
                     break;

@@ -72,6 +72,14 @@ fn count(engine: &DiskEngine, numbers: Range<u32>) -> usize {
 }
 
 #[test]
+fn the_size_of_a_range_is_estimated_from_the_tables() {
+    let (_directory, engine) = filled(4_000);
+    let percent = |from, to| engine.estimate_bytes(&key(from), &key(to)) * 100 / engine.stats().table_bytes;
+    assert_eq!((percent(0, 4_000), percent(4_000, 5_000)), (100, 0));
+    assert!((20..30).contains(&percent(1_000, 2_000)));
+}
+
+#[test]
 fn small_dropped_ranges_rewrite_little_and_are_forgotten() {
     let (directory, engine) = filled(6_000);
     let drop_all = || (0..100).for_each(|at| engine.drop_range(&key(at * 60), &key(at * 60 + 1)).unwrap());

@@ -108,6 +108,21 @@ impl View {
         Ok(None)
     }
 
+    /// Estimates the size of a range. The keys of each table count as evenly spread numbers.
+    pub(super) fn estimate_bytes(&self, from: &[u8], to: &[u8]) -> u64 {
+        let share = |table: &Arc<Sstable>| {
+            let (first, last) = (table.first(), table.last());
+            let common = first.iter().zip(last).take_while(|(one, other)| one == other).count();
+            let number = |key: &[u8]| {
+                let digits = key.clamp(first, last).iter().skip(common).chain(&[0; 8]).take(8);
+                digits.fold(0, |number, digit| number << 8 | u128::from(*digit))
+            };
+            let bytes = u128::from(table.bytes()) * number(to).saturating_sub(number(from));
+            u64::try_from(bytes / (number(last) - number(first)).max(1)).unwrap_or(u64::MAX)
+        };
+        self.all.iter().flat_map(|run| overlapping(run, from, to.max(from))).map(share).sum()
+    }
+
     /// Merged entries with `from <= key < to`, in key order. Tombstones are included as `None`.
     pub(super) fn range(&self, from: &[u8], to: &[u8]) -> Result<Runs> {
         range(&self.all, from, to)
