@@ -171,7 +171,7 @@ def grow(ring, load, nodes, restarts):
         ring.start(nodes[0])
     ring.wait()
     seconds, (failed, _, _) = time.monotonic() - began, load.take()
-    # The large shard is on a node or not, so the shares differ. What a node has received is in its directory.
+    # The large shard is on a node or not, so the shares differ. So compare with each node's directory.
     stored = {node: sum(file.stat().st_size for file in ring.path(node).rglob("*") if file.is_file()) for node in nodes}
     ratio = max((received[node] + ring.received(node)) / stored[node] for node in nodes)
     text = f"{seconds:.0f} s, {failed} requests failed, received {ratio:.2f} times what it stores"

@@ -76,7 +76,7 @@ struct Builder<'a> {
     records: Records,
     bytes: usize,
     page_bytes: usize,
-    /// What fits into a message. A single record always does.
+    /// The most bytes that fit into a message. A single record always does.
     bytes_max: usize,
 }
 

@@ -30,7 +30,7 @@ const PAGE_KEYS: usize = 1_024;
 /// How often to look for lists that are no longer needed.
 const INTERVAL: Duration = Duration::from_secs(10);
 
-/// What a replica knows about its list.
+/// The state of a replica's list.
 #[derive(Debug, Default)]
 pub(crate) struct ChangedKeys {
     /// The part of the log that the list covers: the position before it, then the last position of each term.

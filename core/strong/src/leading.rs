@@ -88,7 +88,7 @@ pub(crate) struct Follower {
 /// The records of one batch.
 pub(crate) type BatchRecords = SmallVec<[(Bytes, Option<Bytes>); 1]>;
 
-/// What the leader sends to a follower.
+/// The kind of the next update for a follower.
 #[derive(Debug)]
 pub(crate) enum Mode {
     /// Updates that extend its log.

@@ -57,7 +57,7 @@ pub(crate) struct State {
     pub(crate) changed: ChangedKeys,
     /// Whether the replica has had all batches of a leader at some time since it was loaded.
     pub(crate) is_current: bool,
-    /// What the replica has so far, while it is partial. Otherwise empty.
+    /// The progress of the replica while it is partial. Otherwise empty.
     sections: Vec<Section>,
     reported: Option<catching_up::Reported>,
     /// The locks that this leader knows, each with the uptime in milliseconds of its next checkpoint.

@@ -137,13 +137,8 @@ impl Strong {
     ) -> Result<Started> {
         let mut guard = shard.state.lock();
         let state = &mut *guard;
-        // The client may have seen a version that an earlier leader issued with a wrong clock.
         let now = self.now();
-        let ahead_ms = request.seen.unix_ms().saturating_sub(self.deps.hlc.read(now.reading).unix_ms());
-        if ahead_ms > self.limits.clock_skew_max_ms && request.seen > state.backlog.position().version {
-            let text = format!("the client's clock is {ahead_ms} ms ahead of this node's");
-            return Err(Error::new(ErrorKind::ClockSkew, text));
-        }
+        self.check_clock(request, state, now)?;
         // After a change of the owners, the present leader serves requests until the next one is elected.
         // Only an empty transaction, with which `maintain_leaders` starts the election, needs the next one.
         let epoch = topology.changed_for(shard.id.partition, bucket);
@@ -199,6 +194,17 @@ impl Strong {
         let kept = kept.as_deref().map(|outcome| (request.id, outcome));
         let written = self.write(shard.id, state, version, changes, kept)?;
         Ok(self.wait(shard, state, Ok(outcome), Some(written), now))
+    }
+
+    /// Refuses a client whose clock is far ahead. It may have seen a version that an earlier leader issued with a
+    /// wrong clock, which is allowed.
+    fn check_clock(&self, request: &Transaction<'_>, state: &State, now: Now) -> Result<()> {
+        let ahead_ms = request.seen.unix_ms().saturating_sub(self.deps.hlc.read(now.reading).unix_ms());
+        if ahead_ms > self.limits.clock_skew_max_ms && request.seen > state.backlog.position().version {
+            let text = format!("the client's clock is {ahead_ms} ms ahead of this node's");
+            return Err(Error::new(ErrorKind::ClockSkew, text));
+        }
+        Ok(())
     }
 
     /// A version after `floor`. The node's clock does not adopt `floor`, which may come from a wrong clock.

@@ -44,7 +44,7 @@ pub struct Digest {
     pub more: bool,
 }
 
-/// What a replica that catches up has so far.
+/// The state of a replica that catches up.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct Progress {
     /// Identifies this state of the replica, so that it applies no page that was built for another one.

@@ -4,6 +4,7 @@ use std::time::Duration;
 
 use futures_util::future::try_join_all;
 use ringkeep::{Client, Env, Error, ErrorKind, Result};
+use ringkeep_base::Deadline;
 
 use super::arguments::ClientOptions;
 use super::cluster::summary;
@@ -38,7 +39,7 @@ pub(super) async fn run(mut client: Option<Client>, out: Output, options: &Clien
         };
         most = most.max(left.unwrap_or(0));
         progress.show(left.map(|left| f64::from(most - left.max(1)) / f64::from(most)), &reason);
-        if deadline.is_some_and(|deadline| deadline.passed()) {
+        if deadline.is_some_and(Deadline::passed) {
             return Err(
                 Error::new(ErrorKind::Timeout, format!("the cluster is not healthy: {reason}")).into()
             );

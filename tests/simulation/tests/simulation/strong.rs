@@ -37,6 +37,7 @@ fn strong_buckets_are_linearizable_while_replicas_catch_up() {
     all_seeds_pass(run_with_ballast, 60);
 }
 
+#[expect(clippy::print_stdout, reason = "shows the log of a seed")]
 fn all_seeds_pass(run: fn(u64) -> Report, seeds: u64) {
     let bug = named_bug();
     if let Some(seed) = number("RINGKEEP_SEED") {
