@@ -15,7 +15,7 @@ use ringkeep_client::{Check, Introduce, Pool};
 use ringkeep_ring::{BucketSettings, Member, Replicas};
 use ringkeep_storage::{MemoryDisk, MemoryEngine};
 use ringkeep_wire::listing::Listing;
-use ringkeep_wire::strong::{BatchInfo, Outcome, RequestId, Scope, Term, Update};
+use ringkeep_wire::strong::{BatchInfo, Outcome, RequestId, Term, Update};
 use ringkeep_wire::{Expiry, Hello, TcpTransport};
 
 #[derive(Debug)]
@@ -190,7 +190,8 @@ async fn a_follower_keeps_the_entry_of_an_expired_value_until_it_leads() {
         version,
         latest: true,
         committed: Time(0),
-        scope: Scope::Whole,
+        replicated: Time(0),
+        page: None,
         batches: vec![BatchInfo::new(Position { term, version }, [key.clone()].iter(), None)],
         records: vec![(key, Some(record::Record { version, expiry, value: Bytes::new() }.encode()))],
     };
