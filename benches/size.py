@@ -29,6 +29,8 @@ MEGABYTES = int(sys.argv[2]) if len(sys.argv) > 2 else 6000
 VALUE_BYTES = 1000
 MEMORY_BYTES = 256 << 20
 SMALL_PUTS = 400_000
+# A record has 9 bytes besides its key and its value.
+SMALL_BYTES = SMALL_PUTS * (14 + 20 + 9)
 MB = 1e6
 
 
@@ -76,6 +78,10 @@ class Ring:
             time.sleep(0.1)
         self.run("wait")
         return time.monotonic() - began
+
+    def node_of(self, member_id):
+        members = json.loads(self.run("status", "--json"))["members"]
+        return self.addresses.index(next(one["address"] for one in members if one["id"] == member_id))
 
     def proc(self, node, file, field):
         text = Path(f"/proc/{self.nodes[node].pid}/{file}").read_text()
@@ -156,9 +162,9 @@ def rate(count, seconds=10):
     return (count() - before) / seconds
 
 
-def grow(ring, load, nodes, restarts):
+def grow(ring, db, load, nodes, more_bytes=0, restarts=False):
     """Adds nodes at once. Optionally kills the first of them when it has half of its share."""
-    share = MEGABYTES * MB * 3 / (len(ring.nodes) + len(nodes))
+    share = (MEGABYTES * MB * 5 / 6 + more_bytes) * 3 / (len(ring.nodes) + len(nodes))
     load.take()
     began, received = time.monotonic(), collections.Counter()
     for node in nodes:
@@ -171,28 +177,24 @@ def grow(ring, load, nodes, restarts):
         ring.start(nodes[0])
     ring.wait()
     seconds, (failed, _, _) = time.monotonic() - began, load.take()
-    # The large shard is on a node or not, so the shares differ. So compare with each node's directory.
-    stored = {node: sum(file.stat().st_size for file in ring.path(node).rglob("*") if file.is_file()) for node in nodes}
-    ratio = max((received[node] + ring.received(node)) / stored[node] for node in nodes)
-    text = f"{seconds:.0f} s, {failed} requests failed, received {ratio:.2f} times what it stores"
+    large = {ring.node_of(replica.id) for replica in db.explain("{one}").replicas}
+    shares = {node: share + (node in large) * MEGABYTES * MB / 6 for node in nodes}
+    ratio = max((received[node] + ring.received(node)) / shares[node] for node in nodes)
+    text = f"{seconds:.0f} s, {failed} requests failed, received {ratio:.2f} times its share"
     return text, not failed and ratio <= 1.2
 
 
 def returns(ring, db, usual):
     ring.stop(2)
     db.put_many((f"small{number:09}", b"x" * 20) for number in range(SMALL_PUTS))
-    # A record has 9 bytes besides its value.
-    changed = SMALL_PUTS * (14 + 20 + 9)
     ring.start(2)
     seconds = ring.wait()
     received = ring.received(2) - usual * seconds
-    return f"received {received / MB:.0f} MB for {changed / MB:.0f} MB in {seconds:.0f} s", received <= 3 * changed
+    return f"received {received / MB:.0f} MB for {SMALL_BYTES / MB:.0f} MB in {seconds:.0f} s", received <= 3 * SMALL_BYTES
 
 
 def pauses(ring, db, usual):
-    members = json.loads(ring.run("status", "--json"))["members"]
-    follower = next(one.id for one in db.explain("{one}count").replicas if one.role == "owner")
-    node = ring.addresses.index(next(one["address"] for one in members if one["id"] == follower))
+    node = ring.node_of(next(one.id for one in db.explain("{one}count").replicas if one.role == "owner"))
     before, began, count = ring.received(node), time.monotonic(), 0
     ring.nodes[node].send_signal(signal.SIGSTOP)
     while time.monotonic() < began + 10:
@@ -286,7 +288,7 @@ def measure(ring):
     fill(db, "key", keys * 5 // 6)
     fill(db, "{one}", keys // 6)
     load = Load(ring.uri, keys)
-    yield "1 → 3 nodes", grow(ring, load, [1, 2], restarts=False)
+    yield "1 → 3 nodes", grow(ring, db, load, [1, 2])
     usual = rate(lambda: ring.received(2))
     yield f"a node returns after {SMALL_PUTS:,} small puts", returns(ring, db, usual)
     yield "a follower pauses for 10 s under a hot counter", pauses(ring, db, usual)
@@ -297,7 +299,7 @@ def measure(ring):
     yield "50 expiring keys a second", expires(ring, db)
     yield "the first key behind 50,000 deleted ones", queue_head(db)
     yield "a tenth more data is written and deleted", frees_space(ring, db)
-    yield "3 → 5 nodes, one killed in its copy", grow(ring, load, [3, 4], restarts=True)
+    yield "3 → 5 nodes, one killed in its copy", grow(ring, db, load, [3, 4], SMALL_BYTES, restarts=True)
     yield "peak memory of a node", memory(ring)
 
 

@@ -19,6 +19,8 @@ pub(crate) enum Lane {
     Promises,
     /// Catch-ups, one page in each message.
     Pages,
+    /// Updates that a full disk has refused. They are repeated after a pause.
+    Retries,
 }
 
 /// A shard, and the term in which this node leads it. Entries of earlier terms are ignored.

@@ -7,7 +7,7 @@ use std::sync::atomic::Ordering;
 use parking_lot::MutexGuard;
 
 use super::Strong;
-use super::shard::{Shard, State};
+use super::shard::{Answer, Shard, State};
 use ringkeep_base::error::{Error, ErrorKind, Result};
 use ringkeep_client::current;
 use ringkeep_ring::Topology;
@@ -23,6 +23,8 @@ struct Applied {
     stored: Option<Lsn>,
     /// Always wait until this batch is on disk.
     synced: Option<Lsn>,
+    /// Whether the disk is full. Each update then needs a write of its own, because some are still stored.
+    is_full: bool,
 }
 
 /// Updates that share the next write. Their shards stay locked until then.
@@ -78,7 +80,7 @@ impl Strong {
     /// Errors from the storage engine if the first update fails.
     pub async fn update(&self, updates: &[Update]) -> Result<Vec<Updated>> {
         let (engine, began) = (self.engine(), self.deps.env.now());
-        let Applied { answers, stored, synced } = self.apply(updates)?;
+        let Applied { answers, stored, synced, .. } = self.apply(updates)?;
         if updates.iter().any(|update| update.page.as_ref().is_some_and(|page| !page.urgent)) {
             self.deps.throttle.rest(began).await;
         } else {
@@ -98,6 +100,7 @@ impl Strong {
         let shards: Vec<_> = updates.iter().map(|update| self.shard(update.shard)).collect();
         let (mut applied, mut group) = (Applied::default(), Group::default());
         applied.answers.reserve(updates.len());
+        applied.is_full = self.has_refused_updates.load(Ordering::Relaxed) && self.engine().stats().is_full;
         let topology = current(self.deps.source.as_ref())?;
         let mut all = updates.iter().zip(&shards);
         let ended = all.try_for_each(|(update, shard)| {
@@ -105,6 +108,9 @@ impl Strong {
             self.apply_one(shard, update, &topology, &mut applied, &mut group)
         });
         let ended = ended.and(group.write(&mut applied, self.engine()));
+        let is_full =
+            applied.is_full || ended.as_ref().is_err_and(|error| error.kind() == ErrorKind::StorageFull);
+        self.has_refused_updates.store(is_full, Ordering::Relaxed);
         if applied.answers.is_empty() { ended.map(|()| applied) } else { Ok(applied) }
     }
 
@@ -120,7 +126,7 @@ impl Strong {
             applied.answers.push(Updated::Refused { promised: update.term });
             return Ok(());
         }
-        if group.add(shard, update, applied) {
+        if !applied.is_full && group.add(shard, update, applied) {
             return Ok(());
         }
         group.write(applied, self.engine())?;
@@ -131,7 +137,14 @@ impl Strong {
             ));
         }
         let epoch = || Ok(self.owners_changed(update.shard, &*current(self.deps.source.as_ref())?));
-        let answer = shard.update(update, epoch, self.engine())?;
+        let answer = match shard.update(update, epoch, self.engine()) {
+            // The updates of other shards must not wait for this one.
+            Err(error) if error.kind() == ErrorKind::StorageFull && update.page.is_none() => {
+                applied.is_full = true;
+                Answer { value: Updated::Full, stored: None, synced: None }
+            }
+            answer => answer?,
+        };
         if matches!(answer.value, Updated::CatchingUp(_)) && self.has_vote(update.shard, topology) {
             self.incomplete.lock().insert(update.shard);
         }
@@ -167,6 +180,7 @@ mod tests {
             since: if version == 1 { Position::default() } else { at(version - 1) },
             version: Time(version),
             latest: true,
+            uses_reserve: false,
             committed: Time(0),
             replicated: Time(0),
             page: None,

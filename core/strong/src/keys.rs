@@ -74,9 +74,29 @@ pub(crate) fn put_record(
 
 /// Adds an entry of the index by time to an engine batch. All shards share the index.
 pub(crate) fn put_expiry(batch: &mut Batch, at_ms: u64, shard: ShardId, user: &[u8]) {
-    let (partition, bucket) = (shard.partition.0.to_be_bytes(), shard.bucket.0.to_be_bytes());
-    let key = batch.concat(&[&[EXPIRIES], &at_ms.to_be_bytes(), &partition, &bucket, user]);
+    let key = expiry(batch, at_ms, shard, user);
     batch.put(key, Bytes::new());
+}
+
+fn expiry(batch: &mut Batch, at_ms: u64, shard: ShardId, user: &[u8]) -> Bytes {
+    let (partition, bucket) = (shard.partition.0.to_be_bytes(), shard.bucket.0.to_be_bytes());
+    batch.concat(&[&[EXPIRIES], &at_ms.to_be_bytes(), &partition, &bucket, user])
+}
+
+/// Removes the entry in the index by time of a key that an engine batch deletes. If the record cannot be read, the
+/// entry stays until it is due.
+pub(crate) fn delete_expiry(
+    batch: &mut Batch,
+    shard: ShardId,
+    generation: u64,
+    user: &[u8],
+    engine: &dyn Engine,
+) {
+    let stored = engine.get(&record(shard, generation, user)).ok().flatten();
+    if let Some(at_ms) = stored.and_then(|bytes| first_check_ms(user, &Record::decode(&bytes).ok()?)) {
+        let key = expiry(batch, at_ms, shard, user);
+        batch.delete(key);
+    }
 }
 
 /// The time, the shard and the user's key of an entry of the index by time.

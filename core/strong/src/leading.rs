@@ -15,11 +15,15 @@ use tokio::sync::oneshot;
 
 use super::backlog::{self, Backlog};
 use super::channel::Lane;
+use super::replicate::bytes_of;
 use ringkeep_base::ids::{NodeNumber, Time};
 use ringkeep_base::planted::{self, Bug};
 use ringkeep_ring::majority;
 use ringkeep_ring::preference::Nodes;
 use ringkeep_wire::strong::{Position, Progress, Term};
+
+/// A follower that lacks this many bytes of a shard may count as behind, and one that lacks twice as many does.
+const LAG_BYTES_MAX: usize = 4 << 20;
 
 /// The leadership of one shard during one term.
 #[derive(Debug)]
@@ -46,6 +50,8 @@ pub(crate) struct Leading {
     learners: Option<Nodes>,
     /// The records of the batches that are not committed. With them, an update can end after any of these batches.
     uncommitted: VecDeque<(Time, BatchRecords)>,
+    /// The last two versions at which another `LAG_BYTES_MAX` had been written, and the bytes since.
+    milestones: (Time, Time, usize),
     /// When a follower that commits depend on has last stored a page.
     pub(crate) advanced: Option<tokio::time::Instant>,
     /// The version up to which the leader's own replica is durable.
@@ -175,6 +181,7 @@ impl Leading {
             sets,
             learners,
             uncommitted: VecDeque::new(),
+            milestones: (Time(0), Time(0), 0),
             advanced: None,
             stored: Time(0),
             committed: Time(0),
@@ -205,11 +212,17 @@ impl Leading {
         if self.committed >= self.first { self.committed } else { Time(0) }
     }
 
-    /// The followers that lack more than the batches that are on their way to them.
-    pub(crate) fn behind_followers(&self, position: Position) -> impl Iterator<Item = &Follower> {
-        self.followers
-            .iter()
-            .filter(move |one| !one.is_following() || one.is_failing && one.stored < position.version)
+    /// The followers that lack more than the batches that are on their way to them: those that catch up or fail,
+    /// and those that lack a batch from before `due`, or several megabytes.
+    pub(crate) fn behind_followers(&self, backlog: &Backlog, due: Time) -> impl Iterator<Item = &Follower> {
+        let due = due.max(self.milestones.0).min(self.committed);
+        let is_behind = move |one: &&Follower| {
+            let next = backlog.later_than(one.position.version).next().map(|info| info.position().version);
+            !one.is_following()
+                || one.is_failing && one.stored < backlog.position().version
+                || next.is_some_and(|next| next <= due)
+        };
+        self.followers.iter().filter(is_behind)
     }
 
     /// The version up to which all owners have the batches. `own` is the leader's last one.
@@ -237,6 +250,10 @@ impl Leading {
     /// Keeps the records of a new batch until it is committed.
     pub(crate) fn keep_uncommitted(&mut self, version: Time, records: BatchRecords) {
         if !self.followers.is_empty() {
+            self.milestones.2 += records.iter().map(bytes_of).sum::<usize>();
+            if self.milestones.2 >= LAG_BYTES_MAX {
+                self.milestones = (self.milestones.1, version, 0);
+            }
             self.uncommitted.push_back((version, records));
         }
     }

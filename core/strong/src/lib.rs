@@ -88,6 +88,8 @@ pub struct Strong {
     /// Whether the engine has found damage, and may still remove records because of it.
     is_salvaging: AtomicBool,
     is_closing: AtomicBool,
+    /// Whether the disk was full during the last message from a leader.
+    has_refused_updates: AtomicBool,
     agreed: Mutex<BTreeMap<PartitionId, Epoch>>,
     /// Shards with a damaged local replica. Another owner has to lead them and repair it.
     damaged_shards: Mutex<BTreeSet<ShardId>>,
@@ -164,6 +166,7 @@ impl Strong {
             unconfirmed: AtomicUsize::new(0),
             is_salvaging: AtomicBool::new(false),
             is_closing: AtomicBool::new(false),
+            has_refused_updates: AtomicBool::new(false),
             agreed: Mutex::default(),
             damaged_shards: Mutex::default(),
             incomplete: Mutex::default(),

@@ -37,6 +37,8 @@ const UNLOAD: Duration = Duration::from_secs(KEPT_SECONDS as u64);
 const REVIEW: Duration = Duration::from_secs(10);
 /// How often a replica that waits for its catch-up makes sure that the shard still has a leader.
 const REMINDER: Duration = Duration::from_secs(2);
+/// A follower is behind if it lacks a committed batch that is older than this, in milliseconds.
+const LAG_MS_MAX: u64 = 1_000;
 /// Shards to maintain concurrently.
 const TOGETHER: usize = 32;
 /// How long a small shard takes to reach a new owner.
@@ -176,12 +178,13 @@ impl Strong {
         let mut lag = Lag { own: self.unconfirmed.load(Ordering::Acquire), ..Lag::default() };
         let Some(topology) = self.deps.source.current() else { return lag };
         let shards: Vec<_> = self.shards.read().values().cloned().collect();
+        let due = Time::from_unix_ms(self.deps.env.unix_ms().saturating_sub(LAG_MS_MAX));
         // An estimate cannot tell the buckets of a partition apart, so it begins at the first key that is left.
         let mut left: BTreeMap<(NodeNumber, PartitionId), Bytes> = BTreeMap::new();
         for shard in shards {
             let (id, state) = (shard.id, shard.state.lock());
             let Some(leading) = &state.leading else { continue };
-            for follower in leading.behind_followers(state.backlog.position()) {
+            for follower in leading.behind_followers(&state.backlog, due) {
                 if self.is_owner(follower.node, id) && !topology.is_removed(follower.node) {
                     *lag.followers.entry(follower.node).or_default() += 1;
                     if let Some(from) = compared_from(&state, follower) {

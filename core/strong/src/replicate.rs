@@ -19,7 +19,7 @@ use super::backlog;
 use super::channel::{Channel, Lane, Queued};
 use super::keys;
 use super::leading::{Follower, Leading, Mode};
-use super::shard::{Shard, State};
+use super::shard::{Shard, State, has_space};
 use ringkeep_base::error::Result;
 use ringkeep_base::ids::{NodeNumber, Time};
 use ringkeep_base::planted::{self, Bug};
@@ -85,7 +85,7 @@ impl Strong {
         let most = if lane == Lane::Pages { 1 } else { UPDATES_MAX };
         loop {
             let taken = channel.take(most).await;
-            let failed = self.send_message(node, taken, &channel).await;
+            let failed = self.send_message(node, lane, taken, &channel).await;
             if failed.is_empty() {
                 pause = PAUSES.0;
             } else {
@@ -101,6 +101,7 @@ impl Strong {
     async fn send_message(
         self: &Arc<Self>,
         node: NodeNumber,
+        lane: Lane,
         shards: Vec<Queued>,
         channel: &Channel,
     ) -> Vec<Queued> {
@@ -142,6 +143,7 @@ impl Strong {
                 Some(Lane::Pages) if was_page => {
                     self.channel(node, Lane::Pages).push_first(one.shard, one.term);
                 }
+                Some(Lane::Retries) if lane == Lane::Retries => failed.push((one.shard, one.term)),
                 Some(lane) => self.channel(node, lane).push(one.shard, one.term),
                 None => {}
             }
@@ -231,6 +233,7 @@ impl Strong {
             return Ok(None);
         };
         let (ticket, awaited, announced) = (leading.ticket(), leading.awaited_ticket(), leading.announced);
+        let uses_reserve = leading.full && leading.depends_on(node) && !has_space(self.engine());
         state.replicated = state.replicated.max(leading.replicated(latest.version));
         let Some(follower) = leading.follower(node) else { return Ok(None) };
         follower.busy = follower.lacks(latest, awaited, announced);
@@ -258,6 +261,7 @@ impl Strong {
             since,
             version,
             latest,
+            uses_reserve,
             committed,
             replicated,
             page,
@@ -306,6 +310,15 @@ impl Strong {
                 let common = common.filter(|common| *common != sent.since);
                 follower.mode = if common.is_some() { Mode::Following } else { Mode::Asking };
                 follower.position = common.unwrap_or_default();
+            }
+            Updated::Full => {
+                follower.is_failing = true;
+                // The next leader is one of the full owners, if they are the majority.
+                if current.is_stuck(self.deps.env.now(), self.limits.peer_timeout) {
+                    *leading = None;
+                    return None;
+                }
+                return Some(Lane::Retries);
             }
             Updated::CatchingUp(progress) => {
                 follower.mode = Mode::CatchingUp(progress);

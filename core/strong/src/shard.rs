@@ -309,6 +309,9 @@ impl State {
         let has_followers = self.leading.as_mut().is_some_and(|leading| !leading.followers().is_empty());
         for (key, record) in changes {
             frees &= record.is_none();
+            if record.is_none() {
+                keys::delete_expiry(&mut batch, id, generation, &key, engine);
+            }
             let record = record.as_ref().map(Record::encode);
             keys::put_record(&mut batch, id, generation, &key, record.clone());
             if has_followers {

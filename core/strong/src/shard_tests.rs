@@ -39,6 +39,7 @@ fn update(shard: &Shard, since: Position, version: u64, page: Option<Page>) -> U
         since,
         version: Time(version),
         latest: true,
+        uses_reserve: false,
         committed: Time(0),
         replicated: Time(0),
         page: page.map(Box::new),

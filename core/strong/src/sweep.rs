@@ -1,7 +1,7 @@
 //! Deletes expired values in the background to free their space. Each replica writes an entry into the node's index
 //! by time with every record that expires. The sweep reads only the entries that are due.
 //!
-//! A write never reads the old record, so an entry may be stale. Each replica checks the record of a due entry, and
+//! Only a deletion reads the old record, so an entry may be stale. Each replica checks the record of a due entry, and
 //! drops the entry or moves it to a later time. So a record that expires always has an entry at or after its
 //! `first_check_ms`. Only the leader deletes records.
 

@@ -189,6 +189,7 @@ async fn a_follower_keeps_the_entry_of_an_expired_value_until_it_leads() {
         since: Position::default(),
         version,
         latest: true,
+        uses_reserve: false,
         committed: Time(0),
         replicated: Time(0),
         page: None,

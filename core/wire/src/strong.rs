@@ -82,6 +82,9 @@ pub struct Update {
     pub version: Time,
     /// Whether that is the leader's latest position.
     pub latest: bool,
+    /// Whether a full disk should store the update. A leader whose own disk is full sets this if it cannot commit
+    /// otherwise, because reads and deletes wait for its last batches.
+    pub uses_reserve: bool,
     /// The leader's batches up to this version are committed.
     pub committed: Time,
     /// All owners have the leader's batches up to this version.
@@ -121,11 +124,14 @@ pub enum Updated {
     },
     /// The replica needs another page.
     CatchingUp(Box<Progress>),
+    /// The replica's disk is full. Nothing was stored.
+    Full,
 }
 
 const FLAG_SAME_TERM: u8 = 1;
 const FLAG_PAGE: u8 = 2;
 const FLAG_LATEST: u8 = 4;
+const FLAG_RESERVE: u8 = 8;
 
 impl ShardId {
     pub(super) fn put(self, out: &mut Vec<u8>) {
@@ -276,7 +282,7 @@ impl Update {
     pub(super) fn put(&self, out: &mut Vec<u8>) -> &Bytes {
         let same_term = self.since.term == self.term;
         let flags = flag(same_term, FLAG_SAME_TERM) | flag(self.page.is_some(), FLAG_PAGE);
-        out.put_u8(flags | flag(self.latest, FLAG_LATEST));
+        out.put_u8(flags | flag(self.latest, FLAG_LATEST) | flag(self.uses_reserve, FLAG_RESERVE));
         self.shard.put(out);
         self.term.put(out);
         if !same_term {
@@ -298,7 +304,7 @@ impl Update {
     }
 
     pub(super) fn read(reader: &mut Reader) -> Result<Self> {
-        let flags = read_flags(reader, FLAG_SAME_TERM | FLAG_PAGE | FLAG_LATEST)?;
+        let flags = read_flags(reader, FLAG_SAME_TERM | FLAG_PAGE | FLAG_LATEST | FLAG_RESERVE)?;
         let (shard, term) = (ShardId::read(reader)?, Term::read(reader)?);
         let since_term = if flags & FLAG_SAME_TERM == 0 { Term::read(reader)? } else { term };
         let since = Position { term: since_term, version: reader.time()? };
@@ -310,6 +316,7 @@ impl Update {
             since,
             version,
             latest: flags & FLAG_LATEST != 0,
+            uses_reserve: flags & FLAG_RESERVE != 0,
             committed,
             replicated,
             page,
@@ -382,6 +389,7 @@ impl Updated {
                 put_keys(out, keys);
             }
             Self::Doubted => out.put_u8(4),
+            Self::Full => out.put_u8(6),
             Self::CatchingUp(progress) => {
                 out.put_u8(5);
                 progress.put(out);
@@ -397,6 +405,7 @@ impl Updated {
             3 => Ok(Self::Diverged { keys: read_keys(reader)? }),
             4 => Ok(Self::Doubted),
             5 => Ok(Self::CatchingUp(Box::new(Progress::read(reader)?))),
+            6 => Ok(Self::Full),
             other => Err(Error::corrupt(format!("an update has the unknown answer {other}"))),
         }
     }

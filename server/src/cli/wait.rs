@@ -24,10 +24,10 @@ struct Obstacle {
 }
 
 /// Waits until every member says `healthy`. Members that cannot be reached are waited for, too.
-pub(super) async fn run(mut client: Option<Client>, out: Output, options: &ClientOptions) -> Outcome {
+pub(super) async fn run(shared: Option<Client>, out: Output, options: &ClientOptions) -> Outcome {
     let env = Env::system(tokio::runtime::Handle::current())?;
     let deadline = options.timeout.map(|timeout| env.deadline(timeout));
-    let (mut progress, mut most) = (Progress::new(out), 1);
+    let (mut client, mut progress, mut most) = (shared.clone(), Progress::new(out), 1);
     loop {
         let Obstacle { reason, left } = match obstacle(&mut client, options).await {
             Ok(None) => break,
@@ -37,6 +37,10 @@ pub(super) async fn run(mut client: Option<Client>, out: Output, options: &Clien
             }
             Err(error) => return Err(error.into()),
         };
+        // A new client learns of members that have joined meanwhile.
+        if let Some(old) = client.take_if(|_| left.is_none() && shared.is_none()) {
+            let _closed = old.close(None).await;
+        }
         most = most.max(left.unwrap_or(0));
         progress.show(left.map(|left| f64::from(most - left.max(1)) / f64::from(most)), &reason);
         if deadline.is_some_and(Deadline::passed) {
@@ -60,7 +64,11 @@ async fn obstacle(client: &mut Option<Client>, options: &ClientOptions) -> Resul
     let status = client.status().await?;
     let members = status.members.iter().filter(|member| member.state != "down" && !member.address.is_empty());
     let reports =
-        try_join_all(members.map(|member| client.member_status(&member.id, ANSWER_TIMEOUT))).await?;
+        match try_join_all(members.map(|member| client.member_status(&member.id, ANSWER_TIMEOUT))).await {
+            Ok(reports) => reports,
+            // The client may not know a new member yet.
+            Err(error) => return Ok(Some(Obstacle { reason: error.message().to_owned(), left: None })),
+        };
     let left =
         reports.iter().map(|report| report.unsettled).fold(status.partitions_moving, u32::saturating_add);
     let mut views = std::iter::once(&status).chain(reports.iter().map(|report| &report.cluster));

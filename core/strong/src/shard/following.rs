@@ -66,9 +66,12 @@ impl State {
         for number in first + count..self.backlog.next() {
             batch.delete(keys::batch(id, generation, number));
         }
+        for (key, _) in update.records.iter().filter(|(_, record)| record.is_none()) {
+            keys::delete_expiry(&mut batch, id, generation, key, engine);
+        }
         put_update(id, generation, first, update, &mut batch);
         let noted = self.note_changes(id, update.since, &update.batches, &mut batch);
-        let frees = update.records.iter().all(|(_, record)| record.is_none());
+        let frees = update.uses_reserve || update.records.iter().all(|(_, record)| record.is_none());
         let lsn = engine.apply(if frees { batch.freeing_space() } else { batch })?;
         self.changed.add(noted);
         for taken in self.backlog.truncate(update.since) {
@@ -82,8 +85,10 @@ impl State {
     /// do not count, because they need a write of their own on a full disk.
     pub(crate) fn continues(&self, update: &Update) -> bool {
         let position = self.backlog.position();
-        let extends =
-            update.version > position.version && update.records.iter().any(|(_, record)| record.is_some());
+        let extends = update.version > position.version
+            && !update.uses_reserve
+            && !update.records.is_empty()
+            && update.records.iter().all(|(_, record)| record.is_some());
         let confirms = update.records.is_empty() && position.term == update.term;
         !self.dropped
             && self.notes.replica_state == ReplicaState::Whole

@@ -48,7 +48,19 @@ fn update(since: Position, page: Option<Page>) -> Update {
     let records = vec![(bytes("user:1"), Some(bytes("record"))), (bytes("user:2"), None)];
     let (batches, latest) = (vec![batch(78)], page.is_none());
     let (version, committed, replicated, page) = (Time(78), Time(76), Time(75), page.map(Box::new));
-    Update { shard: SHARD, term: TERM, since, version, latest, committed, replicated, page, batches, records }
+    Update {
+        shard: SHARD,
+        term: TERM,
+        since,
+        version,
+        latest,
+        uses_reserve: false,
+        committed,
+        replicated,
+        page,
+        batches,
+        records,
+    }
 }
 
 /// Returns one request of every kind.

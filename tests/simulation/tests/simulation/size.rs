@@ -11,7 +11,7 @@ use ringkeep_simulation::World;
 use ringkeep_simulation::cluster::Plan;
 use ringkeep_simulation::faults::Fault;
 use ringkeep_storage::Engine;
-use ringkeep_storage::key::STRONG;
+use ringkeep_storage::key::{EXPIRIES, STRONG};
 use ringkeep_wire::{Kind, LinkQuality};
 
 use super::strong::{create, owners};
@@ -265,5 +265,51 @@ fn a_restarted_node_gets_its_shards_back_and_no_request_fails() {
         world.env.sleep(Duration::from_secs(30)).await;
         counter.stop();
         assert_eq!(led(), before);
+    });
+}
+
+#[test]
+fn a_leader_is_not_healthy_while_a_follower_lags() {
+    with_shard(3, async |world, owners| {
+        let (leader, quick) = (format!("m{}", owners[0]), format!("m{}", owners[1]));
+        world.cluster.network().set_link(&leader, &quick, LinkQuality::default());
+        for number in 0..100 {
+            jobs(world, owners[0]).put(key(number), vec![2; 100_000]).await.unwrap();
+        }
+        assert!(!is_healthy(world, owners[0]).await);
+        world.env.sleep(Duration::from_secs(16)).await;
+        assert!(!is_healthy(world, owners[0]).await, "less than 4 MiB are left");
+        converge(world).await;
+        assert!(is_healthy(world, owners[0]).await);
+    });
+}
+
+#[test]
+fn reads_and_deletes_work_if_all_disks_fill_up_before_a_commit() {
+    with_shard(3, async |world, owners| {
+        world.cluster.fill(owners[1], true);
+        world.cluster.fill(owners[2], true);
+        let jobs = jobs(world, owners[0]);
+        jobs.put(key(0), "2").timeout(Duration::from_millis(100)).await.unwrap_err();
+        world.cluster.fill(owners[0], true);
+        world.env.sleep(Duration::from_secs(5)).await;
+        assert!(jobs.get(key(1)).await.unwrap().is_some());
+        jobs.delete(key(1)).await.unwrap();
+    });
+}
+
+#[test]
+fn a_deleted_key_leaves_the_index_by_time() {
+    with_shard(3, async |world, owners| {
+        let entries = |machine| {
+            let engine = world.cluster.engine(machine).unwrap();
+            engine.scan(&[EXPIRIES], &[EXPIRIES + 1], usize::MAX, usize::MAX).unwrap().items.len()
+        };
+        jobs(world, owners[0]).put(key(0), "1").ttl(Duration::from_secs(86_400)).await.unwrap();
+        world.settle().await;
+        assert_eq!([0, 1, 2].map(entries), [1; 3]);
+        jobs(world, owners[0]).delete(key(0)).await.unwrap();
+        world.settle().await;
+        assert_eq!([0, 1, 2].map(entries), [0; 3]);
     });
 }
