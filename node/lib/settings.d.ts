@@ -50,6 +50,8 @@ export interface RepairSettings {
 /** How a node stores data on disk. */
 export interface StorageSettings {
   sync_interval_ms?: number | undefined
+  memtable_bytes?: number | undefined
+  block_cache_bytes?: number | undefined
   clock_lease_ms?: number | undefined
 }
 

@@ -137,6 +137,8 @@ class StorageSettings(TypedDict, total=False):
     """How a node stores data on disk."""
 
     sync_interval_ms: int
+    memtable_bytes: int
+    block_cache_bytes: int
     clock_lease_ms: int
 
 

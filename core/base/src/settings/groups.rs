@@ -83,6 +83,12 @@ define_settings! {
         /// Time between two calls of fdatasync with `durability = "interval"`. A longer time means fewer disk
         /// writes, and more that a power failure can lose.
         sync_interval_ms: u64 = 1_000, 1..=3_600_000;
+        /// Size at which the memtable, and the log behind it, are flushed to disk; at least 64 KiB are used. 0
+        /// means a sixteenth of `memory_bytes`. Other shares do not shrink for a larger one.
+        memtable_bytes: u64 = 0, 0..=4 << 30;
+        /// Size of the block cache, which all tables share. 0 means an eighth of `memory_bytes`. Other shares do
+        /// not shrink for a larger one.
+        block_cache_bytes: u64 = 0, 0..=1 << 40;
         /// How far ahead clock times are reserved on disk, so that a restart never uses one twice. A longer
         /// time means fewer disk writes, and a clock that is further ahead after a crash.
         clock_lease_ms: u64 = 10_000, 1_000..=TIMEOUT_MS_MAX;

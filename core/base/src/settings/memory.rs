@@ -42,10 +42,18 @@ impl Settings {
         let all = if self.memory_bytes == 0 { USUAL_BYTES } else { self.memory_bytes };
         let work = if self.path.is_some() { all } else { all.min(USUAL_BYTES) };
         // Three sixteenths are left for the outcomes, the state of shards, messages and compactions.
-        let sixteenth = work / 16;
+        let (sixteenth, storage) = (work / 16, &self.storage);
         MemoryShares {
-            block_cache: 2 * sixteenth,
-            memtable: sixteenth.min(4 << 30),
+            block_cache: if storage.block_cache_bytes == 0 {
+                2 * sixteenth
+            } else {
+                storage.block_cache_bytes
+            },
+            memtable: if storage.memtable_bytes == 0 {
+                sixteenth.min(4 << 30)
+            } else {
+                storage.memtable_bytes.max(64 << 10)
+            },
             data: all - 10 * sixteenth,
             accounts: (6 * sixteenth).max(ACCOUNT_BYTES_MIN + 24 * MIB),
             writer: (4 * sixteenth).max(ACCOUNT_BYTES_MIN),
