@@ -56,7 +56,8 @@ impl Shared {
     /// `deletes` is their number at the last call.
     pub(super) fn flush_deletes(&self, deletes: &mut u64) -> Result<()> {
         let active = self.stack.read().active.clone();
-        if self.has_sealed() || std::mem::replace(deletes, active.deletes()) == *deletes {
+        let count = active.deletes();
+        if self.has_sealed() || count == 0 || count == *deletes && !self.log.reserve.is_spent() {
             return Ok(());
         }
         let view = self.tables.view();
@@ -74,8 +75,9 @@ impl Shared {
         if garbage >= enough {
             self.seal_now(&mut self.stack.write())?;
             self.notify(|_| {});
-            *deletes = 0;
         }
+        // Only now, so that a failure is repeated: a full disk may get no further delete.
+        *deletes = if garbage >= enough { 0 } else { count };
         Ok(())
     }
 
