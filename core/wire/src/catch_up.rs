@@ -36,7 +36,7 @@ pub struct Section {
 /// The hashes of the next records of a replica.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct Digest {
-    /// Where the list begins.
+    /// The key at which the list begins.
     pub from: Bytes,
     /// Keys in ascending order, each with the hash of its record.
     pub hashes: Vec<(Bytes, u64)>,
