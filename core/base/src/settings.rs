@@ -89,6 +89,15 @@ define_settings! {
         /// Addresses of members. Give all nodes the same list, including their own address: the first nodes
         /// create the cluster, and later ones join it.
         seeds: Vec<String> = Vec::new();
+        /// How many nodes create a cluster together, if one name in `seeds` stands for all of them. Nodes that
+        /// find a cluster join it without waiting for others.
+        expect: u32 = 3, 1..=1_000;
+        /// This node may be replaced at any time by one with another address and an empty disk. It hands over
+        /// its data when it closes, is removed when it stays away, and joins again by itself. Needs a `path`.
+        ephemeral: bool = false;
+        /// How long a majority of the voters must miss an ephemeral member before it is removed. A shorter time
+        /// restores the replicas sooner, but copies data after each long pause.
+        remove_after_ms: u64 = 30_000, 1_000..=TIMEOUT_MS_MAX;
         /// Name of the cluster. Nodes and clients with another name are rejected, so that a wrong address
         /// does not mix two clusters. Without it, none are.
         cluster_name: Option<String> = None;
