@@ -205,7 +205,7 @@ impl Router {
         tokio::select! {
             biased;
             tried = &mut first => return tried,
-            () = self.env.sleep(self.peers.hedge(&[node])) => {}
+            () = self.env.sleep(self.peers.hedge(&[node])), if !account::is_repeated() => {}
         }
         let late = || {
             let error = Error::new(ErrorKind::Timeout, "no answer yet");

@@ -38,6 +38,8 @@ struct Attempt {
     results: Mutex<Charge>,
     /// The bytes for which it found no room, or 0.
     lacked: AtomicUsize,
+    /// Whether an earlier run has found no room.
+    is_repeated: bool,
 }
 
 impl Scope {
@@ -113,6 +115,10 @@ impl Scope {
         }
     }
 
+    fn is_repeated(&self) -> bool {
+        self.attempt.upgrade().is_some_and(|attempt| attempt.is_repeated)
+    }
+
     async fn attempt<T, F>(self, deadline: Deadline, operation: impl Fn() -> F) -> Result<T>
     where
         F: Future<Output = Result<T>>,
@@ -126,7 +132,12 @@ impl Scope {
                 }
             }
             account.work(REQUEST_WORK);
-            let attempt = Arc::new(Attempt { results: Mutex::new(account.results()), lacked: 0.into() });
+            let results = Mutex::new(account.results());
+            let attempt = Arc::new(Attempt {
+                results,
+                lacked: 0.into(),
+                is_repeated: until.is_some() || self.is_repeated(),
+            });
             let inner = Self {
                 attempt: Arc::downgrade(&attempt),
                 ..Self::waiting(Arc::clone(account), Duration::ZERO)
@@ -218,6 +229,13 @@ pub fn check_room() -> Result<()> {
         Some(attempt) if attempt.lacked.load(Relaxed) > 0 => Err(scope.account.refusal()),
         _ => Ok(()),
     }
+}
+
+/// Whether the running `attempt` repeats one that has found no room. It must not ask several members for the same
+/// result: their answers would take the room from each other again.
+#[must_use]
+pub fn is_repeated() -> bool {
+    SCOPE.try_with(Scope::is_repeated).unwrap_or(false)
 }
 
 /// Charges a result of `size` bytes that outlives its `attempt`, until the last slice of `bytes` is dropped.
