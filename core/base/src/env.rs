@@ -181,6 +181,27 @@ impl Env {
         Self { wall, inner: Arc::clone(&self.inner) }
     }
 
+    /// Returns an environment whose tasks can be stopped without the others. They also stop soon after this one.
+    #[must_use]
+    pub fn child(&self) -> Self {
+        struct Stopping(Env);
+        impl Drop for Stopping {
+            fn drop(&mut self) {
+                self.0.stop();
+            }
+        }
+        let Inner { handle, boot, started, pause_switch, .. } = &*self.inner;
+        let mut child = Self::new(handle.clone(), Arc::clone(&self.wall), self.random(), boot.clone());
+        let inner = Arc::get_mut(&mut child.inner).expect("nobody else has the environment yet");
+        (inner.started, inner.pause_switch) = (*started, pause_switch.clone());
+        let stopping = Stopping(child.clone());
+        self.spawn_until_stop(async move {
+            stopping.0.stopping().await;
+            drop(stopping);
+        });
+        child
+    }
+
     /// The wall clock.
     #[must_use]
     pub fn wall(&self) -> &Arc<dyn WallClock> {

@@ -84,16 +84,17 @@ define_settings! {
         path: Option<PathBuf> = None;
         /// Listen address, `host:port`. Port 0 selects a free port. Without it, the node is a cluster of one.
         listen: Option<String> = None;
-        /// Address that other nodes use to reach this one, if it differs from `listen`.
+        /// Address that other nodes use to reach this one, if it differs from `listen`. A node that listens on
+        /// all addresses takes the one from which it reaches its seeds.
         advertise: Option<String> = None;
-        /// Addresses of members. Give all nodes the same list, including their own address: the first nodes
-        /// create the cluster, and later ones join it.
+        /// Addresses of members. Give all nodes the same list, including their own address, or one name for
+        /// all of them: the first nodes create the cluster, and later ones join it.
         seeds: Vec<String> = Vec::new();
         /// How many nodes create a cluster together, if one name in `seeds` stands for all of them. Nodes that
         /// find a cluster join it without waiting for others.
         expect: u32 = 3, 1..=1_000;
         /// This node may be replaced at any time by one with another address and an empty disk. It hands over
-        /// its data when it closes, is removed when it stays away, and joins again by itself. Needs a `path`.
+        /// its data when it closes, is removed when it stays away, and joins again by itself.
         ephemeral: bool = false;
         /// How long a majority of the voters must miss an ephemeral member before it is removed. A shorter time
         /// restores the replicas sooner, but copies data after each long pause.
@@ -275,7 +276,8 @@ impl Settings {
                 faults.push(format!("seeds: {}", error.message()));
             }
         }
-        if let Some(address) = self.advertise.as_ref().or(self.listen.as_ref())
+        if let Some(address) =
+            self.advertise.as_ref().or(self.listen.as_ref().filter(|_| self.seeds.is_empty()))
             && let Ok((host, port)) = parse_address(address)
             && (host.parse::<IpAddr>().is_ok_and(|address| address.is_unspecified())
                 || (port == 0 && self.advertise.is_some()))

@@ -144,6 +144,16 @@ impl Peers {
         }
     }
 
+    /// Forgets the addresses of former members.
+    pub fn retain(&self, keeps: impl Fn(NodeNumber) -> bool) {
+        let mut members = self.members.write();
+        let before = members.len();
+        members.retain(|node, _| keeps(*node));
+        let forgotten = before - members.len();
+        self.address_changes.fetch_add(forgotten as u64, Ordering::Release);
+        self.inbound.write().retain(|node, _| keeps(*node));
+    }
+
     /// How often an address was set or changed so far.
     #[must_use]
     pub fn address_changes(&self) -> u64 {

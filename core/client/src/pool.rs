@@ -128,6 +128,28 @@ impl Pool {
         }
     }
 
+    /// Returns the connection to an address, after a dial if necessary.
+    ///
+    /// # Errors
+    /// The error of the dial, `Timeout`, `Overloaded` or `Closed`.
+    pub async fn connection(self: &Arc<Self>, address: &str, deadline: Deadline) -> Result<Arc<Connection>> {
+        let (sender, connected) = oneshot::channel();
+        self.connect(address, deadline, |connection| drop(sender.send(connection)));
+        deadline.limit(connected).await?.unwrap_or_else(|_| Err(closed()))
+    }
+
+    /// Returns the addresses for which a seed stands now. Empty if the name is unknown, or the lookup takes too long.
+    pub async fn resolve(&self, seed: &str) -> Vec<String> {
+        self.env.deadline(self.connect_timeout).limit(self.transport.resolve(seed)).await.unwrap_or_default()
+    }
+
+    /// Returns what to dial for a seed: its addresses if it has several, else the seed itself.
+    pub async fn expand(&self, seed: &str) -> Vec<String> {
+        Some(self.resolve(seed).await)
+            .filter(|found| found.len() > 1)
+            .unwrap_or_else(|| vec![seed.to_owned()])
+    }
+
     /// Sends a request to an address and waits for the reply.
     ///
     /// # Errors
@@ -138,9 +160,7 @@ impl Pool {
         request: &Request,
         deadline: Deadline,
     ) -> Result<Response> {
-        let (sender, connected) = oneshot::channel();
-        self.connect(address, deadline, |connection| drop(sender.send(connection)));
-        let connection = deadline.limit(connected).await?.unwrap_or_else(|_| Err(closed()))?;
+        let connection = self.connection(address, deadline).await?;
         let reply = deadline.limit(connection.call(request, deadline)).await;
         reply.unwrap_or_else(|late| Err(late.maybe_applied_if(true)))
     }
@@ -263,6 +283,8 @@ impl Drop for Dial {
         self.pool.expire(&self.address);
         let waiting = {
             let mut slots = self.pool.slots.lock();
+            // Members come and go with their addresses.
+            slots.retain(|_, slot| slot.dialing || slot.open.as_ref().is_some_and(|open| open.is_open()));
             let slot = slots.entry(std::mem::take(&mut self.address)).or_default();
             slot.dialing = false;
             slot.open = self.result.as_ref().ok().cloned();

@@ -36,6 +36,10 @@ pub enum Change {
     Leave(String),
     /// Removes the member with this id, which is lost for good.
     Remove(String),
+    /// Removes a member if the topology is still that of this epoch, in which it was found safe.
+    RemoveAt(String, Epoch),
+    /// Records whether the member with this id is ephemeral after a restart. If so, it no longer leaves.
+    Restart(String, bool),
     /// Ends the report of data that was lost with removed members.
     AcceptLoss,
     /// Begins a restore of the backups that this number identifies. `None` ends it. Later versions
@@ -68,9 +72,14 @@ impl Change {
     /// Refuses an operator's request if it was made before. Do not use it for retries of a lost proposal.
     ///
     /// # Errors
-    /// `InvalidArgument` for a member that is leaving or has left.
+    /// `InvalidArgument` for a member that is unknown, is leaving or has left.
     pub fn check_new(&self, topology: &Topology) -> Result<()> {
         let again = match self {
+            Self::Leave(id) | Self::Remove(id)
+                if topology.member_with_id(id).is_none() && !topology.has_departed(id) =>
+            {
+                return Err(Error::invalid(format!("node {id} is not a member")));
+            }
             Self::Leave(id) => topology.departure(id).is_some() || topology.has_departed(id),
             Self::Remove(id) => {
                 topology.departure(id) == Some(Departure::Removed) || topology.has_departed(id)
@@ -109,11 +118,14 @@ impl Change {
             }
             Self::Join(member) => Ok(Some(topology.with_member(member.clone())?.0)),
             Self::Replace(member, lost) => Ok(Some(topology.with_replacement(member.clone(), lost)?.0)),
-            Self::Leave(id) | Self::Remove(id) if topology.has_departed(id) => Ok(None),
+            Self::Leave(id) | Self::Remove(id) if topology.member_with_id(id).is_none() => Ok(None),
             Self::Leave(id) if topology.departure(id).is_some() => Ok(None),
             Self::Leave(id) => topology.with_leave(id).map(Some),
             Self::Remove(id) if topology.departure(id) == Some(Departure::Removed) => Ok(None),
             Self::Remove(id) => topology.with_removal(id).map(Some),
+            Self::RemoveAt(_, epoch) if *epoch != topology.epoch => Ok(None),
+            Self::RemoveAt(id, _) => topology.with_removal(id).map(Some),
+            Self::Restart(id, ephemeral) => Ok(topology.with_restart(id, *ephemeral)),
             Self::AcceptLoss if topology.lost.is_empty() => Ok(None),
             Self::AcceptLoss => Ok(Some(topology.with_loss_accepted())),
             Self::Restoring(backups, _) if topology.restoring == *backups => Ok(None),
@@ -184,8 +196,21 @@ impl Founders {
     /// The decree of the first epoch. Nodes with the same seed list get the same one.
     #[must_use]
     pub fn decree(&self) -> Decree {
-        let hash = xxh3_128(self.addresses.join(",").as_bytes());
-        Decree { cluster: ClusterId(hash.to_be_bytes()), epoch: FIRST }
+        Decree::first(&self.addresses.join(","))
+    }
+}
+
+impl Decree {
+    fn first(seeds: &str) -> Self {
+        Self { cluster: ClusterId(xxh3_128(seeds.as_bytes()).to_be_bytes()), epoch: FIRST }
+    }
+
+    /// The decree of the first epoch, if the seeds are names that stand for all nodes. It does not depend on their
+    /// addresses, so each node takes part in only one founding.
+    #[must_use]
+    pub fn under_names(seeds: &[String]) -> Self {
+        let names: BTreeSet<_> = seeds.iter().map(String::as_str).collect();
+        Self::first(&format!("all of {}", Vec::from_iter(names).join(",")))
     }
 }
 
@@ -319,7 +344,7 @@ mod tests {
     fn member(id: &str, most: u8) -> Member {
         let location = Location::parse("").unwrap();
         let (number, versions) = (NodeNumber(0), VersionRange::up_to(most));
-        Member { number, id: id.to_owned(), location, capacity: 1.0, durable: true, versions }
+        Member { number, location, versions, ..Member::named(id) }
     }
 
     fn founded(members: Vec<Member>) -> Topology {

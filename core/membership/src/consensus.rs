@@ -132,7 +132,7 @@ pub enum Step {
 #[derive(Clone, PartialEq, Eq, Hash, Debug)]
 pub struct Proposer {
     ballot: Ballot,
-    acceptors: usize,
+    quorum: usize,
     value: Bytes,
     promises: BTreeMap<NodeNumber, Option<Vote>>,
     accepting: bool,
@@ -143,14 +143,13 @@ impl Proposer {
     /// Creates an attempt to decide `value`. The caller sends its ballot to all acceptors in a prepare.
     #[must_use]
     pub fn new(ballot: Ballot, acceptors: usize, value: Bytes) -> Self {
-        Self {
-            ballot,
-            acceptors,
-            value,
-            promises: BTreeMap::new(),
-            accepting: false,
-            accepted: BTreeMap::new(),
-        }
+        Self::needing(ballot, acceptors / 2 + 1, value)
+    }
+
+    /// Like `new`, with another quorum than a majority. The caller ensures that any two quorums intersect.
+    #[must_use]
+    pub fn needing(ballot: Ballot, quorum: usize, value: Bytes) -> Self {
+        Self { ballot, quorum, value, promises: BTreeMap::new(), accepting: false, accepted: BTreeMap::new() }
     }
 
     /// The ballot of this attempt.
@@ -168,7 +167,7 @@ impl Proposer {
             return Step::Wait;
         }
         self.promises.insert(from, promise.accepted);
-        if !self.is_majority(self.promises.len()) {
+        if self.promises.len() < self.quorum {
             return Step::Wait;
         }
         self.accepting = true;
@@ -188,11 +187,7 @@ impl Proposer {
             return Step::Wait;
         }
         self.accepted.insert(from, ());
-        if self.is_majority(self.accepted.len()) { Step::Decided(self.value.clone()) } else { Step::Wait }
-    }
-
-    fn is_majority(&self, count: usize) -> bool {
-        count > self.acceptors / 2
+        if self.accepted.len() >= self.quorum { Step::Decided(self.value.clone()) } else { Step::Wait }
     }
 }
 

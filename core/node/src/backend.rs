@@ -26,6 +26,36 @@ use ringkeep_wire::strong::Outcome;
 
 /// Polling interval of `ready`.
 const READY_INTERVAL: Duration = Duration::from_millis(20);
+/// Polling interval of `started`, which asks all members.
+const STARTED_INTERVAL: Duration = Duration::from_millis(100);
+
+/// For backends that forward operations to another: the operation can safely run twice.
+pub(crate) const REPEATABLE: bool = true;
+/// The operation is repeated only if the first attempt cannot have had an effect.
+pub(crate) const ONCE: bool = false;
+
+impl NodeCore {
+    /// Waits until this node is a member and passes a check.
+    async fn wait_until<F: Future<Output = Result<()>>>(
+        &self,
+        interval: Duration,
+        check: impl Fn() -> F,
+    ) -> Result<()> {
+        let _guard = self.gate.enter()?;
+        self.gate.joined().await?;
+        loop {
+            match check().await {
+                // Other members may be down, or not heard of yet.
+                Err(error) if error.kind() == ErrorKind::QuorumUnavailable => {}
+                ended => return ended,
+            }
+            if self.gate.is_closed() {
+                return Err(self.gate.reason());
+            }
+            self.env.sleep(interval).await;
+        }
+    }
+}
 
 impl Backend for NodeCore {
     fn env(&self) -> &Env {
@@ -41,29 +71,20 @@ impl Backend for NodeCore {
     }
 
     fn unready(&self) -> String {
-        if self.serving.get().is_some() {
-            return self.check_ready().err().map(|error| error.message().to_owned()).unwrap_or_default();
-        }
-        let reasons = self.joining.turned_away();
-        format!("this node does not belong to a cluster yet: no seed has accepted it{reasons}")
+        self.check_ready().map_or_else(|error| error.message().to_owned(), |()| self.unready.lock().clone())
     }
 
     fn ready(self: Arc<Self>) -> BoxFuture<'static, Result<()>> {
-        Box::pin(async move {
-            let _guard = self.gate.enter()?;
-            self.gate.joined().await?;
-            loop {
-                match self.check_ready() {
-                    // Other members may be down, or not heard of yet.
-                    Err(error) if error.kind() == ErrorKind::QuorumUnavailable => {}
-                    ended => return ended,
-                }
-                if self.gate.is_closed() {
-                    return Err(self.gate.reason());
-                }
-                self.env.sleep(READY_INTERVAL).await;
-            }
-        })
+        Box::pin(
+            async move { self.wait_until(READY_INTERVAL, || std::future::ready(self.check_ready())).await },
+        )
+    }
+
+    fn started(self: Arc<Self>) -> BoxFuture<'static, Result<()>> {
+        if !self.settings.ephemeral {
+            return self.ready();
+        }
+        Box::pin(async move { self.wait_until(STARTED_INTERVAL, || self.check_started()).await })
     }
 
     fn read(self: Arc<Self>, request: ReadRequest) -> BoxFuture<'static, Result<(Option<Bytes>, Time)>> {
@@ -180,12 +201,11 @@ impl Backend for NodeCore {
     }
 
     fn close(self: Arc<Self>, timeout: Duration) -> BoxFuture<'static, Result<()>> {
-        Box::pin(self.shut_down(timeout))
+        Box::pin(self.shut_down(timeout, false))
     }
 
     fn abandon(&self) {
-        self.gate.close();
-        self.env.stop();
+        self.stop();
     }
 }
 

@@ -17,15 +17,15 @@ pub struct Gateway {
 impl Node {
     /// Announces this node's Redis gateway to the other members. An empty address withdraws it.
     pub fn announce_gateway(&self, address: &str) {
-        self.core.gossip.announce_gateway(address);
+        self.core().gossip.announce_gateway(address);
     }
 
     /// The Redis gateways of members that are not down, in the order of member numbers.
     #[must_use]
     pub fn gateways(&self) -> Vec<Gateway> {
-        let Some(topology) = self.core.topology.current() else { return Vec::new() };
+        let Some(topology) = self.core().topology.current() else { return Vec::new() };
         let mut known: Vec<(NodeNumber, String)> = Vec::new();
-        self.core.topology.with_members(|members| {
+        self.core().topology.with_members(|members| {
             let down = members.down();
             let own = members.own();
             let all = members.states().filter(|state| !down.contains(&state.number)).chain([own]);

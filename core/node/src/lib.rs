@@ -4,12 +4,14 @@
 //! - `lifecycle` opens and closes the node.
 //! - `requests` handles requests of the application, of clients and of other members.
 //! - `topology` agrees with other members on the topology, and follows it.
+//! - `ephemeral` lets ephemeral members leave, be removed and join again.
 //! - `administration` runs admin operations as jobs.
 //! - `health` watches the clock, latencies and problems, and reports them.
 
 mod administration;
 pub mod attached;
 mod backend;
+mod ephemeral;
 mod gateways;
 mod health;
 mod lifecycle;
@@ -26,6 +28,7 @@ use std::sync::{Arc, OnceLock};
 use parking_lot::Mutex;
 
 use administration::{Administration, AuditLog};
+use ephemeral::{Departures, Incarnation, Incarnations};
 use health::{Latencies, NodeClock, ProblemMonitor, Rejections};
 use lifecycle::{Identity, Serving, ShutdownGate};
 use requests::{ReplicaService, RequestChecks, Service};
@@ -47,7 +50,7 @@ use topology::{Agreement, Gossip, Handshakes, Joining, Moves, NodeTopology, Paxo
 #[derive(Clone, Debug)]
 pub struct Node {
     store: Store,
-    core: Arc<NodeCore>,
+    incarnations: Arc<Incarnations>,
 }
 
 /// The dependencies of a node: real ones for applications, simulated ones for tests.
@@ -93,16 +96,16 @@ impl Node {
         lifecycle::engine(settings, env)
     }
 
-    /// The stable id of the node.
+    /// The stable id of the node. An ephemeral node gets a new one when it joins again.
     #[must_use]
-    pub fn id(&self) -> &str {
-        &self.core.identity.id
+    pub fn id(&self) -> String {
+        self.core().identity.id.clone()
     }
 
-    /// The address for other nodes. `None` if the node has no port.
+    /// The address for other nodes. `None` if the node has no port, or has not found its address yet.
     #[must_use]
     pub fn address(&self) -> Option<&str> {
-        self.core.address.get().map(String::as_str)
+        self.incarnations.host.address.get().map(String::as_str)
     }
 
     /// The store.
@@ -115,29 +118,24 @@ impl Node {
     #[doc(hidden)]
     #[must_use]
     pub fn accounts(&self) -> &Arc<Accounts> {
-        &self.core.accounts
+        &self.incarnations.host.accounts
     }
 
-    /// Serves other processes on this machine through a socket that only its owner can open.
-    pub(crate) async fn serve_at_socket(&self, path: &str) -> Result<()> {
-        let limits = Limits::of(&self.core.settings);
-        let listener = LocalTransport::new(&self.core.env, limits).listen(path).await?;
-        let service = Service::of(&self.core);
-        self.core.listeners.lock().push(serve(&self.core.env, listener, service, limits));
-        Ok(())
+    fn core(&self) -> Arc<NodeCore> {
+        self.incarnations.current()
     }
 
     /// Repairs and moves in progress, plus pending hints and fallback copies. 0 if all is settled.
     #[must_use]
     pub fn unsettled(&self) -> usize {
-        self.core.unsettled()
+        self.core().unsettled()
     }
 
     /// The number of eventual writes that this node has sent, and that an owner has not answered yet.
     #[doc(hidden)]
     #[must_use]
     pub fn writes_in_flight(&self) -> usize {
-        self.core.serving().map_or(0, |serving| serving.coordinator.writes_in_flight())
+        self.core().serving().map_or(0, |serving| serving.coordinator.writes_in_flight())
     }
 
     /// Compares this node's copies with those of all other owners now. Returns what was exchanged.
@@ -146,7 +144,7 @@ impl Node {
     /// The error of the first failed comparison.
     #[doc(hidden)]
     pub async fn repair_now(&self) -> Result<ringkeep_repair::Exchanged> {
-        self.core.serving()?.anti_entropy.repair_now().await
+        self.core().serving()?.anti_entropy.repair_now().await
     }
 
     /// Verifies the Merkle trees of this node's copies against their records. Returns the differences.
@@ -155,7 +153,7 @@ impl Node {
     /// Errors of the engine.
     #[doc(hidden)]
     pub fn check_trees(&self) -> Result<Vec<String>> {
-        self.core.serving()?.replica.check_trees()
+        self.core().serving()?.replica.check_trees()
     }
 
     /// Counts the partitions with leftover records of buckets that this node no longer owns there. `None` if
@@ -165,8 +163,9 @@ impl Node {
     /// `QuorumUnavailable` before the node serves.
     #[doc(hidden)]
     pub fn leftover_copies(&self) -> Result<Option<usize>> {
-        let replica = &self.core.serving()?.replica;
-        let topology = self.core.topology.current().ok_or_else(ringkeep_client::no_cluster)?;
+        let core = self.core();
+        let replica = &core.serving()?.replica;
+        let topology = core.topology.current().ok_or_else(ringkeep_client::no_cluster)?;
         let leftovers = replica.copies().all().into_iter().map(|(partition, _)| {
             let leftovers = replica.leftover_buckets(&topology, partition)?;
             Some(usize::from(!leftovers.is_empty()))
@@ -177,20 +176,19 @@ impl Node {
     /// Counts the members that are not up, and those of them that are down. Much cheaper than `status`.
     #[doc(hidden)]
     pub fn members_absent_and_down(&self) -> Option<(usize, usize)> {
-        self.core.topology.with_members(|members| (members.absent().len(), members.down().len()))
+        self.core().topology.with_members(|members| (members.absent().len(), members.down().len()))
     }
 
     /// The storage engine.
     #[doc(hidden)]
-    pub fn engine(&self) -> &Arc<dyn Engine> {
-        &self.core.engine
+    pub fn engine(&self) -> Arc<dyn Engine> {
+        Arc::clone(&self.core().engine)
     }
 
     /// Stops the node as `kill -9` would: no flush, no graceful disconnect.
     #[doc(hidden)]
     pub fn kill(&self) {
-        self.core.gate.close();
-        self.core.env.stop();
+        self.incarnations.stop();
     }
 }
 
@@ -219,7 +217,7 @@ pub(crate) struct NodeCore {
 
     // Lifecycle.
     gate: Arc<ShutdownGate>,
-    activating: tokio::sync::Mutex<()>,
+    incarnation: Incarnation,
     /// Empty until this node is a member.
     serving: Arc<OnceLock<Serving>>,
     /// The listeners through which clients and other members connect.
@@ -239,6 +237,7 @@ pub(crate) struct NodeCore {
     gossip: Arc<Gossip>,
     joining: Arc<Joining>,
     moves: Arc<Moves>,
+    departures: Arc<Departures>,
 
     // Administration.
     administration: Arc<Administration>,
@@ -251,6 +250,8 @@ pub(crate) struct NodeCore {
     /// Sets the pace of all background work.
     throttle: Arc<Throttle>,
     problems: Arc<ProblemMonitor>,
+    /// Why the last check has found that no other member may stop.
+    unready: Mutex<String>,
 }
 
 impl std::fmt::Debug for NodeCore {
@@ -260,6 +261,14 @@ impl std::fmt::Debug for NodeCore {
 }
 
 impl NodeCore {
+    /// Serves other processes on this machine through a socket that only its owner can open.
+    async fn serve_at_socket(self: &Arc<Self>, path: &str) -> Result<()> {
+        let limits = Limits::of(&self.settings);
+        let listener = LocalTransport::new(&self.env, limits).listen(path).await?;
+        self.listeners.lock().push(serve(&self.env, listener, Service::of(self), limits));
+        Ok(())
+    }
+
     fn serving(&self) -> Result<&Serving> {
         self.serving.get().ok_or_else(ringkeep_client::no_cluster)
     }

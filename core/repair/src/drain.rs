@@ -218,11 +218,12 @@ impl Drain {
     fn owners(&self, partition: PartitionId) -> Result<BTreeSet<NodeNumber>> {
         let topology = current(self.context.source.as_ref())?;
         let mut owners = BTreeSet::new();
+        // A fallback copy exists for the owners that are down, so only a departing node gives them up.
+        let departs = topology.departing.contains_key(&self.context.replica.number());
+        let is_given_up = |node| departs && self.context.peers.is_down(node);
         for bucket in self.context.replica.buckets_in(CopyId::fallback(partition))? {
             if let Some(bucket) = topology.buckets.get(&bucket) {
-                // A removed member is not waited for: its successor copies from the other owners.
-                let there = topology.owners(partition, bucket).into_iter();
-                owners.extend(there.filter(|owner| !topology.is_removed(*owner)));
+                owners.extend(topology.recipients(partition, bucket, &is_given_up));
             }
         }
         Ok(owners)

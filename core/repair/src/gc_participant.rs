@@ -7,7 +7,7 @@ use ringkeep_base::ids::{BucketId, Epoch, PartitionId, Time};
 use ringkeep_causality::{Collect, RecordHash};
 use ringkeep_client::current;
 use ringkeep_replica::{CopyRole, Settled};
-use ringkeep_ring::Resolver;
+use ringkeep_ring::{Resolver, Topology};
 use ringkeep_storage::Batch;
 use ringkeep_wire::{Confirmation, Request, Response, SettledItem};
 
@@ -104,6 +104,10 @@ impl GcParticipant {
         let Some(role) = role.filter(|role| request.order.is_none() || *role == CopyRole::Owner) else {
             return Ok(Response::NotOwner { epoch });
         };
+        if role == CopyRole::Fallback && self.has_stray_copy(&topology, request) {
+            let text = format!("this node has not handed over partition {} yet", request.partition);
+            return Err(Error::new(ErrorKind::QuorumUnavailable, text));
+        }
         let mut answers = Vec::with_capacity(request.items.len());
         for item in &request.items {
             let settled = request.settled(item, settings.resolver == Resolver::Lww);
@@ -118,6 +122,16 @@ impl GcParticipant {
             engine.synced(barrier).await?;
         }
         Ok(Response::Collected { answers, now })
+    }
+
+    /// Whether this node may still have the bucket as a former owner. A move does not wait for one that is down.
+    fn has_stray_copy(&self, topology: &Topology, request: &GcRequest) -> bool {
+        let (replica, partition) = (&self.context.replica, request.partition);
+        let has_bucket = || {
+            replica.leftover_buckets(topology, partition).is_none_or(|left| left.contains(&request.bucket))
+        };
+        replica.copies().get(partition).is_some()
+            && (!topology.owns_any(replica.number(), partition) || has_bucket())
     }
 
     async fn answer_one(

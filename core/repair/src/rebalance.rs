@@ -128,9 +128,13 @@ impl Rebalance {
     /// move, because it counts again only after enough comparisons.
     fn compare_changed(&self, topology: &Topology, seen: Epoch) {
         let me = self.context.replica.number();
+        let skipped = topology.members.get(&me).map(|member| member.skipped).unwrap_or_default();
         for (partition, copy) in self.context.replica.copies().all() {
             let waits = !copy.recovering && topology.moves.get(&partition) == Some(&Stage::Joint);
-            if waits || topology.changed_at(partition) <= seen || !topology.owns_any(me, partition) {
+            if waits
+                || topology.changed_at(partition).max(skipped) <= seen
+                || !topology.owns_any(me, partition)
+            {
                 continue;
             }
             self.compare(topology, partition);
@@ -173,7 +177,11 @@ impl Rebalance {
         let keeps =
             topology.departing.contains_key(&me) && !self.context.replica.fallbacks().all().is_empty();
         let busy = !self.context.throttle.is_quiet();
-        let mut report = Report { epoch: topology.epoch, keeps, busy, ..Report::default() };
+        // The moves have not waited for it while it was down.
+        let is_stray = |(partition, _): &(PartitionId, _)| !topology.moves.contains_key(partition);
+        let strays =
+            topology.departing.contains_key(&me) && self.context.replica.copies().all().iter().any(is_stray);
+        let mut report = Report { epoch: topology.epoch, keeps: keeps || strays, busy, ..Report::default() };
         let progress = self.progress.lock();
         for (partition, stage) in &topology.moves {
             let since = topology.changed_at(*partition);
@@ -326,7 +334,7 @@ impl Rebalance {
         Ok(exchanged)
     }
 
-    /// Hands over data that others own now, and drops it here once all its owners have it on disk. Late
+    /// Hands over data that others own now, and drops it here once its owners have it on disk. Late
     /// writes under an earlier stage do no harm: this node's answer no longer counts for them.
     async fn shed(&self, partition: PartitionId) -> Result<()> {
         let me = self.context.replica.number();
@@ -338,8 +346,9 @@ impl Rebalance {
         };
         let buckets = topology.buckets.values();
         let buckets = buckets.filter(|bucket| leftovers.is_empty() || leftovers.contains(&bucket.id));
-        let owners = buckets.flat_map(|bucket| topology.owners(partition, bucket));
-        let owners: BTreeSet<_> = owners.filter(|owner| !topology.is_removed(*owner)).collect();
+        let is_down = |node| self.context.peers.is_down(node);
+        let owners: BTreeSet<_> =
+            buckets.flat_map(|bucket| topology.recipients(partition, bucket, &is_down)).collect();
         let buckets: Vec<_> = match leftovers.is_empty() {
             true => vec![None],
             false => leftovers.iter().copied().map(Some).collect(),

@@ -13,7 +13,7 @@ use super::placement::place;
 use super::topology::{MEMBERS_MAX, Member, Topology, check_data_centres};
 use super::voters;
 use ringkeep_base::versions::VERSION_OF_RELOCATIONS;
-use ringkeep_base::{Error, NodeNumber, PartitionId, Result};
+use ringkeep_base::{Epoch, Error, NodeNumber, PartitionId, Result};
 
 /// Maximum number of former members whose ids are remembered and refused.
 pub const DEPARTED_MAX: usize = 65_536;
@@ -75,6 +75,25 @@ impl Topology {
         let mut next = self.without(number, Departure::Leaving)?;
         next.replan();
         Ok(next)
+    }
+
+    /// Returns the next epoch with a member's new setting `ephemeral`, or `None` if nothing changes. An ephemeral
+    /// member that has started again no longer leaves.
+    #[must_use]
+    pub fn with_restart(&self, id: &str, ephemeral: bool) -> Option<Self> {
+        let member = self.member_with_id(id)?;
+        let stays = ephemeral && self.departure(id) == Some(Departure::Leaving);
+        if !stays && member.ephemeral == ephemeral {
+            return None;
+        }
+        let mut next = self.next();
+        next.members.insert(member.number, Member { ephemeral, ..member.clone() });
+        if stays {
+            next.departing.remove(&member.number);
+            next.choose_voters();
+            next.replan();
+        }
+        Some(next)
     }
 
     /// Returns the next epoch, in which a member is removed as dead. Nobody waits for it, and its id is
@@ -177,7 +196,7 @@ impl Topology {
         let following = self.next_node.checked_add(1);
         let mut next = self.next();
         next.next_node = following.ok_or_else(|| Error::invalid("every node number has been used"))?;
-        next.members.insert(number, Member { number, ..member });
+        next.members.insert(number, Member { number, skipped: Epoch::default(), ..member });
         check_data_centres(&next.members)?;
         next.choose_voters();
         Ok((next, number))
@@ -255,6 +274,12 @@ impl Topology {
     #[must_use]
     pub fn has_departed(&self, id: &str) -> bool {
         self.departed.contains(&id_hash(id))
+    }
+
+    /// Whether this number belonged to a member that is gone. Numbers are never reused.
+    #[must_use]
+    pub fn is_former(&self, node: NodeNumber) -> bool {
+        node.0 < self.next_node && !self.members.contains_key(&node)
     }
 
     /// Returns why the member with this id is departing, if it is.

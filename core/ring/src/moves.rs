@@ -6,9 +6,10 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use super::placement::Placement;
 use super::preference::Nodes;
+use super::reach::is_dead;
 pub use super::report::{Report, Reports};
 use super::topology::Topology;
-use super::{BucketSettings, Kind, Replicas, majority};
+use super::{BucketSettings, Kind, Replicas};
 use ringkeep_base::{BucketId, Epoch, Error, NodeNumber, PartitionId, Result};
 
 /// Maximum partitions that one node copies at once while any member has requests, for each 256 partitions. A
@@ -47,7 +48,9 @@ pub struct MoveStep {
     pub finish: BTreeSet<PartitionId>,
     /// Joint partitions that return to their current owners.
     pub abandon: BTreeSet<PartitionId>,
-    /// Partitions whose copies were deleted, by former owner.
+    /// Dead members among the next owners in `finish` that have not copied their partitions.
+    pub skipped: BTreeSet<NodeNumber>,
+    /// Partitions whose copies were deleted, by former owner. A dead one deletes them when it returns.
     pub dropped: BTreeMap<NodeNumber, BTreeSet<PartitionId>>,
     /// Departing members that own and hold nothing any more, so that they can be removed from the topology.
     pub gone: BTreeSet<NodeNumber>,
@@ -71,13 +74,17 @@ impl Topology {
             match stage {
                 Stage::Joint if self.may_finish(*partition, reports) => {
                     advance.finish.insert(*partition);
+                    let copiers = self.copiers(*partition).into_iter();
+                    advance.skipped.extend(copiers.filter(|node| !reports.contains_key(node)));
                 }
                 Stage::Joint => {}
                 Stage::Dropping(leavers) => {
                     let since = self.changed_at(*partition);
                     for leaver in leavers {
                         let report = reports.get(leaver);
-                        if report.and_then(|report| report.dropped.get(partition)) == Some(&since) {
+                        if report.and_then(|report| report.dropped.get(partition)) == Some(&since)
+                            || is_dead(*leaver, reports)
+                        {
                             advance.dropped.entry(*leaver).or_default().insert(*partition);
                         }
                     }
@@ -120,6 +127,7 @@ impl Topology {
         let copied = |node: &NodeNumber| {
             let report = reports.get(node);
             report.is_some_and(|report| report.copied.get(&partition) == Some(&since))
+                || self.may_skip(*node, partition, reports)
         };
         let agreed = |report: &Report| report.agreed.get(&partition) == Some(&since);
         let is_strong = |bucket: &BucketSettings| bucket.kind == Kind::Strong;
@@ -131,19 +139,6 @@ impl Topology {
                 self.is_met(&self.present(partition, bucket), &confirmed)
                     && self.is_met(&self.following(partition, bucket), &confirmed)
             })
-    }
-
-    /// Whether the nodes in `among` include a majority of a set of owners, in total and in each data centre.
-    pub fn is_met(&self, set: &Nodes, among: &dyn Fn(NodeNumber) -> bool) -> bool {
-        let enough = |nodes: &Nodes| self.has_majority(nodes, among);
-        enough(set) && self.by_data_centre(set).values().all(enough)
-    }
-
-    /// Whether the nodes in `among` include a majority of the owners. Removed owners cannot answer, so if
-    /// fewer than a majority remain, all remaining owners suffice.
-    pub(super) fn has_majority(&self, owners: &Nodes, among: &dyn Fn(NodeNumber) -> bool) -> bool {
-        let there = owners.iter().filter(|node| !self.is_removed(**node)).count();
-        owners.iter().filter(|node| among(**node)).count() >= majority(owners.len()).min(there)
     }
 
     /// Returns the partitions that can start to move, given that those in `ending` finish now.
@@ -256,6 +251,9 @@ impl Topology {
         let mut next = self.next();
         for partition in &advance.abandon {
             next.abandon(*partition);
+        }
+        for member in next.members.values_mut().filter(|member| advance.skipped.contains(&member.number)) {
+            member.skipped = next.epoch;
         }
         for partition in &advance.finish {
             next.finish(*partition);
@@ -444,7 +442,7 @@ impl Topology {
         }
         for node in gone {
             self.departing.remove(&node);
-            if let Some(member) = self.members.remove(&node) {
+            if let Some(member) = self.members.remove(&node).filter(|member| !member.ephemeral) {
                 self.departed.insert(super::members::id_hash(&member.id));
             }
         }

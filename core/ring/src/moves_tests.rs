@@ -51,6 +51,8 @@ fn reports(topology: &Topology, who: impl Fn(NodeNumber) -> bool) -> Reports {
         incomplete: BTreeSet::new(),
         recovering: BTreeSet::new(),
         busy: true,
+        missed: BTreeMap::new(),
+        closing: false,
     };
     topology.members.keys().filter(|node| who(**node)).map(|node| (*node, report())).collect()
 }
@@ -356,7 +358,7 @@ fn every_majority_of_the_next_owners_has_all_acknowledged_writes() {
             let chosen = nodes.iter().enumerate().filter(|(at, _)| set >> at & 1 == 1);
             chosen.map(|(_, node)| *node).collect::<BTreeSet<_>>()
         });
-        sets.filter(|set| set.len() >= majority(nodes.len())).collect::<Vec<_>>()
+        sets.filter(|set| set.len() >= crate::majority(nodes.len())).collect::<Vec<_>>()
     };
     for (from, to) in (1..=7).flat_map(|from| (1..=7).map(move |to| (from, to))) {
         let mut before = sealed(7, plain);

@@ -2,6 +2,7 @@
 //! from them.
 
 use std::collections::{BTreeMap, BTreeSet};
+use std::time::Duration;
 
 use ringkeep_base::{Epoch, NodeNumber, PartitionId};
 
@@ -16,7 +17,7 @@ pub struct Report {
     pub agreed: BTreeMap<PartitionId, Epoch>,
     /// Partitions that it does not own and has no data of, with the epoch in which it lost each.
     pub dropped: BTreeMap<PartitionId, Epoch>,
-    /// Whether it still holds fallback copies for other owners.
+    /// Whether it is departing, and still holds data for other owners.
     pub keeps: bool,
     /// Members that it considers down.
     pub down: BTreeSet<NodeNumber>,
@@ -26,6 +27,10 @@ pub struct Report {
     pub recovering: BTreeSet<PartitionId>,
     /// Whether it has requests that moves must not delay.
     pub busy: bool,
+    /// Members that it has not heard of lately, each with the duration.
+    pub missed: BTreeMap<NodeNumber, Duration>,
+    /// Whether it is about to close or leave.
+    pub closing: bool,
 }
 
 /// Reports by member. Members that did not answer are missing.

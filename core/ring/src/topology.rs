@@ -47,6 +47,10 @@ pub struct Member {
     pub durable: bool,
     /// Versions that the node supports.
     pub versions: VersionRange,
+    /// Whether the others may remove the node when it stays away.
+    pub ephemeral: bool,
+    /// The last epoch in which it became an owner while it was down, without copying. Default: never.
+    pub skipped: Epoch,
 }
 
 impl Member {
@@ -60,6 +64,8 @@ impl Member {
             capacity: 1.0,
             durable: true,
             versions: VersionRange::SUPPORTED,
+            ephemeral: false,
+            skipped: Epoch::default(),
         }
     }
 
@@ -110,7 +116,7 @@ pub struct Topology {
     pub departing: BTreeMap<NodeNumber, Departure>,
     /// Members that hand over their data to move to another data centre, with their new location.
     pub relocating: BTreeMap<NodeNumber, Location>,
-    /// Hashes of the ids of former members, which can never rejoin.
+    /// Hashes of the ids of former members, which can never rejoin. Ephemeral ones are too many to remember.
     pub departed: BTreeSet<u64>,
     /// Per partition, the epoch of the last change of owners for any bucket. Older requests are stale.
     pub changed: Vec<Epoch>,

@@ -442,6 +442,13 @@ pub trait Engine: Send + Sync + fmt::Debug {
     /// `Io`, `Closed`.
     fn accept_opening(&self) -> Result<()>;
 
+    /// Closes this engine, deletes everything, and returns an empty engine in its place. No other process can
+    /// open the directory in between. Repeat it after an error; a later start also completes it.
+    ///
+    /// # Errors
+    /// `Io`, `Closed`.
+    fn erase(&self) -> Result<Arc<dyn Engine>>;
+
     /// Shuts down: syncs the log, joins the threads and records a clean shutdown. Later calls fail with
     /// `Closed`, except `close` itself, which is idempotent. Dropping an engine without closing it counts as
     /// a crash of the process.

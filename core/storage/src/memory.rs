@@ -428,6 +428,14 @@ impl Engine for MemoryEngine {
         Ok(())
     }
 
+    fn erase(&self) -> Result<Arc<dyn Engine>> {
+        let mut state = self.state()?;
+        let State { bytes_max, loses_unsynced, session, .. } = *state;
+        *state = State { bytes_max, loses_unsynced, session, ..State::default() };
+        drop(state);
+        Ok(Arc::new(Self::open(&self.disk, self.durability)?))
+    }
+
     fn close(&self) -> Result<()> {
         // On a second close, the disk is free or belongs to a later engine.
         if let Ok(mut state) = self.state() {

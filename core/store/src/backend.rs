@@ -26,12 +26,13 @@ pub trait Backend: Send + Sync + Debug + 'static {
     /// Returns the topology, or `None` before there is one.
     fn topology(&self) -> Option<Arc<Topology>>;
     /// Describes why operations cannot be served yet.
-    fn unready(&self) -> String {
-        "no member can read and write every key yet: run `ringkeep status`".to_owned()
-    }
-
+    fn unready(&self) -> String;
     /// Waits until operations can be served.
     fn ready(self: Arc<Self>) -> BoxFuture<'static, Result<()>>;
+    /// Waits as `Store::ready` does. An ephemeral node needs more than `ready` for that.
+    fn started(self: Arc<Self>) -> BoxFuture<'static, Result<()>> {
+        self.ready()
+    }
     /// Reads the merged and encoded record of a key, or `None` if the key has no record. The time is the wall
     /// clock of the member that answered.
     fn read(self: Arc<Self>, request: ReadRequest) -> BoxFuture<'static, Result<(Option<Bytes>, Time)>>;

@@ -169,7 +169,10 @@ impl Bucket {
             ErrorKind::NoSuchBucket => {
                 deadline.limit(Arc::clone(&self.store.backend).refresh(deadline)).await??;
             }
-            _ => deadline.limit(Arc::clone(&self.store.backend).ready()).await??,
+            _ => {
+                let ready = deadline.limit(Arc::clone(&self.store.backend).ready()).await;
+                ready.map_err(|_| Error::new(ErrorKind::Timeout, self.store.backend.unready()))??;
+            }
         }
         self.resolve()
     }

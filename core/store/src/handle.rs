@@ -107,14 +107,15 @@ impl Store {
     }
 
     /// Waits until all keys can be read and written. A node must have joined a cluster and reach enough
-    /// members. `/ready` on the admin port reports the same. The default timeout is one minute.
+    /// members. An ephemeral node also waits until any one other member may stop. `/started` on the admin port
+    /// reports the same. The default timeout is one minute.
     #[must_use]
     pub fn ready(&self, timeout: Option<Duration>) -> BoxFuture<'static, Result<()>> {
         let store = Arc::clone(&self.0);
         Box::pin(async move {
             let timeout = check_timeout(timeout.unwrap_or(READY_TIMEOUT))?;
             let deadline = store.backend.env().deadline(timeout);
-            let ready = Arc::clone(&store.backend).ready();
+            let ready = Arc::clone(&store.backend).started();
             match deadline.limit(ready).await {
                 Ok(result) => result,
                 Err(_) => Err(Error::new(ErrorKind::Timeout, store.backend.unready())),
@@ -170,7 +171,7 @@ impl Store {
     }
 
     /// Closes the store: releases its locks, and waits for operations in progress, at most for `timeout`.
-    /// Idempotent.
+    /// An ephemeral node also hands over its data and leaves within that time. Idempotent.
     #[must_use]
     pub fn close(&self, timeout: Option<Duration>) -> BoxFuture<'static, Result<()>> {
         let store = Arc::clone(&self.0);

@@ -35,11 +35,12 @@ impl Store {
     /// Restores the cluster after a majority of its voters was lost permanently. The members that this node
     /// can reach become the voters of a new era, which supersedes all earlier changes. Returns once a
     /// majority of them has stored it. Lost members adopt it if they return, and stay members until removed.
+    /// Ephemeral members that do not answer are removed at once, even if data is lost with them.
     ///
     /// A client asks the members of its connection string, and the first one that answers runs the recovery.
     ///
     /// # Errors
-    /// `InvalidArgument` if a majority of the voters is still reachable. If `maybe_applied` is set, the new era
+    /// `InvalidArgument` if a majority of the voters and all ephemeral members are still reachable. If `maybe_applied` is set, the new era
     /// may have begun.
     #[must_use]
     pub fn recover(&self) -> BoxFuture<'static, Result<()>> {

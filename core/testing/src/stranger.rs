@@ -36,7 +36,7 @@ pub fn hello(node: &Node) -> Result<Hello> {
         address: String::new(),
         epoch: topology.epoch,
         now: Time(0),
-        id: node.id().to_owned(),
+        id: node.id(),
     })
 }
 

@@ -255,7 +255,7 @@ mod tests {
     #[test]
     fn each_access_level_allows_only_its_own_requests() {
         let cases = [
-            (control(Kind::Status(proto::Status {})), AccessLevel::Reader),
+            (control(Kind::Status(proto::Status::default())), AccessLevel::Reader),
             (leave(), AccessLevel::Admin),
             (control(Kind::GossipDelta(proto::GossipDelta::default())), AccessLevel::Member),
         ];
@@ -291,7 +291,7 @@ mod tests {
             let settings = BucketSettings { name: name.to_owned(), ..BucketSettings::default() };
             start(&AdminOperation::CreateBucket(settings))
         };
-        for allowed in [explain(1), create("carts"), control(Kind::Status(proto::Status {}))] {
+        for allowed in [explain(1), create("carts"), control(Kind::Status(proto::Status::default()))] {
             check(&grant, &allowed).unwrap();
         }
         let repair_all = start(&AdminOperation::Repair { bucket: None });

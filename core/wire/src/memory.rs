@@ -75,6 +75,8 @@ struct State {
     /// Hosts, each with one to which it cannot open connections.
     blocked: BTreeSet<(String, String)>,
     ports: BTreeMap<String, Arc<Port>>,
+    /// Addresses that stand for others, as names in DNS do.
+    names: BTreeMap<String, BTreeSet<String>>,
     port_next: u16,
     log: Option<Vec<Delivery>>,
 }
@@ -106,6 +108,7 @@ impl MemoryNetwork {
             cut: BTreeSet::new(),
             blocked: BTreeSet::new(),
             ports: BTreeMap::new(),
+            names: BTreeMap::new(),
             port_next: 1_024,
             log: None,
         };
@@ -116,6 +119,11 @@ impl MemoryNetwork {
     #[must_use]
     pub fn transport(&self, host: &str) -> Arc<MemoryTransport> {
         Arc::new(MemoryTransport { net: Arc::clone(&self.0), host: host_of(host).to_owned() })
+    }
+
+    /// Lets `name:port` resolve to these addresses.
+    pub fn set_name(&self, name: &str, addresses: BTreeSet<String>) {
+        self.0.state.lock().names.insert(name.to_owned(), addresses);
     }
 
     /// Sets the default quality of all links.
@@ -265,8 +273,15 @@ impl MemoryTransport {
 }
 
 impl Transport for MemoryTransport {
+    fn resolve<'a>(&'a self, address: &'a str) -> BoxFuture<'a, Vec<String>> {
+        let named = self.net.state.lock().names.get(address).cloned();
+        Box::pin(std::future::ready(named.map_or_else(|| vec![address.to_owned()], Vec::from_iter)))
+    }
+
     fn dial<'a>(&'a self, address: &'a str) -> BoxFuture<'a, Result<Duplex>> {
         Box::pin(async move {
+            let found = self.resolve(address).await;
+            let address = found.first().map_or(address, String::as_str);
             let there = host_of(address);
             self.cross(&self.host, there).await;
             let port = self.net.state.lock().ports.get(address).cloned();

@@ -1,9 +1,10 @@
 //! The TCP transport. One task per connection writes all queued frames at once: small frames are copied into
 //! one write, large bodies are written in place. Received frames are slices of the read buffer.
 
+use std::collections::BTreeSet;
 use std::fmt;
 use std::io;
-use std::net::SocketAddr;
+use std::net::{IpAddr, SocketAddr, UdpSocket};
 use std::os::fd::AsRawFd;
 use std::sync::Arc;
 use std::time::Duration;
@@ -11,7 +12,7 @@ use std::time::Duration;
 use rustix::net::sockopt;
 use rustix::process::{Resource, getrlimit};
 use tokio::io::AsyncRead;
-use tokio::net::{TcpListener, TcpStream};
+use tokio::net::{TcpListener, TcpStream, lookup_host};
 
 use super::grant::Grant;
 use super::limits::Limits;
@@ -124,6 +125,21 @@ impl Transport for TcpTransport {
 
     fn certificate_expires_ms(&self) -> Option<u64> {
         self.tls.as_ref()?.expires_ms()
+    }
+
+    fn resolve<'a>(&'a self, address: &'a str) -> BoxFuture<'a, Vec<String>> {
+        Box::pin(async move {
+            let found = lookup_host(address).await.into_iter().flatten();
+            found.map(|address| address.to_string()).collect::<BTreeSet<_>>().into_iter().collect()
+        })
+    }
+
+    fn source_towards(&self, address: &str) -> Option<IpAddr> {
+        let address: SocketAddr = address.parse().ok()?;
+        // Connecting a UDP socket only selects a route.
+        let socket = UdpSocket::bind(if address.is_ipv4() { "0.0.0.0:0" } else { "[::]:0" }).ok()?;
+        socket.connect(address).ok()?;
+        Some(socket.local_addr().ok()?.ip())
     }
 
     fn dial<'a>(&'a self, address: &'a str) -> BoxFuture<'a, Result<Duplex>> {

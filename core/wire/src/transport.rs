@@ -19,6 +19,16 @@ pub trait Transport: Send + Sync + fmt::Debug {
     /// Listens on `host:port`. Port 0 picks a free port.
     fn listen<'a>(&'a self, address: &'a str) -> BoxFuture<'a, Result<Box<dyn Listener>>>;
 
+    /// Returns the addresses for which `host:port` stands now, sorted. Empty if the name is unknown.
+    fn resolve<'a>(&'a self, address: &'a str) -> BoxFuture<'a, Vec<String>> {
+        Box::pin(std::future::ready(vec![address.to_owned()]))
+    }
+
+    /// Returns this machine's IP address from which it would reach a result of `resolve`. Sends nothing.
+    fn source_towards(&self, _address: &str) -> Option<IpAddr> {
+        None
+    }
+
     /// Whether connections are refused because the process is running out of file descriptors.
     fn lacks_descriptors(&self) -> bool {
         false

@@ -43,6 +43,7 @@ enum Endpoint {
     File(&'static str, &'static str),
     Health,
     Ready,
+    Started,
     Healthy,
     Metrics,
     Overview,
@@ -97,6 +98,7 @@ pub const ROUTES: &[Route] = &[
     document("/docs/operations.txt", include_str!("../../../docs/OPERATIONS.md")),
     get("/health", Right::Probe, Endpoint::Health),
     get("/ready", Right::Probe, Endpoint::Ready),
+    get("/started", Right::Probe, Endpoint::Started),
     get("/healthy", Right::Probe, Endpoint::Healthy),
     get("/metrics", Right::Watch, Endpoint::Metrics),
     get("/api/v1/status", Right::Watch, Endpoint::Overview),
@@ -268,7 +270,8 @@ async fn show(shared: &Shared, endpoint: Endpoint, query: &Query) -> Result<Answ
     Ok(match endpoint {
         Endpoint::Page => shared.document.answer(),
         Endpoint::File(content, text) => answer::of(ok, content, text),
-        Endpoint::Ready => ready(node),
+        Endpoint::Ready => ready(node.check_ready()),
+        Endpoint::Started => ready(node.check_started().await),
         // Probes need no token, so this does not show the notes.
         Endpoint::Healthy => match node.status().await?.health.as_str() {
             "healthy" => answer::line(ok, "healthy"),
@@ -317,9 +320,9 @@ fn of_digits(name: &str, digits: &str) -> Result<Vec<u8>> {
     hex::decode(digits).ok_or_else(fault)
 }
 
-/// Reports whether this node can read and write all keys.
-fn ready(node: &Node) -> Answer {
-    match node.check_ready() {
+/// Reports the result of a probe.
+fn ready(checked: ringkeep::Result<()>) -> Answer {
+    match checked {
         Ok(()) => answer::line(StatusCode::OK, "ready"),
         Err(error) => {
             answer::line(StatusCode::SERVICE_UNAVAILABLE, &format!("not ready: {}", error.message()))

@@ -96,11 +96,11 @@ pub(super) enum RingCommand {
     /// Change the capacity or location of a member.
     Alter(Alter),
     /// Move all data off a member, then remove it from the cluster.
-    Leave(Member),
+    Leave(Leave),
     /// Remove a dead member permanently. Data that only it held is lost.
     Remove(Remove),
-    /// Rebuild the voters after a majority is lost permanently. Runs on the first member of --connect that
-    /// answers.
+    /// Continue after a majority is lost permanently, and remove the ephemeral members that do not answer. Runs
+    /// on the first member of --connect that answers.
     Recover(ClientOptions),
     /// Export a bucket as JSON lines.
     Export(Export),
@@ -147,7 +147,7 @@ impl RingCommand {
             | Self::Buckets(Buckets { client, .. })
             | Self::Repair(Repair { client, .. })
             | Self::Alter(Alter { client, .. })
-            | Self::Leave(Member { client, .. })
+            | Self::Leave(Leave { client, .. })
             | Self::Remove(Remove { member: Member { client, .. }, .. })
             | Self::Export(Export { client, .. })
             | Self::Import(Import { client, .. })
@@ -289,6 +289,18 @@ pub(super) struct Alter {
 pub(super) struct Member {
     /// Member id, as shown by `status`.
     pub(super) id: String,
+    #[command(flatten)]
+    pub(super) client: ClientOptions,
+}
+
+#[derive(Args, Debug)]
+pub(super) struct Leave {
+    /// Member id, as shown by `status`.
+    #[arg(required_unless_present = "path", conflicts_with = "path")]
+    pub(super) id: Option<String>,
+    /// The data directory of an ephemeral node on this machine, in place of an id.
+    #[arg(long, value_name = "DIR")]
+    pub(super) path: Option<PathBuf>,
     #[command(flatten)]
     pub(super) client: ClientOptions,
 }

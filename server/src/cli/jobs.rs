@@ -1,14 +1,15 @@
 //! Follows long operations (jobs). They run on a member and continue if nobody follows them.
 
+use std::path::Path;
 use std::time::Duration;
 
-use ringkeep::{Client, Env, Error, ErrorKind};
+use ringkeep::{Client, Env, Error, ErrorKind, Settings};
 use ringkeep_base::Deadline;
 use ringkeep_ring::Location;
-use ringkeep_store::Job;
+use ringkeep_store::{AdminOperation, Job};
 use serde_json::json;
 
-use super::arguments::Alter;
+use super::arguments::{Alter, Leave};
 use super::outcome::Outcome;
 use super::output::{Output, Progress};
 
@@ -64,10 +65,27 @@ fn done(out: Output, kind: &str, detail: &str) -> Outcome {
     Ok(())
 }
 
-/// Rebuilds the voters. The lost members can be removed afterwards.
+/// Returns a client of the node that has this data directory open.
+pub(super) fn node_in(directory: &Path) -> Result<Client, Error> {
+    let socket = ringkeep_node::attached::socket_in(directory)?;
+    if !Path::new(&socket).exists() {
+        let text =
+            format!("no ephemeral node has {} open: give the id of the member instead", directory.display());
+        return Err(Error::invalid(text));
+    }
+    Client::at_socket(&socket, Settings::default(), Env::system(tokio::runtime::Handle::current())?)
+}
+
+/// Lets a member hand over its data and leave.
+pub(super) async fn leave(client: Client, out: Output, leave: Leave) -> Outcome {
+    let job = client.start_job(AdminOperation::Leave { node_id: leave.id }).await?;
+    follow(job, out, leave.client.timeout).await
+}
+
+/// Rebuilds the voters, and removes the ephemeral members that are lost.
 pub(super) async fn recover(client: &Client, out: Output) -> Outcome {
     client.recover().await?;
-    done(out, "recover", "now remove the dead members")
+    done(out, "recover", "`ringkeep status` shows whether dead members remain to be removed")
 }
 
 /// Changes the capacity or location of a member. Partitions then move in the background.

@@ -31,12 +31,12 @@ mod watchdog;
 use std::ffi::OsString;
 
 use clap::{CommandFactory, Parser};
-use ringkeep::{AdminOperation, Client, Env, Error};
+use ringkeep::{Client, Env, Error};
 use ringkeep_store::remote;
 use ringkeep_wire::Token;
 use tokio::runtime::Builder;
 
-use arguments::{Arguments, ClientOptions, Command, RingCommand};
+use arguments::{Arguments, ClientOptions, Command, Leave, RingCommand};
 use buckets::BucketCommand;
 use outcome::{Failure, Outcome};
 use output::Output;
@@ -78,7 +78,11 @@ fn carry_out(command: Command) -> Outcome {
                     // The node may not have started yet.
                     return wait::run(None, Output::new(options.json), options).await;
                 }
-                let (client, out) = (connect(options).await?, Output::new(options.json));
+                let client = match &command {
+                    RingCommand::Leave(Leave { path: Some(path), .. }) => jobs::node_in(path)?,
+                    _ => connect(options).await?,
+                };
+                let out = Output::new(options.json);
                 let ends_in_order = match &command {
                     RingCommand::Export(export) => export.file.as_deref().is_some_and(Replacement::suits),
                     RingCommand::Buckets(buckets) => {
@@ -136,10 +140,7 @@ async fn ask(client: Client, out: Output, command: RingCommand) -> Outcome {
             jobs::follow(client.repair(repair.bucket.as_deref()).await?, out, patience).await
         }
         RingCommand::Alter(alter) => jobs::alter(&client, out, &alter).await,
-        RingCommand::Leave(member) => {
-            let leave = AdminOperation::Leave { node_id: Some(member.id) };
-            jobs::follow(client.start_job(leave).await?, out, member.client.timeout).await
-        }
+        RingCommand::Leave(leave) => jobs::leave(client, out, leave).await,
         RingCommand::Remove(remove) => {
             let (id, patience) = (&remove.member.id, remove.member.client.timeout);
             jobs::follow(client.remove(id, remove.force).await?, out, patience).await

@@ -50,13 +50,13 @@ fn seats(gateways: Vec<Gateway>, me: &str, local: Option<IpAddr>) -> Vec<NodeSlo
 
 pub(super) fn run(session: &mut Session, request: &Request) -> Reply {
     let subcommand = request.get(1).map(|name| name.to_ascii_lowercase()).unwrap_or_default();
-    let seats = || seats(session.shared.gateways(), session.shared.id(), session.local);
+    let seats = || seats(session.shared.gateways(), &session.shared.id(), session.local);
     match (subcommand.as_slice(), request.get(2..).unwrap_or_default()) {
         (b"slots", []) => Reply::Array(seats().iter().map(slots).collect()),
         (b"shards", []) => Reply::Array(seats().iter().map(shard).collect()),
         (b"nodes", []) => {
             let me = session.shared.id();
-            Reply::Text(seats().iter().map(|seat| node_line(seat, me)).collect())
+            Reply::Text(seats().iter().map(|seat| node_line(seat, &me)).collect())
         }
         (b"info", []) => Reply::Text(info(seats().len())),
         (b"myid", []) => Reply::bulk(session.shared.id()),

@@ -109,7 +109,7 @@ pub(super) struct Shared {
 }
 
 impl Shared {
-    pub(super) fn id(&self) -> &str {
+    pub(super) fn id(&self) -> String {
         self.node.id()
     }
 

@@ -84,3 +84,18 @@ fn wait_returns_once_any_node_may_stop() {
     let refused = first.run(&["wait", "--timeout", "1s"]);
     assert!(refused.code == 4 && refused.err.contains("not healthy"), "{refused:?}");
 }
+
+#[test]
+fn an_ephemeral_node_leaves_through_its_directory() {
+    let folder = tempfile::tempdir().unwrap();
+    let path = folder.path().to_str().unwrap();
+    let first = Serving::start(&["--create"]);
+    assert_eq!(first.run(&["leave", "--path", path]).code, 2, "no node has the directory");
+    first.run(&["put", "k", "v"]).ok();
+    let mut second = Serving::start(&["--seeds", &first.address, "--path", path, "--set", "ephemeral=true"]);
+    first.until_healthy(2);
+    assert!(first.run(&["leave", "--path", path]).ok().contains("leave done"));
+    first.until_healthy(1);
+    assert_eq!(second.terminate(), Some(0));
+    assert_eq!(first.run(&["get", "k"]).ok(), "v");
+}

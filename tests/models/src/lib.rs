@@ -6,6 +6,8 @@ mod consensus;
 #[cfg(test)]
 mod epochs;
 #[cfg(test)]
+mod founding;
+#[cfg(test)]
 mod moves;
 #[cfg(test)]
 mod strong;

@@ -263,7 +263,7 @@ impl Cluster {
         }
         match opened {
             Ok(node) => {
-                running.member = Some(node.id().to_owned());
+                running.member = Some(node.id());
                 running.process = Some(Process { node, env, engine });
             }
             Err(error) => {
@@ -402,7 +402,7 @@ impl Cluster {
         let void = void.map(|member| usize::try_from(member.hints_pending).unwrap_or(0)).sum();
         // A leaving member may have handed over all its data and still be a member.
         let topology = node.topology()?;
-        topology.member_with_id(node.id())?;
+        topology.member_with_id(&node.id())?;
         let leaving = topology.departing.len();
         let moving = node.moving().ok()? + leaving;
         (!status.members.is_empty()).then(|| node.unsettled().saturating_sub(void) + moving)

@@ -10,6 +10,7 @@ pub mod client;
 pub mod clock;
 pub mod cluster;
 pub mod damage;
+pub mod deployment;
 mod disks;
 pub mod faults;
 mod founding;

@@ -215,6 +215,10 @@ impl Engine for Observed {
         self.inner.accept_opening()
     }
 
+    fn erase(&self) -> Result<Arc<dyn Engine>> {
+        self.inner.erase()
+    }
+
     fn close(&self) -> Result<()> {
         self.inner.close()
     }

@@ -111,7 +111,7 @@ impl Cluster {
 
     fn has_joined(&self, number: u32) -> bool {
         let Some(node) = self.live(number) else { return false };
-        node.topology().is_some_and(|topology| topology.member_with_id(node.id()).is_some())
+        node.topology().is_some_and(|topology| topology.member_with_id(&node.id()).is_some())
     }
 
     fn has_departed(&self, id: &str) -> bool {

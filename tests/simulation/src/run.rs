@@ -271,7 +271,7 @@ pub fn converged(cluster: &Cluster) -> Vec<Violation> {
     let mut numbers = BTreeMap::new();
     for machine in cluster.numbers() {
         let (Some(node), Some(engine)) = (cluster.live(machine), cluster.engine(machine)) else { continue };
-        numbers.insert(node.id().to_owned(), NodeNumber(machine));
+        numbers.insert(node.id(), NodeNumber(machine));
         match holding(engine.as_ref()) {
             Ok(held) => drop(holdings.insert(NodeNumber(machine), held)),
             Err(error) => {

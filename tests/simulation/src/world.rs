@@ -74,7 +74,7 @@ impl World {
         let partition = topology.partition_of(bucket.id, name(key).as_bytes());
         let machine = |number| {
             let id = &topology.members.get(&number)?.id;
-            running().find(|(_, node)| node.id() == id).map(|(machine, _)| machine)
+            running().find(|(_, node)| node.id() == *id).map(|(machine, _)| machine)
         };
         let owners = topology.owners(partition, bucket).into_iter().filter_map(machine).collect();
         (owners, topology.fallbacks(partition, bucket).into_iter().filter_map(machine).collect())

@@ -50,8 +50,9 @@ impl Node {
     /// damaged, `Io`, `StorageFull`.
     pub async fn backup(&self, directory: &Path, on_progress: OnProgress<'_>) -> Result<BackedUp> {
         let action = Some(format!("backup {}", directory.display()));
-        let doing = self.core.administration.backup(directory, on_progress);
-        self.core.audit.run(THIS_PROCESS, action, doing).await.map_err(|error| error.during("backup"))
+        let core = self.core();
+        let doing = core.administration.backup(directory, on_progress);
+        core.audit.run(THIS_PROCESS, action, doing).await.map_err(|error| error.during("backup"))
     }
 
     /// Loads backups of another cluster's nodes into this cluster, which must be empty. On return, every
@@ -65,8 +66,9 @@ impl Node {
     /// - `QuorumUnavailable` if an owner is unreachable. Repeat the restore with the same backups.
     pub async fn restore(&self, directories: &[PathBuf], on_progress: OnProgress<'_>) -> Result<Restored> {
         let action = Some(format!("restore {directories:?}"));
-        let doing = restore::restore(&self.core, directories, on_progress);
-        self.core.audit.run(THIS_PROCESS, action, doing).await.map_err(|error| error.during("restore"))
+        let core = self.core();
+        let doing = restore::restore(&core, directories, on_progress);
+        core.audit.run(THIS_PROCESS, action, doing).await.map_err(|error| error.during("restore"))
     }
 }
 

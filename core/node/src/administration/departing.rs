@@ -9,10 +9,10 @@ use super::jobs::{Body, Progress, body};
 use super::repairing::share;
 use ringkeep_base::env::Deadline;
 use ringkeep_base::error::{Error, ErrorKind, Result};
-use ringkeep_base::ids::{NodeNumber, PartitionId};
+use ringkeep_base::ids::NodeNumber;
 use ringkeep_client::{TopologySource, no_cluster};
 use ringkeep_membership::chain::Change;
-use ringkeep_ring::{Kind, Topology, majority};
+use ringkeep_ring::Topology;
 
 /// Maximum number of partitions that an error lists.
 const PARTITIONS_NAMED: usize = 16;
@@ -31,15 +31,25 @@ impl Administration {
     pub(super) async fn leave_body(self: &Arc<Self>, id: Option<String>, deadline: Deadline) -> Result<Body> {
         let before = self.topology.current().ok_or_else(no_cluster)?;
         let id = id.unwrap_or_else(|| self.id.clone());
-        let after = self.agreement.propose_new(&Change::Leave(id.clone()), deadline).await?;
-        if id != self.id {
-            return Ok(self.taken_over_body(&id, &after));
+        // An ephemeral node leaves as it does when it closes, because all others may be doing the same.
+        let is_ephemeral = id == self.id && self.settings.ephemeral;
+        if !is_ephemeral {
+            let after = self.agreement.propose_new(&Change::Leave(id.clone()), deadline).await?;
+            if id != self.id {
+                return Ok(self.taken_over_body(&id, &after));
+            }
+            self.topology.standing.begin_leave();
         }
         let (admin, number) = (Arc::clone(self), self.serving()?.replica.number());
         Ok(body(async move |progress: Progress| {
             let whole = before.held_by(number);
             let look = |topology: &Topology| tell(&progress, topology, number, whole, "handed over");
-            admin.moves.left(&look).await
+            if !is_ephemeral {
+                admin.moves.left(&look).await?;
+            } else if !admin.departures.leave(&look).await? {
+                progress.set(1.0, "no other member stays, so this node keeps its data");
+            }
+            Ok(())
         }))
     }
 
@@ -90,23 +100,8 @@ impl Administration {
                 "{id} is running: use leave, which hands over its data first, or remove it with force"
             )));
         }
-        let last = |partition: &PartitionId| {
-            topology.buckets.values().any(|bucket| {
-                let owners = topology.present(*partition, bucket);
-                let is_strong = bucket.kind == Kind::Strong;
-                // Fewer owners may lack committed writes. So may a replica that has lost data.
-                let needed = if is_strong { owners.len() + 1 - majority(owners.len()) } else { 1 };
-                let has_data = |owner: &&NodeNumber| {
-                    reached.get(*owner).is_some_and(|report| {
-                        let lacking = if is_strong { &report.incomplete } else { &report.recovering };
-                        !lacking.contains(partition)
-                    })
-                };
-                owners.contains(&member.number) && owners.iter().filter(has_data).count() < needed
-            })
-        };
-        let lost: Vec<_> =
-            topology.partition_ids().filter(last).map(|partition| partition.0.to_string()).collect();
+        let lost = topology.lost_without(member.number, &reached, false);
+        let lost: Vec<_> = lost.iter().map(|partition| partition.0.to_string()).collect();
         if lost.is_empty() {
             return Ok(());
         }

@@ -16,6 +16,7 @@ use std::sync::{Arc, OnceLock};
 
 use super::health::NodeClock;
 use super::topology::{Agreement, Moves, NodeTopology};
+use crate::ephemeral::Departures;
 use crate::lifecycle::{NodeContext, Serving, ShutdownGate};
 pub(super) use audit::{AuditLog, THIS_PROCESS};
 pub use backup::{BackedUp, OnProgress, Restored, verify_backup};
@@ -43,6 +44,7 @@ pub(super) struct Administration {
     topology: Arc<NodeTopology>,
     agreement: Arc<Agreement>,
     moves: Arc<Moves>,
+    departures: Arc<Departures>,
     gate: Arc<ShutdownGate>,
     audit: Arc<AuditLog>,
     jobs: Jobs,
@@ -54,6 +56,7 @@ impl Administration {
         topology: &Arc<NodeTopology>,
         agreement: &Arc<Agreement>,
         moves: &Arc<Moves>,
+        departures: &Arc<Departures>,
         gate: &Arc<ShutdownGate>,
         audit: &Arc<AuditLog>,
     ) -> Arc<Self> {
@@ -68,6 +71,7 @@ impl Administration {
             topology: Arc::clone(topology),
             agreement: Arc::clone(agreement),
             moves: Arc::clone(moves),
+            departures: Arc::clone(departures),
             gate: Arc::clone(gate),
             audit: Arc::clone(audit),
             jobs: Jobs::default(),
@@ -112,7 +116,7 @@ impl Administration {
                 return self.ended_job(kind);
             }
             AdminOperation::Recover {} => {
-                self.agreement.rebuild_voters(deadline).await?;
+                self.agreement.recover(deadline).await?;
                 return self.ended_job(kind);
             }
             AdminOperation::Repair { bucket } => self.repair_body(bucket, deadline).await?,

@@ -6,9 +6,10 @@ use std::time::Duration;
 
 use bytes::Bytes;
 
-use super::{ANSWER, AttachedCore, PAUSE};
+use super::AttachedCore;
+use crate::backend::{ONCE, REPEATABLE};
 use ringkeep_base::env::{BoxFuture, Deadline, Env};
-use ringkeep_base::error::{ErrorKind, Result};
+use ringkeep_base::error::Result;
 use ringkeep_base::ids::Time;
 use ringkeep_base::settings::Settings;
 use ringkeep_client::{
@@ -17,11 +18,6 @@ use ringkeep_client::{
 };
 use ringkeep_ring::Topology;
 use ringkeep_store::{Backend, Status};
-
-/// The operation can safely run twice.
-const REPEATABLE: bool = true;
-/// The operation is repeated only if the first attempt cannot have had an effect.
-const ONCE: bool = false;
 
 impl Backend for AttachedCore {
     fn env(&self) -> &Env {
@@ -41,20 +37,11 @@ impl Backend for AttachedCore {
     }
 
     fn ready(self: Arc<Self>) -> BoxFuture<'static, Result<()>> {
-        Box::pin(async move {
-            loop {
-                self.check_open()?;
-                let is_client = self.node.get().is_none();
-                match self.backend().ready().await {
-                    // The process that runs the node is closing it. Another one takes over.
-                    Err(error) if is_client && error.kind() == ErrorKind::Closed => {}
-                    Err(error) => return Err(error),
-                    // The node may have joined its cluster only now.
-                    Ok(()) => return self.meet(self.env.deadline(ANSWER)).await,
-                }
-                self.env.sleep(PAUSE).await;
-            }
-        })
+        Box::pin(async move { self.wait_for_node(Backend::ready).await })
+    }
+
+    fn started(self: Arc<Self>) -> BoxFuture<'static, Result<()>> {
+        Box::pin(async move { self.wait_for_node(Backend::started).await })
     }
 
     fn read(self: Arc<Self>, request: ReadRequest) -> BoxFuture<'static, Result<(Option<Bytes>, Time)>> {
@@ -145,10 +132,7 @@ impl Backend for AttachedCore {
             self.closed.store(true, Ordering::Release);
             // A takeover in progress sees the flag and gives the directory back first.
             let _turn = self.turn.lock().await;
-            let closed = match self.node.get() {
-                Some(node) => node.close(Some(timeout)).await,
-                None => Ok(()),
-            };
+            let closed = self.close_node(timeout).await;
             // A client has no data to lose.
             let _closed = self.client.close(None).await;
             self.env.stop();

@@ -3,6 +3,7 @@
 //! process ends, another one takes over.
 
 mod backend;
+mod presence;
 
 use std::ops::Deref;
 use std::path::Path;
@@ -13,6 +14,7 @@ use std::time::Duration;
 use parking_lot::Mutex;
 
 use crate::Node;
+use presence::Presence;
 use ringkeep_base::env::{BoxFuture, Deadline, Env};
 use ringkeep_base::error::{Error, ErrorKind, Result};
 use ringkeep_base::settings::Settings;
@@ -28,6 +30,18 @@ const PAUSE: Duration = Duration::from_millis(10);
 const FAILURE_PAUSE: Duration = Duration::from_millis(250);
 /// Time limit for the node's answer to a check that it is there.
 const ANSWER: Duration = Duration::from_secs(1);
+
+/// The path of the socket through which other processes reach the node of a data directory.
+///
+/// # Errors
+/// `InvalidArgument` if it is not UTF-8, `Io` if the working directory is unknown.
+pub fn socket_in(directory: &Path) -> Result<String> {
+    // Absolute, because the program may change its working directory.
+    let socket =
+        std::path::absolute(directory.join(SOCKET)).map_err(|error| Error::io(directory.display(), error))?;
+    let text = || Error::invalid(format!("the path {} is not UTF-8", socket.display()));
+    Ok(socket.to_str().ok_or_else(text)?.to_owned())
+}
 
 /// Opens the node, in the process that takes over.
 pub type OpenNode = Arc<dyn Fn(Settings, Env) -> BoxFuture<'static, Result<Node>> + Send + Sync>;
@@ -62,7 +76,7 @@ impl Attached {
     pub fn open_by(settings: Settings, env: Env, open: OpenNode) -> BoxFuture<'static, Result<Self>> {
         Box::pin(async move {
             let core = AttachedCore::new(settings, env, open).map_err(|error| error.during("open"))?;
-            core.begin().await.map_err(|error| error.during("open"))?;
+            core.enter().await.map_err(|error| error.during("open"))?;
             let backend = Arc::clone(&core) as Arc<dyn Backend>;
             Ok(Self { store: Store::over(backend, Defaults::default()), core })
         })
@@ -77,7 +91,7 @@ impl Attached {
     /// The node's stable id, whichever process runs it. `None` while there is no node.
     #[must_use]
     pub fn node_id(&self) -> Option<String> {
-        let here = self.node().map(|node| node.id().to_owned());
+        let here = self.node().map(super::Node::id);
         here.or_else(|| self.core.client.relay().map(|hello| hello.id))
     }
 
@@ -119,6 +133,8 @@ struct AttachedCore {
     /// Held while this process tries to become the node.
     turn: tokio::sync::Mutex<()>,
     closed: AtomicBool,
+    /// Set if the node is ephemeral.
+    presence: Mutex<Option<Presence>>,
 }
 
 impl std::fmt::Debug for AttachedCore {
@@ -136,11 +152,7 @@ impl AttachedCore {
     fn new(settings: Settings, env: Env, open: OpenNode) -> Result<Arc<Self>> {
         let settings = Settings { attach: true, ..settings };
         settings.validate()?;
-        let socket = settings.path.as_deref().unwrap_or(Path::new("")).join(SOCKET);
-        // Absolute, because the program may change its working directory.
-        let socket = std::path::absolute(&socket).map_err(|error| Error::io(socket.display(), error))?;
-        let text = || Error::invalid(format!("the path {} is not UTF-8", socket.display()));
-        let socket = socket.to_str().ok_or_else(text)?.to_owned();
+        let socket = socket_in(settings.path.as_deref().unwrap_or(Path::new("")))?;
         let settings = Settings { attach: false, ..settings };
         let client = Client::at_socket(&socket, settings.clone(), Env::system(env.handle().clone())?)?;
         Ok(Arc::new(Self {
@@ -154,7 +166,82 @@ impl AttachedCore {
             failed: Mutex::default(),
             turn: tokio::sync::Mutex::default(),
             closed: AtomicBool::new(false),
+            presence: Mutex::default(),
         }))
+    }
+
+    /// Like `begin`. If the node is ephemeral, this process also counts as one of those that keep it in the cluster.
+    async fn enter(self: &Arc<Self>) -> Result<()> {
+        if !self.settings.ephemeral {
+            return self.begin().await;
+        }
+        // Before `begin` if possible, so that the node does not leave in between. A new directory must stay empty.
+        let directory = Path::new(&self.socket).parent().unwrap_or(Path::new(""));
+        if Path::new(&self.socket).exists() {
+            self.become_present(directory).await?;
+        }
+        self.begin().await?;
+        self.become_present(directory).await.inspect_err(|_| self.abandon())
+    }
+
+    async fn become_present(&self, directory: &Path) -> Result<()> {
+        let closing = Duration::from_millis(self.settings.timeouts.close_ms);
+        let deadline = self.env.deadline(self.settings.timeout() + closing);
+        while self.presence.lock().is_none() {
+            match Presence::enter(directory)? {
+                None if deadline.passed() => {
+                    return Err(Error::new(
+                        ErrorKind::Locked,
+                        "another process is still closing this directory",
+                    ));
+                }
+                None => self.env.sleep(PAUSE).await,
+                presence => *self.presence.lock() = presence,
+            }
+        }
+        Ok(())
+    }
+
+    /// Closes the node if it runs here. The last process of an ephemeral node also lets it leave the cluster. It
+    /// takes the node over for that, if another process has just closed it.
+    async fn close_node(&self, timeout: Duration) -> Result<()> {
+        let deadline = self.env.deadline(timeout);
+        let last = self.presence.lock().take().and_then(Presence::into_last);
+        let mut node = self.node.get().cloned();
+        while node.is_none() && last.is_some() && !deadline.passed() {
+            match (self.open)(self.settings.clone(), Env::system(self.env.handle().clone())?).await {
+                Ok(opened) => node = Some(opened),
+                Err(error) if is_elsewhere(&error) => self.env.sleep(PAUSE).await,
+                Err(error) => return Err(error),
+            }
+        }
+        let Some(node) = node else { return Ok(()) };
+        Arc::clone(&node.incarnations).shut_down(deadline.remaining(), last.is_some()).await
+    }
+
+    /// Waits for the node, whichever process runs it.
+    async fn wait_for_node(
+        &self,
+        wait: fn(Arc<dyn Backend>) -> BoxFuture<'static, Result<()>>,
+    ) -> Result<()> {
+        loop {
+            self.check_open()?;
+            let is_client = self.node.get().is_none();
+            let ended = tokio::select! {
+                biased;
+                ended = wait(self.backend()) => ended,
+                // This process has taken over, so its client may never get an answer.
+                () = self.found.wait(|_| self.node.get().map(drop)), if is_client => continue,
+            };
+            match ended {
+                // The process that runs the node is closing it. Another one takes over.
+                Err(error) if is_client && error.kind() == ErrorKind::Closed => {}
+                Err(error) => return Err(error),
+                // The node may have joined its cluster only now.
+                Ok(()) => return self.meet(self.env.deadline(ANSWER)).await,
+            }
+            self.env.sleep(PAUSE).await;
+        }
     }
 
     /// Becomes the node, or finds it.
@@ -190,12 +277,12 @@ impl AttachedCore {
         let env = Env::system(self.env.handle().clone())?;
         let node = (self.open)(self.settings.clone(), env).await?;
         let served = match self.check_open() {
-            Ok(()) => node.serve_at_socket(&self.socket).await,
+            Ok(()) => node.incarnations.serve_at_socket(&self.socket).await,
             closed => closed,
         };
         if let Err(error) = served {
             // Return the error that prevented the takeover, not one of closing.
-            let _closed = node.close(None).await;
+            let _closed = Arc::clone(&node.incarnations).shut_down(ANSWER, false).await;
             return Err(error);
         }
         // Set only once: no takeover follows a successful one.

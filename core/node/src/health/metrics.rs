@@ -136,42 +136,50 @@ impl Node {
     /// the node waits for them.
     #[must_use]
     pub fn under_way(&self) -> usize {
-        self.core.gate.under_way()
+        self.core().gate.under_way()
     }
 
     /// Latencies of the operations that this node ran for its application and for clients. Forwarded requests
     /// count at the member that forwarded them.
     #[must_use]
     pub fn operations(&self) -> Vec<(Operation, OperationLatency)> {
-        self.core.latencies.by_operation()
+        self.core().latencies.by_operation()
     }
 
-    /// Checks whether every key can be read and written through this node. `ready` waits for this.
+    /// Checks whether every key can be read and written through this node.
     ///
     /// # Errors
     /// `QuorumUnavailable`, `StorageFull` or `Io` with the reason.
     pub fn check_ready(&self) -> Result<()> {
-        self.core.check_ready()
+        self.core().check_ready()
+    }
+
+    /// Checks what `ready` waits for. For an ephemeral node, that is more than `check_ready`.
+    ///
+    /// # Errors
+    /// `QuorumUnavailable`, `StorageFull` or `Io` with the reason.
+    pub async fn check_started(&self) -> Result<()> {
+        self.core().check_started().await
     }
 
     /// The load and clock of each member, including this node.
     #[must_use]
     pub fn peer_loads(&self) -> Vec<PeerLoad> {
-        let Some(topology) = self.core.topology.current() else { return Vec::new() };
-        let me = self.core.topology.number();
+        let Some(topology) = self.core().topology.current() else { return Vec::new() };
+        let me = self.core().topology.number();
         let load_of = |number: NodeNumber| {
             let own = me == Some(number);
             let load = if own {
-                Some(self.core.gate.workload())
+                Some(self.core().gate.workload())
             } else {
                 let state = |members: &mut Members| members.state(number).map(|state| state.load);
-                self.core.topology.with_members(state).flatten()
+                self.core().topology.with_members(state).flatten()
             };
             PeerLoad {
                 number: number.0,
                 // The exponent is input from a peer.
                 load: load.map(|exponent| 1_u64.checked_shl(exponent).unwrap_or(u64::MAX)),
-                clock_ahead_ms: if own { Some(0) } else { self.core.clock.ahead_ms(number) },
+                clock_ahead_ms: if own { Some(0) } else { self.core().clock.ahead_ms(number) },
             }
         };
         topology.members.keys().copied().map(load_of).collect()
@@ -180,6 +188,6 @@ impl Node {
     /// The jobs that run on this node, and those that ended recently.
     #[must_use]
     pub fn jobs(&self) -> Vec<JobReport> {
-        self.core.administration.reports()
+        self.core().administration.reports()
     }
 }

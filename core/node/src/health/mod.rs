@@ -2,6 +2,7 @@
 //! rejects, `Latencies` measures operations, and `ProblemMonitor` finds problems such as a full disk. `status`
 //! and `metrics` combine these with the state of the other parts into reports.
 
+mod causes;
 mod clock;
 mod latency;
 mod metrics;

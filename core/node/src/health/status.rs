@@ -4,6 +4,7 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
 
+use super::causes::absence_notes;
 use super::problems::{ProblemKind, refuses_writes, shared_problems};
 use crate::NodeCore;
 use crate::lifecycle::Serving;
@@ -40,7 +41,7 @@ impl NodeCore {
     }
 
     pub(crate) fn status_now(&self) -> Status {
-        let Some(topology) = self.topology.current() else {
+        let Some(topology) = self.topology.current().filter(|_| !self.topology.standing.has_left()) else {
             return Status {
                 health: "unavailable".to_owned(),
                 available: false,
@@ -49,7 +50,7 @@ impl NodeCore {
                 partitions_available: 0,
                 partitions_moving: 0,
                 members: Vec::new(),
-                notes: vec!["this node does not belong to a cluster yet".to_owned()],
+                notes: vec![self.membership_obstacle()],
             };
         };
         let members: Vec<MemberInfo> =
@@ -77,8 +78,9 @@ impl NodeCore {
             (_, true) => "degraded",
             (_, false) => "unavailable",
         };
+        notes.splice(..0, absence_notes(&topology, &members, partitions_available, &self.settings));
         if moving > 0 && topology.departing.is_empty() && topology.relocating.is_empty() {
-            notes.push(format!("{moving} partitions still have to move to their new owners"));
+            notes.push(format!("{moving} partitions still have to move to their new owners: \"ringkeep wait\" returns when they have"));
         }
         for (number, departure) in &topology.departing {
             let id = topology.members.get(number).map(|member| member.id.as_str()).unwrap_or_default();
@@ -176,6 +178,9 @@ impl NodeCore {
             let error = if kind == ProblemKind::DiskFull { ErrorKind::StorageFull } else { ErrorKind::Io };
             return Err(Error::new(error, text));
         }
+        if self.serving.get().is_none() || self.topology.standing.has_left() {
+            return Err(Error::new(ErrorKind::QuorumUnavailable, self.membership_obstacle()));
+        }
         let status = self.status_now();
         let is_up = |number: NodeNumber| {
             status.members.iter().any(|one| one.number == number.0 && matches!(&*one.state, "up" | "leaving"))
@@ -193,6 +198,27 @@ impl NodeCore {
             return Ok(());
         };
         Err(Error::new(ErrorKind::QuorumUnavailable, text))
+    }
+
+    /// Says why this node is no member.
+    fn membership_obstacle(&self) -> String {
+        match self.topology.standing.has_left() {
+            true => "this node has left the cluster: it joins again at its next start".to_owned(),
+            false => self.joining.obstacle(),
+        }
+    }
+
+    /// Checks what `ready` waits for: requests work, and if this node is ephemeral, any one other member may stop.
+    ///
+    /// # Errors
+    /// The same as for `check_ready`.
+    pub(crate) async fn check_started(&self) -> Result<()> {
+        self.check_ready()?;
+        if !self.settings.ephemeral {
+            return Ok(());
+        }
+        let checked = self.departures.check_redundancy().await;
+        checked.inspect_err(|error| error.message().clone_into(&mut self.unready.lock()))
     }
 
     /// The release that a member runs. Empty if unknown.

@@ -14,12 +14,11 @@ use ringkeep_wire::Serving;
 const ANSWERS_TAKEN: Duration = Duration::from_secs(1);
 
 impl NodeCore {
-    /// Shuts down once, and returns the result to every caller.
-    pub(crate) async fn shut_down(self: Arc<Self>, timeout: Duration) -> Result<()> {
-        self.gate.close();
+    /// Shuts down once, and returns the result to every caller. If it `leaves`, it hands over its data first.
+    pub(crate) async fn shut_down(self: Arc<Self>, timeout: Duration, leaves: bool) -> Result<()> {
         // A fenced node is closed already, but not shut down.
         if !self.gate.ending.swap(true, Ordering::AcqRel) {
-            let mut end = Box::pin(Arc::clone(&self).end(timeout));
+            let mut end = Box::pin(Arc::clone(&self).end(timeout, leaves));
             match poll_once(end.as_mut()).await {
                 Some(ended) => drop(self.gate.ended.replace(Some(ended))),
                 None => {
@@ -35,8 +34,14 @@ impl NodeCore {
     }
 
     /// Shuts down. Operations in progress have until `timeout`. Then their connections close and they fail.
-    async fn end(self: Arc<Self>, timeout: Duration) -> Result<()> {
+    async fn end(self: Arc<Self>, timeout: Duration, leaves: bool) -> Result<()> {
         let deadline = self.env.deadline(timeout);
+        // Until the end, so that no other member takes this one for one that stays.
+        let _closing = leaves.then(|| self.topology.standing.announce_closing());
+        if leaves && !self.gate.is_closed() {
+            self.leave_within(timeout.saturating_sub(ANSWERS_TAKEN.min(timeout / 4))).await;
+        }
+        self.gate.close();
         self.events.end();
         let _drained = deadline.limit(self.gate.empty()).await;
         if let Some(serving) = self.serving.get() {
@@ -54,6 +59,29 @@ impl NodeCore {
         // If this fails, the trees are rebuilt.
         let _stored = self.serving.get().map(|serving| serving.replica.store_trees());
         self.engine.close()
+    }
+
+    async fn leave_within(&self, time: Duration) {
+        let reason = match self.env.deadline(time).limit(self.departures.leave(&|_| {})).await {
+            Ok(Ok(_)) => return,
+            Ok(Err(error)) => error.message().to_owned(),
+            Err(_) => format!("{time:?} were not enough; raise timeouts.close_ms"),
+        };
+        tracing::warn!(reason, "this node closes without having handed over all of its data");
+    }
+
+    /// Ends an incarnation that was superseded, and frees its ports. The engine stays open.
+    pub(crate) async fn retire(&self) {
+        self.events.end();
+        let _answered = self.env.deadline(ANSWERS_TAKEN).limit(self.answered()).await;
+        self.stop();
+        let _ended = self.env.deadline(ANSWERS_TAKEN).limit(self.env.drained()).await;
+    }
+
+    /// Stops all tasks, without a flush or a graceful disconnect.
+    pub(crate) fn stop(&self) {
+        self.gate.close();
+        self.env.stop();
     }
 
     /// Waits until peers and clients have received their responses, then closes their connections.

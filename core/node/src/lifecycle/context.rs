@@ -4,6 +4,7 @@ use std::sync::{Arc, OnceLock};
 
 use super::identity::Identity;
 use super::serving::Serving;
+use crate::ephemeral::Incarnation;
 use crate::health::{NodeClock, Rejections};
 use ringkeep_base::env::Env;
 use ringkeep_base::events::Events;
@@ -17,6 +18,7 @@ pub(crate) struct NodeContext {
     pub(crate) settings: Arc<Settings>,
     pub(crate) engine: Arc<dyn Engine>,
     pub(crate) identity: Identity,
+    pub(crate) incarnation: Incarnation,
     pub(crate) peers: Arc<Peers>,
     pub(crate) events: Arc<Events>,
     pub(crate) rejections: Arc<Rejections>,

@@ -26,6 +26,9 @@ pub(crate) struct ShutdownGate {
     /// Why this node must stop: another process has its identity, it is no longer a member, or the cluster
     /// uses a version that it does not support.
     fenced: OnceLock<Error>,
+    is_ephemeral: bool,
+    /// Whether another incarnation takes the place of this one.
+    superseded: Watched<bool>,
     under_way: AtomicUsize,
     left: Notify,
 }
@@ -44,6 +47,8 @@ impl ShutdownGate {
             ending: AtomicBool::new(false),
             ended: Watched::new(None),
             fenced: OnceLock::new(),
+            is_ephemeral: context.settings.ephemeral,
+            superseded: Watched::new(false),
             under_way: AtomicUsize::new(0),
             left: Notify::new(),
         })
@@ -93,15 +98,58 @@ impl ShutdownGate {
     /// Stops this node for good, for example because another process has its identity. Operations then fail
     /// with `reason`.
     pub(crate) fn fence(&self, reason: &Error) {
-        let first = self.fenced.set(reason.clone()).is_ok();
-        self.close();
-        if first {
+        if self.stop(reason.clone()) {
             tracing::error!(reason = reason.message(), "the cluster rejects this node: it stops");
             self.rejections.report("identity_taken", self.topology.number(), reason.message());
+        }
+    }
+
+    /// Acts on the news that this node is no longer a member. An ephemeral node does not stop: if it was asked to
+    /// leave, it continues as a client. Otherwise it joins again.
+    pub(crate) fn depart(&self, reason: &Error) {
+        let standing = &self.topology.standing;
+        let is_news = match (self.is_ephemeral, standing.is_leaving()) {
+            (false, false) => return self.fence(reason),
+            (false, true) => self.stop(reason.clone()),
+            (true, true) => standing.end_leave(),
+            (true, false) => {
+                if !self.is_closed() {
+                    tracing::warn!("this node was removed from the cluster: it joins again as a new member");
+                }
+                return self.supersede();
+            }
+        };
+        if is_news {
+            tracing::info!("this node has left the cluster");
+        }
+    }
+
+    /// Stops this incarnation, so that the next one can start.
+    pub(crate) fn supersede(&self) {
+        // First, because an operation that fails looks here.
+        self.superseded.replace(true);
+        let text = "this node was removed from the cluster, and joins again as a new member";
+        self.stop(Error::new(ErrorKind::QuorumUnavailable, text));
+    }
+
+    pub(crate) fn is_superseded(&self) -> bool {
+        self.superseded.get()
+    }
+
+    pub(crate) async fn superseded(&self) {
+        self.superseded.wait(|superseded| superseded.then_some(())).await;
+    }
+
+    /// Returns false if the node had been stopped before.
+    fn stop(&self, reason: Error) -> bool {
+        let first = self.fenced.set(reason).is_ok();
+        self.close();
+        if first {
             self.peers.pool().close();
             // Wake the operations that wait for membership, so that they fail.
             self.serves.change(|_| {});
         }
+        first
     }
 
     pub(crate) fn close(&self) -> bool {

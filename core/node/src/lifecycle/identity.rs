@@ -2,6 +2,7 @@
 
 use bytes::Bytes;
 
+use crate::ephemeral::Incarnation;
 use ringkeep_base::Env;
 use ringkeep_base::error::{Error, Result};
 use ringkeep_storage::key::meta_key;
@@ -25,15 +26,19 @@ pub(crate) struct Identity {
 }
 
 impl Identity {
-    /// Loads the identity, or draws one, and increments the start number. Durable on return.
+    /// Loads the identity, and increments the start number. Durable on return. A new node takes the id that the
+    /// cluster has admitted, or draws one.
     ///
     /// # Errors
     /// `Corruption` if a stored entry is malformed, and errors of the engine.
-    pub(crate) async fn start(engine: &dyn Engine, env: &Env) -> Result<Self> {
+    pub(crate) async fn start(engine: &dyn Engine, env: &Env, incarnation: &Incarnation) -> Result<Self> {
         let id = match engine.get(&meta_key(ID))? {
             Some(bytes) => String::from_utf8(bytes.to_vec())
                 .map_err(|_| Error::corrupt("the node's id in the data directory is not text"))?,
-            None => draw_id(env),
+            None => match incarnation {
+                Incarnation::Admitted(id) => id.clone(),
+                _ => draw_id(env),
+            },
         };
         let last = match engine.get(&meta_key(START))? {
             Some(bytes) => u64::from_be_bytes(bytes.as_ref().try_into().map_err(|_| {

@@ -4,12 +4,14 @@
 mod close;
 mod context;
 mod gate;
+mod host;
 mod identity;
 mod open;
 mod serving;
 
 pub(crate) use context::NodeContext;
 pub(crate) use gate::ShutdownGate;
+pub(crate) use host::Host;
 pub(crate) use identity::Identity;
-pub(crate) use open::{engine, open, open_with};
+pub(crate) use open::{engine, open, open_with, start};
 pub(crate) use serving::{Serving, renew};

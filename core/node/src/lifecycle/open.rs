@@ -7,30 +7,31 @@ use parking_lot::Mutex;
 
 use super::context::NodeContext;
 use super::gate::ShutdownGate;
+use super::host::Host;
 use super::identity::Identity;
 use super::serving::Serving;
 use crate::administration::{Administration, AuditLog};
+use crate::attached::socket_in;
+use crate::ephemeral::{Departures, Incarnation, Incarnations};
 use crate::health::{Latencies, NodeClock, ProblemMonitor, Rejections};
 use crate::requests::{ReplicaService, RequestChecks, Service};
 use crate::topology::{
-    AcceptorState, Activate, Agreement, FOREIGN, Gossip, Handshakes, Joining, Moves, NodeTopology, Paxos,
-    Routing, first_topology, founders, member,
+    AcceptorState, Activate, Agreement, DEPARTED, FOREIGN, Gossip, Handshakes, Joining, Moves, NodeTopology,
+    Paxos, Routing, first_topology, founders, member,
 };
 use crate::{Node, NodeCore, NodeParts};
-use ringkeep_base::account::Accounts;
 use ringkeep_base::env::Env;
 use ringkeep_base::error::{Error, ErrorKind, Result};
 use ringkeep_base::events::Events;
 use ringkeep_base::hlc::Hlc;
-use ringkeep_base::settings::{Settings, check_bound};
+use ringkeep_base::settings::Settings;
 use ringkeep_base::throttle::Throttle;
-use ringkeep_base::trusted::TrustedClock;
 use ringkeep_client::{Check, Introduce, Peers, Pool, Router, TopologySource};
-use ringkeep_membership::Founders;
+use ringkeep_membership::chain::Change;
 use ringkeep_replica::{HintLimits, Hints, Lease};
-use ringkeep_ring::{Location, Topology};
+use ringkeep_ring::{Departure, Location, Topology};
 use ringkeep_storage::{DiskEngine, DiskSettings, Engine, MemoryDisk, MemoryEngine};
-use ringkeep_store::{Defaults, Store};
+use ringkeep_store::{Backend, Defaults, Store};
 use ringkeep_wire::{Hello, Listener, Role, TcpTransport, Tokens, Transport, serve};
 
 pub(crate) async fn open(settings: Settings, env: Env) -> Result<Node> {
@@ -39,7 +40,13 @@ pub(crate) async fn open(settings: Settings, env: Env) -> Result<Node> {
     let engine = engine(&settings, &env)?;
     let transport =
         TcpTransport::new(&env, ringkeep_wire::Limits::of(&settings)).secured_by(&settings.tls)?;
-    open_with(NodeParts { settings, env, engine, transport: Arc::new(transport) }).await
+    // `ringkeep leave --path` finds the node there.
+    let socket = settings.path.as_deref().filter(|_| settings.ephemeral).map(socket_in).transpose()?;
+    let node = open_with(NodeParts { settings, env, engine, transport: Arc::new(transport) }).await?;
+    if let Some(socket) = socket {
+        node.incarnations.serve_at_socket(&socket).await.inspect_err(|_| node.kill())?;
+    }
+    Ok(node)
 }
 
 /// Opens the engine: on disk if the settings have a path, else in memory.
@@ -65,31 +72,42 @@ pub(crate) async fn open_with(parts: NodeParts) -> Result<Node> {
         let text = "attach: this function only opens a node; open the store with Attached::open";
         return Err(Error::invalid(text));
     }
-    let listener = match &settings.listen {
-        Some(address) => {
-            let listener = transport.listen(address).await?;
-            if settings.advertise.is_none() {
-                check_bound(address, &listener.address())?;
-            }
-            Some(listener)
-        }
-        None => None,
+    let opened = async {
+        let (host, listener) = Host::open(settings, env, transport).await?;
+        Incarnations::open(host, Arc::clone(&engine), listener).await
     };
-    let core = build(settings, &env, Arc::clone(&engine), transport).await?;
-    if let Err(error) = core.start(listener).await {
-        core.env.stop();
-        // Return the error that prevented the start, not one of closing.
-        let _closed = engine.close();
-        return Err(error);
-    }
-    let store = Store::over(Arc::clone(&core) as Arc<dyn ringkeep_store::Backend>, Defaults::default());
-    Ok(Node { store, core })
+    // Return the error that prevented the start, not one of closing.
+    let incarnations = opened.await.inspect_err(|_| drop(engine.close()))?;
+    let backend: Arc<dyn Backend> = match incarnations.host.settings.ephemeral {
+        true => Arc::clone(&incarnations) as _,
+        false => incarnations.current(),
+    };
+    Ok(Node { store: Store::over(backend, Defaults::default()), incarnations })
+}
+
+/// Starts one incarnation of a node.
+pub(crate) async fn start(
+    host: &Host,
+    settings: Settings,
+    engine: Arc<dyn Engine>,
+    listener: Option<Box<dyn Listener>>,
+    incarnation: Incarnation,
+) -> Result<Arc<NodeCore>> {
+    let env = if settings.ephemeral { host.env.child() } else { host.env.clone() };
+    let started = async {
+        let loaded = load(host, env.clone(), &engine, incarnation).await?;
+        let tokens = Tokens::of(&settings.tls)?.map(Arc::new);
+        let core = Arc::new_cyclic(|weak| compose(weak, host, settings, engine, loaded, tokens));
+        core.start(host, listener).await.map(|()| core)
+    };
+    started.await.inspect_err(|_| env.stop())
 }
 
 /// The state that a node loads from its disk before it connects to others.
 struct Loaded {
     env: Env,
     identity: Identity,
+    incarnation: Incarnation,
     hlc: Arc<Hlc>,
     lease: Arc<Lease>,
     clock: Arc<NodeClock>,
@@ -100,18 +118,16 @@ struct Loaded {
     topology: Option<Topology>,
 }
 
-async fn load(settings: &Settings, env: &Env, engine: &Arc<dyn Engine>) -> Result<Loaded> {
+async fn load(host: &Host, env: Env, engine: &Arc<dyn Engine>, incarnation: Incarnation) -> Result<Loaded> {
     let issued = Lease::load(engine.as_ref())?;
-    let trusted = TrustedClock::new(env);
-    // Without a port there are never peers to compare the clock with.
+    let (settings, trusted) = (&host.settings, Arc::clone(&host.clock));
     let has_peers = settings.listen.is_some();
-    let env = if has_peers { env.with_wall(Arc::clone(&trusted) as _) } else { env.clone() };
     let hlc = Arc::new(Hlc::above(issued));
     hlc.absorb(issued, env.reading());
     let ahead = Duration::from_millis(settings.storage.clock_lease_ms);
     let lease = Arc::new(Lease::new(Arc::clone(engine), Arc::clone(&hlc), env.clone(), ahead));
     lease.extend(hlc.read(env.reading()).next()).await?;
-    let identity = Identity::start(engine.as_ref(), &env).await?;
+    let identity = Identity::start(engine.as_ref(), &env, &incarnation).await?;
     let acceptor = AcceptorState::load(engine.as_ref())?;
     let (events, limits) = (Arc::<Events>::default(), HintLimits::of(settings));
     let hints = Arc::new(Hints::load(Arc::clone(engine), limits, env.clone(), Arc::clone(&events))?);
@@ -121,44 +137,67 @@ async fn load(settings: &Settings, env: &Env, engine: &Arc<dyn Engine>) -> Resul
     let previous = Some(issued).filter(|_| has_peers && topology.is_some());
     let clock =
         Arc::new(NodeClock::new(env.clone(), Arc::clone(&hlc), trusted, reports, skew_ms_max, previous));
-    Ok(Loaded { env, identity, hlc, lease, clock, events, rejections, hints, acceptor, topology })
-}
-
-async fn build(
-    settings: Settings,
-    env: &Env,
-    engine: Arc<dyn Engine>,
-    transport: Arc<dyn Transport>,
-) -> Result<Arc<NodeCore>> {
-    let loaded = load(&settings, env, &engine).await?;
-    let tokens = Tokens::of(&settings.tls)?.map(Arc::new);
-    Ok(Arc::new_cyclic(|weak| compose(weak, settings, engine, transport, loaded, tokens)))
+    Ok(Loaded {
+        env,
+        identity,
+        incarnation,
+        hlc,
+        lease,
+        clock,
+        events,
+        rejections,
+        hints,
+        acceptor,
+        topology,
+    })
 }
 
 /// Connects the parts of a node.
 fn compose(
     weak: &Weak<NodeCore>,
+    host: &Host,
     settings: Settings,
     engine: Arc<dyn Engine>,
-    transport: Arc<dyn Transport>,
     loaded: Loaded,
     tokens: Option<Arc<Tokens>>,
 ) -> NodeCore {
-    let Loaded { env, identity, hlc, lease, clock, events, rejections, hints, acceptor, topology } = loaded;
-    let peers = reach(weak, &settings, &env, transport);
+    let Loaded {
+        env,
+        identity,
+        incarnation,
+        hlc,
+        lease,
+        clock,
+        events,
+        rejections,
+        hints,
+        acceptor,
+        topology,
+    } = loaded;
+    let peers = reach(weak, &settings, &env, Arc::clone(&host.transport));
     let settings = Arc::new(settings);
-    let (address, serving) = (Arc::default(), Arc::default());
-    let context =
-        NodeContext { env, settings, engine, identity, address, peers, events, rejections, clock, serving };
+    let (address, serving) = (Arc::clone(&host.address), Arc::default());
+    let context = NodeContext {
+        env,
+        settings,
+        engine,
+        identity,
+        incarnation,
+        address,
+        peers,
+        events,
+        rejections,
+        clock,
+        serving,
+    };
     let topology = NodeTopology::new(&context, topology);
     topology.on_change(activation(weak.clone()));
     let problems = Arc::new(ProblemMonitor::new(&context, &topology));
     let handshakes = Arc::new(Handshakes::new(&context, &topology, &problems));
-    let founders = founders(&context.settings);
-    let paxos = Paxos::new(&context, &topology, founders.as_ref().map(Founders::decree), acceptor);
-    let agreement = Agreement::new(&context, &topology, &paxos, founders);
+    let paxos = Paxos::new(&context, &topology, founders(&context.settings).as_ref(), acceptor);
+    let agreement = Agreement::new(&context, &topology, &paxos);
     let gate = ShutdownGate::new(&context, &topology);
-    let joining = Joining::new(&context, &topology, &agreement, &gate);
+    let joining = Joining::new(&context, &topology, &agreement, &paxos, &gate);
     let gossip = Gossip::new(&context, &topology, &gate, &handshakes, &problems);
     let throttle = Arc::new(Throttle::new(context.env.clone()));
     context.engine.set_throttle(Arc::clone(&throttle));
@@ -166,18 +205,23 @@ fn compose(
     let slow = Duration::from_millis(context.settings.slow_log_ms);
     let moves = Moves::new(&context, &topology, &agreement, &gate);
     let audit = AuditLog::new(&context.identity.id);
-    let administration = Administration::new(&context, &topology, &agreement, &moves, &gate, &audit);
+    let departures = Departures::new(&context, &topology, &agreement, &moves, &gate);
+    let administration =
+        Administration::new(&context, &topology, &agreement, &moves, &departures, &gate, &audit);
     NodeCore {
         router: router(&context, &topology),
         latencies: Latencies::new(Arc::clone(&topology), slow, &throttle),
         replicas: ReplicaService::new(&context, &topology, &checks, &handshakes, &lease, &throttle),
         checks,
         throttle,
-        accounts: Accounts::new(&context.env, &context.settings),
+        accounts: Arc::clone(&host.accounts),
         env: context.env,
         settings: context.settings,
         engine: context.engine,
         identity: context.identity,
+        incarnation: context.incarnation,
+        departures,
+        unready: Mutex::default(),
         hlc,
         lease,
         topology,
@@ -197,7 +241,6 @@ fn compose(
         address: context.address,
         gate,
         listeners: Mutex::default(),
-        activating: tokio::sync::Mutex::default(),
         administration,
         audit,
         tokens,
@@ -214,11 +257,11 @@ fn router(context: &NodeContext, topology: &Arc<NodeTopology>) -> Router {
 
 /// Starts serving once the topology names this node.
 fn activation(weak: Weak<NodeCore>) -> Activate {
-    Box::new(move |topology| {
+    Box::new(move || {
         let core = weak.upgrade();
         Box::pin(async move {
             match core {
-                Some(core) => core.activate(&topology).await,
+                Some(core) => core.activate().await,
                 None => Ok(()),
             }
         })
@@ -251,9 +294,14 @@ fn reach(weak: &Weak<NodeCore>, settings: &Settings, env: &Env, transport: Arc<d
     peers.observe(Box::new(move |node, observation, error| {
         if let Some(core) = me.upgrade() {
             core.gossip.observe(node, observation);
-            // A member rejected this node: another process has its identity.
+            // A member rejected this node: it is no longer a member, or another process has its identity.
             match error {
-                Some(error) if error.kind() == ErrorKind::Locked => core.gate.fence(error),
+                Some(error) if error.kind() == ErrorKind::Locked => {
+                    match error.message().contains(DEPARTED) {
+                        true => core.gate.depart(error),
+                        false => core.gate.fence(error),
+                    }
+                }
                 // A node of another cluster answered at this member's address.
                 Some(error) if error.message().starts_with(FOREIGN) => {
                     let address = core.peers.address(node).map(|address| address.to_string());
@@ -267,12 +315,8 @@ fn reach(weak: &Weak<NodeCore>, settings: &Settings, env: &Env, transport: Arc<d
 }
 
 impl NodeCore {
-    async fn start(self: &Arc<Self>, listener: Option<Box<dyn Listener>>) -> Result<()> {
+    async fn start(self: &Arc<Self>, host: &Host, listener: Option<Box<dyn Listener>>) -> Result<()> {
         if let Some(listener) = listener {
-            let bound = listener.address();
-            let address = self.settings.advertise.clone().unwrap_or(bound);
-            // Set only here.
-            let _first = self.address.set(address);
             let service = Service::of(self);
             let listener = serve(&self.env, listener, service, ringkeep_wire::Limits::of(&self.settings));
             self.listeners.lock().push(listener);
@@ -297,13 +341,13 @@ impl NodeCore {
         }
         self.handshakes.load()?;
         self.joining.check_seeds().await?;
-        if let Some(topology) = self.topology.current() {
-            self.activate(&topology).await?;
-        }
+        self.activate().await?;
         self.env.spawn(Arc::clone(self).watch_health());
         if self.settings.listen.is_some() {
             self.env.spawn(Arc::clone(&self.gossip).run());
             self.env.spawn(Arc::clone(&self.moves).run());
+            self.env.spawn(Arc::clone(&self.departures).run());
+            self.env.spawn(host.clone().find_address(Arc::clone(&self.peers)));
         }
         if self.serving.get().is_none() {
             self.env.spawn(Arc::clone(&self.joining).run());
@@ -312,20 +356,30 @@ impl NodeCore {
     }
 
     /// Starts serving once the topology names this node.
-    pub(crate) async fn activate(self: &Arc<Self>, topology: &Topology) -> Result<()> {
-        let Some(member) = topology.member_with_id(&self.identity.id) else { return Ok(()) };
-        let _turn = self.activating.lock().await;
+    pub(crate) async fn activate(self: &Arc<Self>) -> Result<()> {
         if self.serving.get().is_some() {
             return Ok(());
         }
+        // A newer topology must find the copies open, because it may have to mark them.
+        let _turn = self.topology.confirming.lock().await;
+        let current = self.topology.current().filter(|_| self.serving.get().is_none());
+        let Some(topology) = current.as_deref() else { return Ok(()) };
+        let Some(member) = topology.member_with_id(&self.identity.id) else { return Ok(()) };
         let serving = Serving::open(self, topology, member.number).await?;
         self.topology.meet(self.gossip.members(member.number), topology, self.handshakes.starts());
         self.topology.hold(Arc::clone(&serving.replica), Arc::clone(&self.lease));
         // Set only once: activations run one at a time.
         let _first = self.serving.set(serving);
         self.gate.open();
+        let (id, ephemeral) = (&member.id, self.settings.ephemeral);
         if member.versions != self.settings.versions() {
-            self.env.spawn(Arc::clone(&self.joining).tell_versions());
+            self.env
+                .spawn(Arc::clone(&self.joining).tell(Change::Upgrade(id.clone(), self.settings.versions())));
+        }
+        if topology.with_restart(id, ephemeral).is_some() {
+            self.env.spawn(Arc::clone(&self.joining).tell(Change::Restart(id.clone(), ephemeral)));
+        } else if topology.departure(id) == Some(Departure::Leaving) {
+            self.topology.standing.begin_leave();
         }
         // Announce this node to the others at once.
         self.gossip.hurry();
@@ -334,6 +388,14 @@ impl NodeCore {
 
     /// Describes this node to a peer.
     pub(crate) fn introduce(&self) -> Hello {
+        let cluster_name = self.settings.cluster_name.clone().unwrap_or_default();
+        if self.topology.standing.has_left() {
+            return Hello {
+                versions: self.settings.versions(),
+                cluster_name,
+                ..Hello::client(self.identity.nonce)
+            };
+        }
         let topology = self.topology.current();
         let number = self.serving.get().map(|serving| serving.replica.number());
         Hello {
@@ -348,7 +410,7 @@ impl NodeCore {
             now: self.clock.now(),
             id: self.identity.id.clone(),
             token: None,
-            cluster_name: self.settings.cluster_name.clone().unwrap_or_default(),
+            cluster_name,
         }
     }
 }

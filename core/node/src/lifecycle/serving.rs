@@ -6,6 +6,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use crate::NodeCore;
+use crate::topology::renew_if_skipped;
 use ringkeep_base::error::Result;
 use ringkeep_base::ids::{NodeNumber, PartitionId};
 use ringkeep_client::TopologySource;
@@ -50,6 +51,7 @@ impl Serving {
         if core.engine.opening().may_have_forgotten() {
             renew(&replica, &core.lease, topology, core.engine.opening().may_have_lost()).await?;
         }
+        renew_if_skipped(&replica, &core.lease, topology).await?;
         let coordinator = Coordinator::new(CoordinatorDeps {
             env: core.env.clone(),
             replica: Arc::clone(&replica),

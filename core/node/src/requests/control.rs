@@ -67,7 +67,11 @@ impl NodeCore {
             Kind::GossipDelta(delta) => self.gossip.answer_delta(delta),
             Kind::AskMoves(ask) => self.moves.answer(ask).await,
             Kind::Persist(_) => self.answer_persist(from_member).await,
-            Kind::Status(_) => Ok(Kind::StatusReply(self.status_reply())),
+            Kind::Status(status) => {
+                let checked = if status.ready { self.check_started().await } else { Ok(()) };
+                let unready = checked.err().map(|error| error.message().to_owned()).unwrap_or_default();
+                Ok(Kind::StatusReply(self.status_reply(unready)))
+            }
             Kind::Inspect(_) | Kind::Explain(_) | Kind::FetchEvents(_) => {
                 let reply = tokio::select! {
                     biased;
@@ -95,6 +99,10 @@ impl NodeCore {
         }
         if join.replace.len() > NODE_ID_BYTES_MAX {
             return Err(Error::invalid(format!("a lost node's id of {} bytes", join.replace.len())));
+        }
+        if self.topology.standing.is_closing() || self.topology.standing.has_left() {
+            // If all members close, the new one would be left without a majority.
+            return Err(Error::new(ErrorKind::QuorumUnavailable, "this member is closing"));
         }
         let deadline = self.env.deadline(self.settings.timeout());
         self.agreement.release_joiner(&id, deadline).await?;
@@ -130,7 +138,7 @@ impl NodeCore {
         Ok(Kind::PersistReply(proto::PersistReply { start: self.identity.start, losses }))
     }
 
-    fn status_reply(&self) -> proto::StatusReply {
+    fn status_reply(&self, unready: String) -> proto::StatusReply {
         let status = self.status_now();
         let topology = self.topology.current();
         let members = status.members.into_iter().map(|member| proto::NodeStatus {
@@ -158,6 +166,7 @@ impl NodeCore {
             notes: status.notes,
             operations_done,
             operations_failed,
+            unready,
         }
     }
 }

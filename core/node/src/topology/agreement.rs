@@ -17,7 +17,7 @@ use ringkeep_base::error::{Error, ErrorKind, Result};
 use ringkeep_base::ids::{Epoch, NodeNumber};
 use ringkeep_base::settings::Settings;
 use ringkeep_client::{Peers, TopologySource, no_cluster};
-use ringkeep_membership::chain::{Change, Decree, Founders};
+use ringkeep_membership::chain::{Change, Decree};
 use ringkeep_membership::consensus::Ballot;
 use ringkeep_ring::moves::{Report, Reports};
 use ringkeep_ring::{Departure, Member, Topology, majority};
@@ -39,7 +39,6 @@ pub(crate) struct Agreement {
     topology: Arc<NodeTopology>,
     serving: Arc<OnceLock<Serving>>,
     paxos: Arc<Paxos>,
-    founders: Option<Founders>,
     /// Lets one change at a time be proposed.
     proposing: tokio::sync::Mutex<()>,
     /// Lets one request at a time start a new era.
@@ -47,12 +46,7 @@ pub(crate) struct Agreement {
 }
 
 impl Agreement {
-    pub(crate) fn new(
-        context: &NodeContext,
-        topology: &Arc<NodeTopology>,
-        paxos: &Arc<Paxos>,
-        founders: Option<Founders>,
-    ) -> Arc<Self> {
+    pub(crate) fn new(context: &NodeContext, topology: &Arc<NodeTopology>, paxos: &Arc<Paxos>) -> Arc<Self> {
         Arc::new(Self {
             env: context.env.clone(),
             settings: Arc::clone(&context.settings),
@@ -60,7 +54,6 @@ impl Agreement {
             topology: Arc::clone(topology),
             serving: Arc::clone(&context.serving),
             paxos: Arc::clone(paxos),
-            founders,
             proposing: tokio::sync::Mutex::default(),
             rebuilding: tokio::sync::Mutex::default(),
         })
@@ -191,44 +184,33 @@ impl Agreement {
         ))
     }
 
-    /// Founds the cluster with the other founders. They take turns, so that proposals rarely compete.
-    /// Competing ones are safe.
-    pub(crate) async fn found_in_turn(&self, round: u32) {
-        let Some(founders) = &self.founders else { return };
-        let place = founders.me().0 - 1;
-        let turns = u32::try_from(founders.addresses().len()).unwrap_or(1).max(1);
-        if round % turns == place % turns {
-            let deadline = self.env.deadline(self.settings.timeout());
-            // Too few founders are up yet. The next round tries again.
-            let _founded = self.found_together(deadline).await;
-        }
-    }
-
-    /// Founds the cluster with the other nodes of the same seed list, if a majority of them answers.
+    /// Tries once to found a cluster with the nodes at these addresses, of which `own` is this one. `ballots` is
+    /// its number in ballots, and `outbid` the highest ballot that earlier attempts have met.
     ///
     /// # Errors
-    /// `QuorumUnavailable` if too few answer.
-    async fn found_together(&self, deadline: Deadline) -> Result<()> {
-        let founders = self.founders.as_ref().ok_or_else(|| Error::invalid("no seed list"))?;
-        let voters: Vec<Voter> = (1..)
-            .map(NodeNumber)
-            .zip(founders.addresses())
-            .map(|(number, address)| {
-                if number == founders.me() {
-                    Voter::Me(number)
-                } else {
-                    Voter::Address(number, address.clone())
-                }
-            })
-            .collect();
+    /// `QuorumUnavailable` if too few agree.
+    pub(super) async fn found(
+        &self,
+        addresses: &[String],
+        own: usize,
+        ballots: NodeNumber,
+        outbid: &mut Ballot,
+    ) -> Result<()> {
+        let Some(decree) = self.paxos.founding() else { return Ok(()) };
+        let voter = |((at, address), number): ((usize, &String), NodeNumber)| {
+            if at == own { Voter::Me(number) } else { Voter::Address(number, address.clone()) }
+        };
+        let voters: Vec<Voter> = addresses.iter().enumerate().zip((1..).map(NodeNumber)).map(voter).collect();
         let value = |members: Vec<Member>| {
             first_topology(&self.env, &self.settings, members, false).map(|first| encode_topology(&first))
         };
-        let decree = founders.decree();
-        match self.paxos.attempt(decree, founders.me(), &voters, Ballot::default(), deadline, value).await? {
-            Attempt::Decided(value) => self.decided(&value).await,
-            Attempt::Behind | Attempt::Outbid(..) => Ok(()),
+        let deadline = self.env.deadline(self.settings.timeout());
+        match self.paxos.attempt(decree, ballots, &voters, *outbid, deadline, value).await? {
+            Attempt::Decided(value) => self.decided(&value).await?,
+            Attempt::Outbid(ballot, _) => *outbid = ballot,
+            Attempt::Behind => {}
         }
+        Ok(())
     }
 
     /// Confirms a decided topology and sends it to every member.
@@ -322,31 +304,49 @@ impl Agreement {
         self.peers.submit(member, first, deadline, Box::new(answered));
     }
 
-    /// Starts a new era, whose voters are members that can be reached. Returns once a
-    /// majority of them has stored it.
+    /// Continues with the members that can be reached. If a majority of the voters is lost, this starts a new era.
+    /// Ephemeral members that do not answer are removed, even if data is lost.
     ///
     /// # Errors
-    /// `InvalidArgument` if a majority of the voters is reachable. `Timeout` if too few new voters confirm;
-    /// the era may have started anyway.
-    pub(crate) async fn rebuild_voters(&self, deadline: Deadline) -> Result<()> {
+    /// `InvalidArgument` if there is nothing to do. `Timeout` if too few new voters confirm; the era may have
+    /// started anyway.
+    pub(crate) async fn recover(&self, deadline: Deadline) -> Result<()> {
         let me = self.topology.number().ok_or_else(no_cluster)?;
         // One at a time: two recoveries from the same epoch could reach different members. One era would then
         // have two sets of voters.
         let turn = deadline.limit(self.rebuilding.lock()).await?;
-        let next = loop {
+        let (topology, reached) = loop {
             let topology = self.topology.current().ok_or_else(no_cluster)?;
             let reached = self.reach(topology.members.keys().copied(), topology.epoch, deadline).await;
             if reached.values().all(|theirs| theirs.epoch <= topology.epoch) {
-                break topology.with_era(me, &BTreeSet::from_iter(reached.into_keys()))?;
+                break (topology, BTreeSet::from_iter(reached.into_keys()));
             }
             // Another member has a newer topology, which may name further members.
             if deadline.passed() {
                 return Err(Error::new(ErrorKind::Timeout, "the latest topology could not be fetched"));
             }
         };
-        tracing::warn!(epoch = %next.epoch, voters = ?next.voters, "replacing the lost voters");
-        self.announce(next.clone()).await.map_err(|error| error.maybe_applied_if(true))?;
-        drop(turn);
+        let is_lost = |member: &&Member| {
+            member.ephemeral && !reached.contains(&member.number) && !topology.is_removed(member.number)
+        };
+        let lost: Vec<_> = topology.members.values().filter(is_lost).collect();
+        let voters = topology.voters.iter().filter(|voter| reached.contains(voter)).count();
+        if lost.is_empty() || voters < majority(topology.voters.len()) {
+            let next = topology.with_era(me, &reached)?;
+            tracing::warn!(epoch = %next.epoch, voters = ?next.voters, "replacing the lost voters");
+            self.announce(next.clone()).await.map_err(|error| error.maybe_applied_if(true))?;
+            drop(turn);
+            self.until_stored(&next, deadline).await?;
+        }
+        for member in lost {
+            let removed = self.propose(&Change::Remove(member.id.clone()), deadline).await;
+            removed.map_err(|error| error.maybe_applied_if(true))?;
+        }
+        Ok(())
+    }
+
+    /// Waits until a majority of the voters of a new era has stored it.
+    async fn until_stored(&self, next: &Topology, deadline: Deadline) -> Result<()> {
         loop {
             let confirmed = self.reach(next.voters.iter().copied(), next.epoch, deadline).await;
             let has_it =
@@ -400,6 +400,7 @@ impl Agreement {
         let Some(serving) = self.serving.get() else { return Report { down, ..Report::default() } };
         let (agreed, incomplete) = (serving.strong.agreed(), serving.strong.incomplete());
         let recovering = serving.recovering_copies();
-        Report { down, agreed, incomplete, recovering, ..serving.rebalance.report() }
+        let (missed, closing) = (self.topology.missed(), self.topology.standing.is_closing());
+        Report { down, agreed, incomplete, recovering, missed, closing, ..serving.rebalance.report() }
     }
 }

@@ -9,6 +9,7 @@ use std::time::Duration;
 use parking_lot::Mutex;
 
 use super::routing::Unstored;
+use super::standing::{Standing, renew_if_skipped};
 use crate::health::{NodeClock, Rejections};
 use crate::lifecycle::{NodeContext, renew};
 use ringkeep_base::env::{BoxFuture, Deadline, Env};
@@ -18,13 +19,12 @@ use ringkeep_base::ids::{BucketId, Epoch, NodeNumber};
 use ringkeep_base::versions::VersionRange;
 use ringkeep_base::watched::Watched;
 use ringkeep_client::{Peers, TopologySource, no_cluster};
-use ringkeep_membership::state::ADDRESS_BYTES_MAX;
 use ringkeep_membership::{MemberState, Members};
 use ringkeep_replica::{Lease, Replica};
 use ringkeep_ring::Topology;
 use ringkeep_storage::key::meta_key;
 use ringkeep_storage::{Batch, Engine};
-use ringkeep_wire::control::proto::{FetchTopology, Peer, TopologyReply};
+use ringkeep_wire::control::proto::{FetchTopology, TopologyReply};
 use ringkeep_wire::control::{self, Kind, decode_topology, encode_topology};
 use ringkeep_wire::{Request, Response};
 
@@ -37,19 +37,19 @@ const FETCH: Duration = Duration::from_millis(500);
 /// No honest request is this many epochs ahead of its receiver.
 const FAR: u64 = 64;
 
-/// Maximum number of joining nodes whose address is remembered.
-const JOINERS_MAX: usize = 256;
-
 const TOPOLOGY: &str = "topology/current";
 
 /// Starts serving if the topology names this node.
-pub(crate) type Activate = Box<dyn Fn(Arc<Topology>) -> BoxFuture<'static, Result<()>> + Send + Sync>;
+pub(crate) type Activate = Box<dyn Fn() -> BoxFuture<'static, Result<()>> + Send + Sync>;
 
 /// The newest topology that this node has confirmed, and its gossip state.
 pub(crate) struct NodeTopology {
-    env: Env,
+    pub(super) env: Env,
+    /// The stable id of this node.
+    pub(super) id: String,
+    pub(crate) standing: Standing,
     engine: Arc<dyn Engine>,
-    peers: Arc<Peers>,
+    pub(super) peers: Arc<Peers>,
     events: Arc<Events>,
     rejections: Arc<Rejections>,
     clock: Arc<NodeClock>,
@@ -64,7 +64,7 @@ pub(crate) struct NodeTopology {
     /// The gossip state. `None` until this node is a member.
     members: Mutex<Option<Members>>,
     /// Addresses of joining nodes, by id, until the topology names them.
-    joiners: Mutex<BTreeMap<String, String>>,
+    pub(super) joiners: Mutex<BTreeMap<String, String>>,
     /// Epochs that members claimed but nobody could provide, each with the time until which it is ignored.
     disbelieved: Mutex<BTreeMap<NodeNumber, (Epoch, Deadline)>>,
     /// The lowest such epoch that a recent request named.
@@ -74,7 +74,7 @@ pub(crate) struct NodeTopology {
     fetching: AtomicBool,
     /// This node's copies, and the lease from which they get new numbers.
     copies: OnceLock<(Arc<Replica>, Arc<Lease>)>,
-    pub(super) confirming: tokio::sync::Mutex<()>,
+    pub(crate) confirming: tokio::sync::Mutex<()>,
 }
 
 impl fmt::Debug for NodeTopology {
@@ -102,6 +102,8 @@ impl NodeTopology {
         stored.iter().for_each(|topology| context.clock.raise(topology.version_floor));
         Arc::new(Self {
             env: context.env.clone(),
+            id: context.identity.id.clone(),
+            standing: Standing::default(),
             engine: Arc::clone(&context.engine),
             peers: Arc::clone(&context.peers),
             events: Arc::clone(&context.events),
@@ -154,7 +156,13 @@ impl NodeTopology {
         }
         let mut batch = Batch::new();
         batch.put(meta_key(TOPOLOGY), encode_topology(&topology));
-        let stored = async { self.engine.synced(self.engine.apply(batch)?).await };
+        self.note_departure(&topology, &mut batch);
+        let stored = async {
+            if let Some((replica, lease)) = self.copies.get() {
+                renew_if_skipped(replica, lease, &topology).await?;
+            }
+            self.engine.synced(self.engine.apply(batch)?).await
+        };
         if let Err(error) = stored.await {
             self.keep_unstored(topology);
             let text = format!("this node cannot store the new topology: {}", error.message());
@@ -166,6 +174,8 @@ impl NodeTopology {
         self.with_members(|members| members.admit(topology.epoch, topology.members.keys().copied(), now));
         let before = self.current.replace(Some(Arc::new(topology)));
         self.unstored.set(self.unstored.get().filter(|unstored| self.is_behind(unstored.epoch)));
+        // Members that are gone in this epoch still have to hear of it.
+        self.peers.retain(|node| before.as_ref().is_none_or(|before| !before.is_former(node)));
         self.publish_change(before.as_deref());
         Ok(())
     }
@@ -244,69 +254,6 @@ impl NodeTopology {
         self.members.lock().as_mut().map(act)
     }
 
-    /// Stores a member's address that others reported, unless the member itself reported a newer
-    /// one.
-    pub(crate) fn take_peer(&self, peer: &Peer) {
-        let node = NodeNumber(peer.number);
-        let known = self.newest().is_some_and(|topology| topology.members.contains_key(&node));
-        if !known || peer.address.is_empty() || peer.address.len() > ADDRESS_BYTES_MAX {
-            return;
-        }
-        let heard = self.with_members(|members| {
-            members.own().number == node || members.state(node).is_some_and(|state| state.start >= peer.start)
-        });
-        if heard != Some(true) || self.peers.address(node).is_none() {
-            self.peers.locate(node, &peer.address);
-        }
-    }
-
-    /// The known addresses of all members, including this node, with their start numbers.
-    pub(crate) fn known_peers(&self) -> Vec<Peer> {
-        let addresses = self.peers.addresses();
-        let (starts, own) = self
-            .with_members(|members| {
-                let starts = members.states().map(|state| (state.number, state.start));
-                let own = members.own();
-                let own = Peer { number: own.number.0, address: own.address.clone(), start: own.start };
-                (starts.collect::<BTreeMap<_, _>>(), Some(own))
-            })
-            .unwrap_or_default();
-        let others = addresses.into_iter().map(|(node, address)| Peer {
-            number: node.0,
-            address: address.to_string(),
-            start: starts.get(&node).copied().unwrap_or(0),
-        });
-        // A node without a port has no address.
-        others.chain(own.filter(|own| !own.address.is_empty())).collect()
-    }
-
-    /// Remembers the address of a joining node until the topology names it. Above a limit, nodes are located
-    /// by gossip.
-    pub(crate) fn expect_joiner(&self, id: &str, address: String) {
-        let mut joiners = self.joiners.lock();
-        if joiners.len() < JOINERS_MAX {
-            joiners.insert(id.to_owned(), address);
-        }
-    }
-
-    /// Forgets a joining node that was admitted or rejected.
-    pub(crate) fn forget_joiner(&self, id: &str) {
-        self.joiners.lock().remove(id);
-    }
-
-    /// Stores the addresses of joining nodes that have become members.
-    pub(crate) fn locate_joiners(&self, topology: &Topology) {
-        let mut members = Vec::new();
-        self.joiners.lock().retain(|id, address| {
-            let Some(member) = topology.member_with_id(id) else { return true };
-            members.push(Peer { number: member.number.0, address: std::mem::take(address), start: 0 });
-            false
-        });
-        for member in &members {
-            self.take_peer(member);
-        }
-    }
-
     /// Replies with this node's epoch, all known addresses, and the topology if it is newer than `have`.
     pub(crate) fn reply(&self, have: Epoch) -> Kind {
         let topology = self.current();
@@ -370,9 +317,9 @@ impl NodeTopology {
 
     /// Starts serving if the current topology names this node.
     pub(super) async fn activate(&self) -> Result<()> {
-        match (self.activate.get(), self.current()) {
-            (Some(activate), Some(current)) => activate(current).await,
-            _ => Ok(()),
+        match self.activate.get() {
+            Some(activate) => activate().await,
+            None => Ok(()),
         }
     }
 
@@ -477,7 +424,10 @@ impl TopologySource for NodeTopology {
     fn refresh(&self, least: Epoch, deadline: Deadline) -> BoxFuture<'_, Result<()>> {
         Box::pin(async move {
             let mut last_error = None;
-            for (_, address) in self.peers.addresses() {
+            let (mut addresses, known) = (self.peers.addresses(), self.current());
+            addresses.retain(|(node, _)| known.as_ref().is_none_or(|known| !known.is_former(*node)));
+            addresses.sort_by_key(|(node, _)| self.peers.is_down(*node));
+            for (_, address) in addresses {
                 if least > Epoch::default() && self.current().is_some_and(|topology| topology.epoch >= least)
                 {
                     return Ok(());

@@ -2,7 +2,7 @@
 
 use ringkeep_base::env::Env;
 use ringkeep_base::error::Result;
-use ringkeep_base::ids::{ClusterId, NodeNumber};
+use ringkeep_base::ids::{ClusterId, Epoch, NodeNumber};
 use ringkeep_base::settings::Settings;
 use ringkeep_membership::Founders;
 use ringkeep_ring::bucket::BUCKET_DEFAULT;
@@ -39,6 +39,8 @@ pub(crate) fn member(settings: &Settings, id: &str) -> Result<Member> {
         capacity: settings.capacity,
         durable: settings.path.is_some(),
         versions: settings.versions(),
+        ephemeral: settings.ephemeral,
+        skipped: Epoch::default(),
     })
 }
 

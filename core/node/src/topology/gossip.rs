@@ -8,14 +8,15 @@ use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
 use bytes::Bytes;
+use futures_util::future::join_all;
 use parking_lot::Mutex;
 use tokio::sync::Notify;
 
-use super::{FOREIGN, Handshakes, NodeTopology};
+use super::{DEPARTED, FOREIGN, Handshakes, NodeTopology};
 use crate::health::{NodeClock, ProblemMonitor, Rejections, shared_problems};
 use crate::lifecycle::{NodeContext, Serving, ShutdownGate};
 use ringkeep_base::env::Env;
-use ringkeep_base::error::{Error, Result};
+use ringkeep_base::error::{Error, ErrorKind, Result};
 use ringkeep_base::events::{EventKind, Events};
 use ringkeep_base::ids::{NodeNumber, Time};
 use ringkeep_base::settings::Settings;
@@ -90,6 +91,11 @@ impl Gossip {
         self.topology.with_members(|members| members.speak_redis_at(address));
     }
 
+    /// The address of this node's Redis gateway. Empty if there is none.
+    pub(crate) fn gateway(&self) -> String {
+        self.redis.lock().clone()
+    }
+
     /// Number of bytes that this node has sent.
     pub(crate) fn bytes_sent(&self) -> u64 {
         self.bytes_sent.load(Ordering::Relaxed)
@@ -102,7 +108,7 @@ impl Gossip {
     /// Gossips until this node closes.
     pub(crate) async fn run(self: Arc<Self>) {
         let interval = self.interval();
-        while !self.gate.is_closed() {
+        while !self.gate.is_closed() && !self.topology.standing.has_left() {
             let neighbours = self.topology.with_members(|members| members.neighbours().clone());
             self.clock.compare(neighbours.as_ref(), self.topology.number());
             self.round();
@@ -172,11 +178,11 @@ impl Gossip {
         let seeds: Vec<_> = seeds.collect();
         let lacks_address = |node: &NodeNumber| self.peers.address(*node).is_none();
         if size.saturating_sub(absent.len()) < majority(size) || absent.iter().any(lacks_address) {
-            seeds.into_iter().for_each(|seed| self.gossip_at(seed));
+            seeds.into_iter().for_each(|seed| self.gossip_at(seed, true));
         } else if self.env.random_below(size as u64) == 0 {
             let at = self.env.random_below(seeds.len().max(1) as u64);
             if let Some(seed) = usize::try_from(at).ok().and_then(|at| seeds.get(at)) {
-                self.gossip_at(seed);
+                self.gossip_at(seed, false);
             }
         }
     }
@@ -222,25 +228,38 @@ impl Gossip {
         self.peers.submit(node, request, deadline, done);
     }
 
-    /// Gossips with the node at a seed's address.
-    fn gossip_at(self: &Arc<Self>, address: &str) {
+    /// Gossips with the nodes for which a seed stands: with all of them, or with any one.
+    fn gossip_at(self: &Arc<Self>, seed: &str, with_all: bool) {
         let Some((request, _)) = self.syn() else { return };
-        let deadline = self.env.deadline(self.interval() * 2);
-        let (gossip, seed) = (Arc::clone(self), address.to_owned());
+        let (gossip, seed) = (Arc::clone(self), seed.to_owned());
         self.env.spawn(async move {
-            let sent = gossip.env.uptime();
-            let reply = match gossip.peers.pool().call(&seed, &request, deadline).await {
-                Ok(Response::Control(bytes)) => control::decode(&bytes).and_then(control::accept_reply),
-                Ok(_) => return,
-                Err(error) => Err(error),
-            };
-            match reply {
-                Ok(Kind::GossipReply(reply)) => gossip.take_reply(None, reply, sent),
-                // When this node started, the seed could not be reached, or had no cluster yet.
-                Err(error) if error.message().starts_with(FOREIGN) => gossip.problems.meet_foreign(seed),
-                _ => {}
+            let mut addresses = gossip.peers.pool().expand(&seed).await;
+            addresses.retain(|address| gossip.address.get() != Some(address));
+            if !with_all && addresses.len() > 1 {
+                let at = gossip.env.random_below(addresses.len() as u64);
+                addresses = vec![addresses.swap_remove(usize::try_from(at).unwrap_or(0))];
             }
+            join_all(addresses.into_iter().map(|address| gossip.call_seed(address, &request))).await;
         });
+    }
+
+    async fn call_seed(self: &Arc<Self>, address: String, request: &Request) {
+        let (deadline, sent) = (self.env.deadline(self.interval() * 2), self.env.uptime());
+        let reply = match self.peers.pool().call(&address, request, deadline).await {
+            Ok(Response::Control(bytes)) => control::decode(&bytes).and_then(control::accept_reply),
+            Ok(_) => return,
+            Err(error) => Err(error),
+        };
+        match reply {
+            Ok(Kind::GossipReply(reply)) => self.take_reply(None, reply, sent),
+            // When this node started, the seed could not be reached, or had no cluster yet.
+            Err(error) if error.message().starts_with(FOREIGN) => self.problems.meet_foreign(address),
+            // All members that this node knew may be gone.
+            Err(error) if error.kind() == ErrorKind::Locked && error.message().contains(DEPARTED) => {
+                self.gate.depart(&error);
+            }
+            _ => {}
+        }
     }
 
     fn syn(&self) -> Option<(Request, u64)> {

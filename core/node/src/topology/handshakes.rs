@@ -45,6 +45,9 @@ struct KnownMembers {
 /// Start of the error for members of another cluster. Peers recognize it by this text.
 pub(crate) const FOREIGN: &str = "this node belongs to cluster";
 
+/// Part of the error for former members. They recognize it by this text.
+pub(crate) const DEPARTED: &str = "has left the cluster or was removed";
+
 /// The checks of handshakes and senders.
 #[derive(Debug)]
 pub(crate) struct Handshakes {
@@ -101,9 +104,10 @@ impl Handshakes {
         self.known.lock().now.iter().map(|(node, known)| (*node, known.start)).collect()
     }
 
-    /// Stores changed entries.
+    /// Stores changed entries, and deletes those of former members.
     pub(crate) async fn store(&self) -> Result<()> {
-        let changes;
+        let topology = self.topology.current();
+        let (changes, former);
         let changed: Vec<(NodeNumber, KnownMember)> = {
             let mut known = self.known.lock();
             changes = known.restarts + self.peers.address_changes();
@@ -113,22 +117,26 @@ impl Handshakes {
             for (node, address) in self.peers.addresses() {
                 address.as_ref().clone_into(&mut known.now.entry(node).or_default().address);
             }
+            let is_former = |node: &NodeNumber| topology.as_ref().is_some_and(|now| now.is_former(*node));
+            known.now.retain(|node, _| !is_former(node));
             let KnownMembers { now, stored, .. } = &*known;
+            former = Vec::from_iter(stored.keys().copied().filter(is_former));
             let news = now.iter().filter(|(node, known)| {
                 stored.get(node).is_none_or(|old| (old.start, &old.address) != (known.start, &known.address))
             });
             news.map(|(node, known)| (*node, known.clone())).collect()
         };
-        if !changed.is_empty() {
-            let mut batch = Batch::new();
-            for (node, known) in &changed {
-                batch.put(meta_key(&format!("{PREFIX}{:010}", node.0)), encode(known));
-            }
+        if !changed.is_empty() || !former.is_empty() {
+            let (mut batch, key) =
+                (Batch::new(), |node: &NodeNumber| meta_key(&format!("{PREFIX}{:010}", node.0)));
+            changed.iter().for_each(|(node, known)| batch.put(key(node), encode(known)));
+            former.iter().for_each(|node| batch.delete(key(node)));
             let lsn = self.engine.apply(batch)?;
             self.engine.synced(lsn).await?;
         }
         let mut known = self.known.lock();
         known.stored.extend(changed);
+        known.stored.retain(|node, _| !former.contains(node));
         known.changes_stored = changes;
         Ok(())
     }
@@ -188,7 +196,7 @@ impl Handshakes {
         if !is_former {
             return Ok(());
         }
-        let reason = format!("{} has left the cluster or was removed, but connects as a member", theirs.id);
+        let reason = format!("{} {DEPARTED}, but connects as a member", theirs.id);
         self.rejections.report("unknown_member", None, &reason);
         Err(Error::new(ErrorKind::Unauthorized, reason))
     }
@@ -254,11 +262,8 @@ impl Handshakes {
     /// The metric name of the rejection, and its reason.
     fn judge_membership(&self, number: NodeNumber) -> Result<(), (&'static str, String)> {
         let Some(topology) = self.topology.current() else { return Ok(()) };
-        let known = topology.members.contains_key(&number);
-        if topology.is_removed(number) || (!known && number.0 < topology.next_node) {
-            let reason = format!(
-                "n{number} has left the cluster or was removed; start it on an empty directory, as a new node"
-            );
+        if topology.is_removed(number) || topology.is_former(number) {
+            let reason = format!("n{number} {DEPARTED}; start it on an empty directory, as a new node");
             return Err(("hello_departed", reason));
         }
         Ok(())

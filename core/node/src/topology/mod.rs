@@ -7,6 +7,7 @@
 //! - `Gossip` exchanges states with other members, which spreads news and detects failures.
 //! - `Joining` makes this node a member, and `Moves` drives the moves of partitions.
 
+mod addresses;
 mod agreement;
 mod current;
 mod founding;
@@ -16,13 +17,17 @@ mod joining;
 mod moves;
 mod paxos;
 mod routing;
+mod seeds;
+mod standing;
 
 pub(crate) use agreement::Agreement;
 pub(crate) use current::{Activate, NodeTopology};
 pub(crate) use founding::{first_topology, founders, member};
 pub(crate) use gossip::Gossip;
-pub(crate) use handshakes::{FOREIGN, Handshakes};
+pub(crate) use handshakes::{DEPARTED, FOREIGN, Handshakes};
 pub(crate) use joining::Joining;
 pub(crate) use moves::Moves;
 pub(crate) use paxos::{AcceptorState, Paxos};
 pub(crate) use routing::Routing;
+pub(crate) use seeds::own_address;
+pub(crate) use standing::{is_former_member, renew_if_skipped};

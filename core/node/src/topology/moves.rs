@@ -66,6 +66,8 @@ pub(crate) struct Moves {
     env: Env,
     /// Time limit for a proposal.
     timeout: Duration,
+    /// Whether moves ignore requests. Ephemeral members have only seconds to come and go.
+    hurries: bool,
     peers: Arc<Peers>,
     topology: Arc<NodeTopology>,
     agreement: Arc<Agreement>,
@@ -82,6 +84,7 @@ impl Moves {
         Arc::new(Self {
             env: context.env.clone(),
             timeout: context.settings.timeout(),
+            hurries: context.settings.ephemeral,
             peers: Arc::clone(&context.peers),
             topology: Arc::clone(topology),
             agreement: Arc::clone(agreement),
@@ -99,6 +102,8 @@ impl Moves {
                 self.env.sleep(IDLE).await;
                 continue;
             };
+            // Starts the clock for members that have just gone missing.
+            self.topology.missed();
             if seen.0 != topology.epoch {
                 seen = (topology.epoch, self.env.now());
             }
@@ -190,12 +195,15 @@ impl Moves {
 
     fn has_departed(&self, topology: &Topology) -> bool {
         let Some(number) = self.topology.number() else { return false };
+        if self.topology.standing.has_left() {
+            return true;
+        }
         let what = match (topology.members.get(&number), topology.departing.get(&number)) {
             (Some(_), Some(Departure::Removed)) => "was removed from the cluster",
             (None, _) => "has left the cluster",
             _ => return false,
         };
-        self.gate.fence(&Error::new(
+        self.gate.depart(&Error::new(
             ErrorKind::Closed,
             format!("this node {what}: start it on an empty directory, as a new node"),
         ));
@@ -207,14 +215,28 @@ impl Moves {
     async fn ask_moves(&self, topology: &Topology) -> Reports {
         let is_asked = |node: &NodeNumber| !topology.is_removed(*node) && !self.peers.is_down(*node);
         let asked: Vec<NodeNumber> = topology.members_in_moves().into_iter().filter(is_asked).collect();
-        self.agreement.reach(asked.into_iter(), topology.epoch, self.env.deadline(PATIENCE)).await
+        let mut reports =
+            self.agreement.reach(asked.into_iter(), topology.epoch, self.env.deadline(PATIENCE)).await;
+        reports.values_mut().for_each(|report| report.busy &= !self.hurries);
+        reports
     }
 
     /// Answers a driver, after catching up with the driver's epoch.
     pub(crate) async fn answer(&self, ask: proto::AskMoves) -> Result<Kind> {
         self.topology.catch_up(control::epoch(ask.epoch)).await;
-        let Report { epoch, copied, agreed, dropped, keeps, down, incomplete, recovering, busy } =
-            self.agreement.report();
+        let Report {
+            epoch,
+            copied,
+            agreed,
+            dropped,
+            keeps,
+            down,
+            incomplete,
+            recovering,
+            busy,
+            missed,
+            closing,
+        } = self.agreement.report();
         let reached = |(partition, since): (PartitionId, Epoch)| proto::Reached {
             partition: partition.0.into(),
             since: Some(since.into()),
@@ -229,6 +251,11 @@ impl Moves {
             incomplete: incomplete.into_iter().map(|partition| partition.0.into()).collect(),
             recovering: recovering.into_iter().map(|partition| partition.0.into()).collect(),
             busy,
+            missed_ms: missed
+                .into_iter()
+                .map(|(node, time)| (node.0, u32::try_from(time.as_millis()).unwrap_or(u32::MAX)))
+                .collect(),
+            closing,
         }))
     }
 }
@@ -257,5 +284,11 @@ pub(super) fn decode_report(reply: proto::MovesReply) -> Result<Report> {
         incomplete: reply.incomplete.into_iter().map(partition).collect::<Result<_>>()?,
         recovering: reply.recovering.into_iter().map(partition).collect::<Result<_>>()?,
         busy: reply.busy,
+        missed: reply
+            .missed_ms
+            .into_iter()
+            .map(|(node, ms)| (NodeNumber(node), Duration::from_millis(ms.into())))
+            .collect(),
+        closing: reply.closing,
     })
 }

@@ -2,6 +2,7 @@
 //! promise before it answers. A proposer reserves its ballot numbers on disk before it uses them.
 
 use std::sync::Arc;
+use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 
 use bytes::Bytes;
@@ -9,15 +10,16 @@ use tokio::sync::mpsc;
 
 use super::NodeTopology;
 use super::founding::member;
+use crate::ephemeral::Incarnation;
 use crate::lifecycle::NodeContext;
 use ringkeep_base::env::{Deadline, Env};
 use ringkeep_base::error::{Error, ErrorKind, Result};
 use ringkeep_base::ids::{ClusterId, Epoch, NodeNumber};
 use ringkeep_base::settings::Settings;
 use ringkeep_client::{Peers, TopologySource};
-use ringkeep_membership::chain::{Chain, Decree, Refusal, admit};
+use ringkeep_membership::chain::{Chain, Decree, FIRST, Founders, Refusal, admit};
 use ringkeep_membership::consensus::{Ballot, Promise, Proposer, Step, Vote};
-use ringkeep_ring::Member;
+use ringkeep_ring::{Member, majority};
 use ringkeep_storage::key::meta_key;
 use ringkeep_storage::{Batch, Engine};
 use ringkeep_wire::control::{self, Kind, decode_topology, proto};
@@ -92,6 +94,10 @@ pub(crate) struct Paxos {
     id: String,
     /// The decree with which this node founds a cluster together with others.
     founding: Option<Decree>,
+    /// Whether the founders are the addresses of a name. All of them must then agree.
+    is_under_name: bool,
+    /// The hash of these addresses as this node sees them. 0 while they cannot found a cluster.
+    addresses: AtomicU64,
     acceptor: tokio::sync::Mutex<AcceptorState>,
 }
 
@@ -99,9 +105,13 @@ impl Paxos {
     pub(crate) fn new(
         context: &NodeContext,
         topology: &Arc<NodeTopology>,
-        founding: Option<Decree>,
+        founders: Option<&Founders>,
         acceptor: AcceptorState,
     ) -> Arc<Self> {
+        let Settings { seeds, replace, .. } = &*context.settings;
+        let may_found = context.incarnation == Incarnation::First && replace.is_none() && !seeds.is_empty();
+        let founding =
+            may_found.then(|| founders.map_or_else(|| Decree::under_names(seeds), Founders::decree));
         Arc::new(Self {
             env: context.env.clone(),
             settings: Arc::clone(&context.settings),
@@ -110,8 +120,20 @@ impl Paxos {
             topology: Arc::clone(topology),
             id: context.identity.id.clone(),
             founding,
+            is_under_name: founders.is_none(),
+            addresses: AtomicU64::new(0),
             acceptor: tokio::sync::Mutex::new(acceptor),
         })
+    }
+
+    /// The decree with which this node may found a cluster.
+    pub(super) fn founding(&self) -> Option<Decree> {
+        self.founding
+    }
+
+    /// Sets the hash of the addresses with which this node would found a cluster under a name, or 0.
+    pub(super) fn see_addresses(&self, hash: u64) {
+        self.addresses.store(hash, Ordering::Release);
     }
 
     /// Proposes a value to the voters of a decree. `value` gets the founders that answered.
@@ -128,7 +150,10 @@ impl Paxos {
         let prepare = Kind::Prepare(proto::Prepare {
             decree: Some(wire_decree(decree)),
             ballot: Some(wire_ballot(ballot)),
+            addresses: self.addresses.load(Ordering::Acquire),
         });
+        let is_unanimous = self.is_under_name && decree.epoch == FIRST;
+        let quorum = if is_unanimous { voters.len() } else { majority(voters.len()) };
         let mut replies = self.ask_voters(voters, &prepare, deadline);
         let patience = self.env.deadline(FOUNDING_PATIENCE).min(deadline);
         let founding = self.topology.current().is_none();
@@ -136,7 +161,7 @@ impl Paxos {
         let mut reasons = String::new();
         // A founding waits for every founder for a while. Other decrees need only a majority.
         loop {
-            let enough = promises.len() > voters.len() / 2;
+            let enough = promises.len() >= quorum;
             if promises.len() == voters.len() || (enough && (!founding || patience.passed())) {
                 break;
             }
@@ -148,17 +173,28 @@ impl Paxos {
                     }
                     promises.push((from, promise_of(promise)));
                 }
+                // That cluster may be closing. If not, it admits this node.
+                Ok(Some((_, Ok(Kind::TopologyReply(_))))) if is_unanimous => return Ok(Attempt::Behind),
                 Ok(Some((_, Ok(Kind::TopologyReply(reply))))) => {
                     self.topology.take_reply(reply).await?;
                     return Ok(Attempt::Behind);
                 }
                 Ok(Some((from, Ok(_)))) => reasons.push_str(&format!("; n{from}: unexpected answer")),
+                Ok(Some((from, Err(error)))) if is_unanimous => {
+                    let voter = voters.iter().find(|voter| voter.number() == from);
+                    let who =
+                        if let Some(Voter::Address(_, address)) = voter { address } else { "this node" };
+                    return Err(Error::new(
+                        error.kind(),
+                        format!("{who} does not agree: {}", error.message()),
+                    ));
+                }
                 Ok(Some((from, Err(error)))) => reasons.push_str(&format!("; n{from}: {}", error.message())),
                 Ok(None) | Err(_) if enough => break,
                 Ok(None) | Err(_) => return Err(too_few(promises.len(), voters.len(), &reasons)),
             }
         }
-        let mut proposer = Proposer::new(ballot, voters.len(), value(founders)?);
+        let mut proposer = Proposer::needing(ballot, quorum, value(founders)?);
         let mut step = Step::Wait;
         for (from, promise) in promises {
             match proposer.take_promise(from, promise) {
@@ -273,6 +309,10 @@ impl Paxos {
     /// Answers a prepare or accept message.
     pub(crate) async fn answer(self: &Arc<Self>, kind: Kind) -> Result<Kind> {
         let (decree, ballot, value) = match kind {
+            Kind::Prepare(prepare) if self.sees_other_addresses(prepare.addresses) => {
+                let text = "this node has a different seed list, or its seeds have other addresses";
+                return Err(Error::new(ErrorKind::QuorumUnavailable, text));
+            }
             Kind::Prepare(prepare) => (decree_of(prepare.decree)?, ballot_of(prepare.ballot), None),
             Kind::Accept(accept) => (decree_of(accept.decree)?, ballot_of(accept.ballot), Some(accept.value)),
             _ => return Err(Error::invalid("not a message of a decree")),
@@ -321,6 +361,11 @@ impl Paxos {
         self.persist(ACCEPTOR, chain.acceptor_entry()).await?;
         acceptor.chain = chain;
         Ok(reply)
+    }
+
+    fn sees_other_addresses(&self, theirs: u64) -> bool {
+        let ours = self.addresses.load(Ordering::Acquire);
+        self.is_under_name && self.topology.current().is_none() && (ours == 0 || ours != theirs)
     }
 
     async fn persist(&self, name: &str, value: Bytes) -> Result<()> {

@@ -70,9 +70,9 @@ impl NodeTopology {
         }
     }
 
-    /// Whether the disk has refused a topology that is newer than the current one.
+    /// Whether other members must coordinate scans: the disk has refused a newer topology, or this node has left.
     pub(crate) fn is_outdated(&self) -> bool {
-        self.unstored.get().is_some()
+        self.unstored.get().is_some() || self.standing.has_left()
     }
 
     /// Whether a refused topology changes the owners of a key. Other members must then coordinate its requests.

@@ -32,7 +32,7 @@ async fn a_killed_owner_gets_each_key_that_it_missed_by_a_hint() {
     const KEYS: u64 = 300;
     let (cluster, env) = three().await;
     let holder = cluster.node(0).unwrap();
-    let third = cluster.node(2).unwrap().id().to_owned();
+    let third = cluster.node(2).unwrap().id();
     let compared = metric(&holder, "anti_entropy_compared");
     cluster.kill(2).await.unwrap();
     for number in 0..KEYS {

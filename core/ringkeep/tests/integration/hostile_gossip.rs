@@ -475,7 +475,7 @@ async fn a_running_member_cannot_be_replaced() {
     let (cluster, env, node) = three().await;
     let joiner = Hello { role: Role::Joiner, id: "nobody".to_owned(), number: None, ..Liar::hello(&node) };
     let joiner = Liar::dial(&env, &node, joiner).await.unwrap();
-    let live = cluster.node(1).unwrap().id().to_owned();
+    let live = cluster.node(1).unwrap().id();
     let member = proto::Member {
         id: "newcomer".to_owned(),
         capacity: 1.0,

@@ -111,7 +111,7 @@ async fn explain_shows_pending_hints_for_an_unreachable_owner() {
     carts.put("k", "v").w(3).await.unwrap();
     let owed = |found: &Explanation| found.replicas.iter().map(|replica| replica.hints_pending).sum::<u64>();
     assert_eq!(owed(&carts.explain("k").await.unwrap()), 0);
-    let away = cluster.node(2).unwrap().id().to_owned();
+    let away = cluster.node(2).unwrap().id();
     cluster.kill(2).await.unwrap();
     carts.put("k", "w").await.unwrap();
     let deadline = node.env().deadline(PATIENCE);

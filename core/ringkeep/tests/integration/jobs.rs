@@ -74,7 +74,7 @@ async fn a_short_operation_has_ended_when_its_job_is_returned() {
 async fn a_client_has_a_member_leave_and_follows_it_to_the_end() {
     let cluster = four(None).await;
     let leaver = cluster.node(3).unwrap();
-    let operation = AdminOperation::Leave { node_id: Some(leaver.id().to_owned()) };
+    let operation = AdminOperation::Leave { node_id: Some(leaver.id()) };
     let job = cluster.client().await.unwrap().start_job(operation).await.unwrap();
     assert_eq!(job.report().kind, "leave");
     job.wait(Some(PATIENCE)).await.unwrap();
@@ -213,21 +213,21 @@ async fn a_leave_ends_once_all_data_is_handed_over() {
     let stays = cluster.node(0).unwrap();
     stays.moved(PATIENCE).await.unwrap();
     cluster.kill(3).await.unwrap();
-    served_without(&stays, leaver.id()).await;
+    served_without(&stays, &leaver.id()).await;
     cluster.close().await.unwrap();
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_remove_ends_once_others_have_taken_over_the_partitions() {
     let cluster = four(None).await;
-    let lost = cluster.node(2).unwrap().id().to_owned();
+    let lost = cluster.node(2).unwrap().id();
     let (node, client) = (cluster.node(0).unwrap(), cluster.client().await.unwrap());
     cluster.kill(2).await.unwrap();
     for store in [node.store(), client.store()] {
         let unknown = store.remove("nobody", false).await.unwrap_err();
         assert_eq!(unknown.kind(), ErrorKind::InvalidArgument, "{unknown}");
     }
-    let itself = node.remove(node.id(), false).await.unwrap_err();
+    let itself = node.remove(&node.id(), false).await.unwrap_err();
     assert_eq!(itself.kind(), ErrorKind::InvalidArgument, "{itself}");
     let job = client.remove(&lost, false).await.unwrap();
     assert_eq!(job.report().kind, "remove");
@@ -246,14 +246,14 @@ async fn a_remove_that_is_canceled_stops_waiting_and_the_member_stays_removed() 
     let node = cluster.node(0).unwrap();
     let topology = node.topology().unwrap();
     let votes = |index: &usize| {
-        let member = topology.member_with_id(cluster.node(*index).unwrap().id()).unwrap();
+        let member = topology.member_with_id(&cluster.node(*index).unwrap().id()).unwrap();
         topology.voters.contains(&member.number)
     };
     // Three of the four nodes are voters. The fourth takes over no data while it is
     // down, so the job stays open.
     let away = (1..4).find(|index| !votes(index)).unwrap();
     let victim = if away == 1 { 2 } else { 1 };
-    let lost = cluster.node(victim).unwrap().id().to_owned();
+    let lost = cluster.node(victim).unwrap().id();
     cluster.kill(victim).await.unwrap();
     cluster.kill(away).await.unwrap();
     let job = node.remove(&lost, false).await.unwrap();

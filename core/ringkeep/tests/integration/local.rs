@@ -159,7 +159,7 @@ async fn a_directory_keeps_what_was_written_and_locks_out_a_second_open() {
     let node = open().await.unwrap();
     at_once(node.default_bucket().put("k", "v")).unwrap();
     assert_eq!(open().await.unwrap_err().kind(), ErrorKind::Locked);
-    let id = node.id().to_owned();
+    let id = node.id();
     node.close(None).await.unwrap();
     let again = open().await.unwrap();
     assert_eq!(again.id(), id);
@@ -232,7 +232,7 @@ async fn a_slow_forwarded_request_is_logged_by_both_members_with_one_id() {
     let first = member(None, Arc::new(SystemClock)).await;
     let second = member(Some(&first), Arc::clone(&clock) as _).await;
     let topology = first.topology().unwrap();
-    let owner = topology.member_with_id(second.id()).unwrap().number;
+    let owner = topology.member_with_id(&second.id()).unwrap().number;
     let is_there = |key: &String| {
         let partition = topology.partition_of(BucketId(0), key.as_bytes());
         topology.owners(partition, &topology.buckets[&BucketId(0)]).contains(&owner)

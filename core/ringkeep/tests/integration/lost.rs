@@ -35,7 +35,7 @@ async fn until_published(node: &Node, kind: &str, text: &str) {
 async fn the_last_replica_is_given_up_only_with_force() {
     let options = ClusterOptions { size: 3, n: 1, ..crate::eventual_cluster() };
     let cluster = Cluster::start(options).await.unwrap();
-    let (node, lost) = (cluster.node(0).unwrap(), cluster.node(2).unwrap().id().to_owned());
+    let (node, lost) = (cluster.node(0).unwrap(), cluster.node(2).unwrap().id());
     node.default_bucket().put("k", "v").await.unwrap();
     cluster.settle(PATIENCE).await.unwrap();
 
@@ -69,7 +69,7 @@ async fn the_last_replica_is_given_up_only_with_force() {
 async fn a_strong_bucket_outlives_its_majority_once_that_is_removed_by_force() {
     let cluster = Cluster::start(crate::strong_cluster()).await.unwrap();
     let node = cluster.node(0).unwrap();
-    let lost = [1, 2].map(|index| cluster.node(index).unwrap().id().to_owned());
+    let lost = [1, 2].map(|index| cluster.node(index).unwrap().id());
     node.default_bucket().put("k", "v").await.unwrap();
     cluster.settle(PATIENCE).await.unwrap();
     cluster.kill(1).await.unwrap();
@@ -104,7 +104,7 @@ async fn a_damaged_replica_does_not_count_as_the_last_copy() {
             cluster.node(0).unwrap().default_bucket().put(format!("k{number}"), "v").await.unwrap();
         }
         cluster.settle(PATIENCE).await.unwrap();
-        let lost = cluster.node(1).unwrap().id().to_owned();
+        let lost = cluster.node(1).unwrap().id();
         cluster.kill(1).await.unwrap();
         cluster.kill(0).await.unwrap();
         for file in std::fs::read_dir(directory.path().join("node-0").join("log")).unwrap() {
@@ -119,7 +119,7 @@ async fn a_damaged_replica_does_not_count_as_the_last_copy() {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn strong_keys_that_lost_every_copy_can_be_written_again() {
     let cluster = Cluster::start(ClusterOptions { n: 1, ..crate::strong_cluster() }).await.unwrap();
-    let (node, lost) = (cluster.node(0).unwrap(), cluster.node(2).unwrap().id().to_owned());
+    let (node, lost) = (cluster.node(0).unwrap(), cluster.node(2).unwrap().id());
     let keys: Vec<_> = (0..50).map(|number| format!("k{number}")).collect();
     for key in &keys {
         node.default_bucket().put(key.clone(), "v").await.unwrap();

@@ -14,6 +14,7 @@ mod backup;
 mod buckets;
 mod cluster;
 mod corruption;
+mod ephemeral;
 mod formats;
 mod gossip;
 mod handoff;

@@ -223,7 +223,7 @@ async fn a_fourth_node_joins_three_with_data_and_nothing_is_lost_or_unavailable(
     let (loaded, failures) = load.end().await;
     assert_eq!(failures, Vec::<String>::new());
     let topology = cluster.node(0).unwrap().topology().unwrap();
-    let member = topology.member_with_id(cluster.node(joined).unwrap().id()).unwrap();
+    let member = topology.member_with_id(&cluster.node(joined).unwrap().id()).unwrap();
     assert_eq!(topology.share(member.number), 0.25);
     let all = written.into_iter().chain(loaded).collect();
     cluster.settle(PATIENCE).await.unwrap();
@@ -253,7 +253,7 @@ async fn a_node_that_leaves_hands_over_what_it_holds_and_is_refused_afterwards()
     assert_eq!(failures, Vec::<String>::new());
     let all = written.into_iter().chain(loaded).collect();
     all_there(&cluster.node(2).unwrap().default_bucket(), &all, 3).await;
-    let again = cluster.node(0).unwrap().start_job(leave_of(leaver.id())).await.unwrap_err();
+    let again = cluster.node(0).unwrap().start_job(leave_of(&leaver.id())).await.unwrap_err();
     assert_eq!(again.kind(), ErrorKind::InvalidArgument, "{again}");
     cluster.close().await.unwrap();
 }
@@ -263,7 +263,7 @@ async fn partitions_move_if_two_members_are_in_one_zone() {
     let cluster = start(4).await;
     let node = cluster.node(3).unwrap();
     let written = fill(&node.default_bucket()).await;
-    let here = [0, 1].map(|index| cluster.node(index).unwrap().id().to_owned());
+    let here = [0, 1].map(|index| cluster.node(index).unwrap().id());
     let both = |owners: &Vec<String>| here.iter().all(|id| owners.contains(id));
     assert!(node.ring().unwrap().iter().any(both), "at first, each member has its own zone");
     let load = Load::start(node.default_bucket());
@@ -312,9 +312,9 @@ async fn two_operators_at_once_do_no_harm() {
     let (one, other) = (cluster.node(1).unwrap(), cluster.node(2).unwrap());
     let (third, fourth) = (cluster.node(3).unwrap(), cluster.node(4).unwrap());
     let (first, second, again) = tokio::join!(
-        one.start_job(leave_of(third.id())),
-        other.start_job(leave_of(fourth.id())),
-        other.start_job(leave_of(third.id()))
+        one.start_job(leave_of(&third.id())),
+        other.start_job(leave_of(&fourth.id())),
+        other.start_job(leave_of(&third.id()))
     );
     assert!(second.is_ok() && (first.is_ok() || again.is_ok()), "{first:?} {second:?} {again:?}");
     let joined = cluster.join(settings()).await.unwrap();
@@ -331,7 +331,7 @@ async fn two_operators_at_once_do_no_harm() {
 async fn a_ring_is_whole_again_once_a_lost_node_is_removed() {
     let cluster = start(4).await;
     let written = fill(&cluster.node(0).unwrap().default_bucket()).await;
-    let lost = cluster.node(2).unwrap().id().to_owned();
+    let lost = cluster.node(2).unwrap().id();
     cluster.kill(2).await.unwrap();
     let operator = cluster.node(0).unwrap();
     assert_eq!(operator.remove("nobody", false).await.unwrap_err().kind(), ErrorKind::InvalidArgument);
@@ -362,14 +362,14 @@ async fn a_new_node_takes_the_places_of_a_lost_one() {
     let mut cluster = start(4).await;
     let written = fill(&cluster.node(0).unwrap().default_bucket()).await;
     let before = cluster.node(0).unwrap().topology().unwrap();
-    let lost = cluster.node(3).unwrap().id().to_owned();
+    let lost = cluster.node(3).unwrap().id();
     let old = before.member_with_id(&lost).unwrap().number;
     cluster.kill(3).await.unwrap();
     let replacing = Settings { replace: Some(lost.clone()), ..settings() };
     let joined = cluster.join(replacing).await.unwrap();
     has_moved(&cluster, 4).await;
     let after = cluster.node(0).unwrap().topology().unwrap();
-    let new = after.member_with_id(cluster.node(joined).unwrap().id()).unwrap().number;
+    let new = after.member_with_id(&cluster.node(joined).unwrap().id()).unwrap().number;
     for partition in before.partition_ids() {
         let expected: Vec<_> = before
             .preference(partition)
@@ -387,7 +387,7 @@ async fn a_new_node_takes_the_places_of_a_lost_one() {
 async fn the_replacement_of_a_lost_member_is_in_the_audit_log() {
     let logged = Logged::here();
     let mut cluster = start(3).await;
-    let lost = cluster.node(2).unwrap().id().to_owned();
+    let lost = cluster.node(2).unwrap().id();
     cluster.kill(2).await.unwrap();
     let joined = cluster.join(Settings { replace: Some(lost.clone()), ..settings() }).await.unwrap();
     let action = format!("replace {lost} by {}", cluster.node(joined).unwrap().id());
@@ -438,7 +438,7 @@ async fn leaving_and_resizing_keep_quorums_while_a_member_is_down() {
     cluster.kill(2).await.unwrap();
     let lost = stays.topology().unwrap().members[&NodeNumber(3)].id.clone();
     is_told(&leaver, &lost, "down").await;
-    let refused = within(leaver.start_job(leave_of(leaver.id()))).await.unwrap().unwrap_err();
+    let refused = within(leaver.start_job(leave_of(&leaver.id()))).await.unwrap().unwrap_err();
     assert_eq!(refused.kind(), ErrorKind::QuorumUnavailable, "{refused}");
     assert!(refused.message().contains("restart or remove"), "{refused}");
     // With two owners, a majority needs both. So partitions whose next owners include the dead
@@ -469,7 +469,7 @@ async fn leaving_and_resizing_keep_quorums_while_a_member_is_down() {
 async fn a_node_that_dies_while_it_leaves_is_down_and_the_cluster_not_healthy() {
     let cluster = start(4).await;
     fill(&cluster.node(0).unwrap().default_bucket()).await;
-    let (node, leaver) = (cluster.node(0).unwrap(), cluster.node(3).unwrap().id().to_owned());
+    let (node, leaver) = (cluster.node(0).unwrap(), cluster.node(3).unwrap().id());
     node.start_job(leave_of(&leaver)).await.unwrap();
     cluster.kill(3).await.unwrap();
     is_told(&node, &leaver, "down").await;

@@ -35,7 +35,7 @@ async fn two_of_five_nodes_serve_again_after_the_voters_are_rebuilt() {
     assert_eq!(refused.kind(), ErrorKind::InvalidArgument, "{refused}");
     assert!(refused.message().contains("5 of 5 voters"), "{refused}");
 
-    let ids: Vec<String> = (2..5).map(|lost| cluster.node(lost).unwrap().id().to_owned()).collect();
+    let ids: Vec<String> = (2..5).map(|lost| cluster.node(lost).unwrap().id()).collect();
     for lost in 2..5 {
         cluster.kill(lost).await.unwrap();
     }
@@ -86,7 +86,7 @@ async fn a_client_has_a_member_that_lives_rebuild_the_voters() {
     assert_eq!((refused.kind(), refused.maybe_applied()), (ErrorKind::InvalidArgument, false), "{refused}");
     assert!(refused.message().contains("3 of 3 voters"), "{refused}");
 
-    let lost = [0, 1].map(|lost| cluster.node(lost).unwrap().id().to_owned());
+    let lost = [0, 1].map(|lost| cluster.node(lost).unwrap().id());
     for lost in 0..2 {
         cluster.kill(lost).await.unwrap();
     }

@@ -24,8 +24,7 @@ mod five {
         let topology = cluster.node(0).unwrap().topology().unwrap();
         let bucket = topology.bucket_named("default").unwrap();
         let partition = topology.partition_of(bucket.id, KEY.as_bytes());
-        let ids: Vec<String> =
-            cluster.nodes().iter().map(|node| node.as_ref().unwrap().id().to_owned()).collect();
+        let ids: Vec<String> = cluster.nodes().iter().map(|node| node.as_ref().unwrap().id()).collect();
         let index = |number| {
             let id = &topology.members[&number].id;
             ids.iter().position(|other| other == id).unwrap()

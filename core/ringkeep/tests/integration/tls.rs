@@ -162,7 +162,7 @@ async fn a_certificate_that_names_a_member_is_good_for_no_other() {
     let second = member(&authority.sign("second", MEMBER, 2200), Some(&first)).await;
     second.default_bucket().put("k", "v").w(2).await.unwrap();
     // A stolen certificate is useless under another id, whether its holder connects or is connected to.
-    turned_away(&bound, &first, first.id()).await;
+    turned_away(&bound, &first, &first.id()).await;
     let alone = member(&bound, None).await;
     let reader = authority.sign("reader", "reader.ringkeep", 2200);
     let fooled = client(&alone, reader.clone()).await.unwrap_err();
@@ -357,7 +357,7 @@ async fn a_token_cannot_use_the_request_ids_of_another() {
 }
 
 async fn ask_for_status(connection: &Connection) -> Result<Response> {
-    let status = Request::Control(control::encode(Kind::Status(proto::Status {})));
+    let status = Request::Control(control::encode(Kind::Status(proto::Status::default())));
     connection.call(&status, env().deadline(PATIENCE)).await.and_then(Response::into_result)
 }
 

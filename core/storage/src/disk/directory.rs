@@ -18,6 +18,8 @@ use ringkeep_base::settings::Durability;
 const FORMAT: &str = "FORMAT";
 /// Records how the last run ended.
 const STATE: &str = "STATE";
+/// Exists while all data is deleted.
+const ERASING: &str = "ERASING";
 const FORMAT_TEXT: &str = "ringkeep data 1\n";
 /// Folder of the write-ahead log.
 pub(super) const LOG: &str = "log";
@@ -83,8 +85,32 @@ impl Directory {
         let directory = Self { path, _lock: lock, in_doubt: false, synced: false };
         directory.check_format()?;
         directory.clear_restores();
+        if directory.path.join(ERASING).exists() {
+            directory.erase()?;
+        }
+        directory.create_folders()?;
+        Ok(directory)
+    }
+
+    /// Deletes all data. If this is interrupted, the next `open` completes it.
+    pub(super) fn erase(&self) -> Result<()> {
+        let marker = self.path.join(ERASING);
+        // An empty file needs no space on a full disk.
+        File::create(&marker).map_err(|error| Error::io(marker.display(), error))?;
+        sync_directory(&self.path)?;
+        for folder in
+            [LOG, TABLES, OWN].map(|folder| self.path.join(folder)).iter().filter(|folder| folder.exists())
+        {
+            fs::remove_dir_all(folder).map_err(|error| Error::io(folder.display(), error))?;
+        }
+        self.mark_unknown()?;
+        fs::remove_file(&marker).map_err(|error| Error::io(marker.display(), error))?;
+        self.create_folders()
+    }
+
+    fn create_folders(&self) -> Result<()> {
         for folder in [LOG, TABLES, OWN] {
-            let folder = directory.path.join(folder);
+            let folder = self.path.join(folder);
             match fs::DirBuilder::new().mode(0o700).create(&folder) {
                 Err(error) if error.kind() != IoErrorKind::AlreadyExists => {
                     return Err(Error::io(format_args!("folder {}", folder.display()), error));
@@ -92,8 +118,7 @@ impl Directory {
                 _ => {}
             }
         }
-        sync_directory(&directory.path)?;
-        Ok(directory)
+        sync_directory(&self.path)
     }
 
     pub(super) fn path(&self) -> &Path {

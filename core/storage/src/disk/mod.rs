@@ -62,6 +62,7 @@ use std::time::Duration;
 use bytes::Bytes;
 use parking_lot::Mutex;
 
+use self::directory::Directory;
 use self::shared::Shared;
 use super::engine::{Batch, Cached, Engine, EngineStats, Lost, Lsn, Older, Opening, ScanPage};
 use ringkeep_base::account;
@@ -120,8 +121,12 @@ impl DiskEngine {
     /// - `Corruption` naming the damaged file, if the data cannot be recovered.
     /// - `VersionMismatch`, `Io`, `StorageFull`.
     pub fn open(path: &Path, settings: DiskSettings) -> Result<Self> {
-        let shared = Arc::new(recovery::recover(path, settings).map_err(|error| error.during("open"))?);
-        let engine = Self { threads: Mutex::default(), shared };
+        let recovered = Directory::open(path).and_then(|directory| recovery::recover(directory, settings));
+        Self::start(recovered.map_err(|error| error.during("open"))?)
+    }
+
+    fn start(shared: Shared) -> Result<Self> {
+        let engine = Self { threads: Mutex::default(), shared: Arc::new(shared) };
         for (name, body) in background::BODIES {
             let shared = engine.shared.clone();
             let thread = std::thread::Builder::new()
@@ -260,6 +265,15 @@ impl Engine for DiskEngine {
 
     fn accept_opening(&self) -> Result<()> {
         self.shared.accept_opening()
+    }
+
+    fn erase(&self) -> Result<Arc<dyn Engine>> {
+        self.shared.begin_close();
+        self.stop_threads();
+        let shared = recovery::recover(self.shared.erase()?, self.shared.settings.clone())?;
+        // A reader of this engine may still delete the files of its tables.
+        shared.tables.continue_numbers_of(&self.shared.tables);
+        Ok(Arc::new(Self::start(shared)?))
     }
 
     fn close(&self) -> Result<()> {

@@ -1,6 +1,4 @@
-//! Opens a data directory: locks it, opens the tables, and replays the log into memtables.
-
-use std::path::Path;
+//! Opens a data directory: opens the tables, and replays the log into memtables.
 
 use super::DiskSettings;
 use super::directory::{Directory, LOG, OWN, TABLES};
@@ -17,8 +15,7 @@ use crate::engine::{Lsn, Opening};
 use ringkeep_base::error::{Error, ErrorKind, Result};
 
 /// Builds the state of an engine. Writes nothing to the log yet.
-pub(super) fn recover(path: &Path, settings: DiskSettings) -> Result<Shared> {
-    let mut directory = Directory::open(path)?;
+pub(super) fn recover(mut directory: Directory, settings: DiskSettings) -> Result<Shared> {
     let last_run = directory.last_run()?;
     let mut opening = last_run.opening(&settings.boot);
     // Records the loss before anything is repaired, so that an interrupted start cannot hide it.

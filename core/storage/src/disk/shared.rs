@@ -467,6 +467,16 @@ impl Shared {
         directory.map_or(Ok(()), |directory| directory.mark_clean(self.log.applied()))
     }
 
+    /// Deletes everything, and returns the locked directory. The threads must have ended.
+    pub(super) fn erase(&self) -> Result<Directory> {
+        self.abandon();
+        self.log.release_files();
+        *self.stack.write() = Stack::new();
+        let mut directory = self.directory.lock();
+        directory.as_ref().map(Directory::erase).transpose()?;
+        directory.take().ok_or_else(|| Error::new(ErrorKind::Closed, "the engine is closed"))
+    }
+
     /// Fails all waiters, as if the process had ended. Dropping `Shared` releases the directory.
     pub(super) fn abandon(&self) {
         let closed = Error::new(ErrorKind::Closed, "the engine is closed");

@@ -68,6 +68,11 @@ impl Tables {
         Ok((Self { folder, table_bytes, files, view, listing }, lost))
     }
 
+    /// Gives new tables numbers that `other` has not used.
+    pub(super) fn continue_numbers_of(&self, other: &Self) {
+        self.files.next.fetch_max(other.files.new_id(), Ordering::AcqRel);
+    }
+
     /// The last batch in tables.
     pub(super) fn persisted(&self) -> Lsn {
         self.view().flushed

@@ -451,3 +451,23 @@ fn only_the_owner_can_read_a_data_directory_that_was_there_before() {
     drop(open(&path).unwrap());
     assert_eq!(fs::metadata(&path).unwrap().permissions().mode() & 0o777, 0o700);
 }
+
+#[test]
+fn an_erased_engine_is_empty_and_keeps_its_lock_and_an_interrupted_erasure_is_completed() {
+    let folder = TempDir::new().unwrap();
+    let engine = open(folder.path()).unwrap();
+    put(&engine, 1).and_then(|_| engine.flush()).and_then(|()| put(&engine, 2)).unwrap();
+    let empty = engine.erase().unwrap();
+    drop(engine);
+    assert_eq!(open(folder.path()).unwrap_err().kind(), ErrorKind::Locked);
+    assert!(empty.opening().clean && empty.scan(&key(0), &key(9), 9, 1 << 20).unwrap().items.is_empty());
+    let mut batch = Batch::new();
+    batch.put(key(3), value(3));
+    empty.apply(batch).and_then(|_| empty.flush()).and_then(|()| empty.close()).unwrap();
+    assert_eq!(open(folder.path()).unwrap().get(&key(3)).unwrap(), Some(value(3)));
+
+    fs::write(folder.path().join("ERASING"), "").unwrap();
+    fs::remove_dir_all(folder.path().join("log")).unwrap();
+    let engine = open(folder.path()).unwrap();
+    assert!(engine.opening().clean && engine.get(&key(3)).unwrap().is_none());
+}

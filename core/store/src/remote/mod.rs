@@ -10,6 +10,7 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
 use bytes::Bytes;
+use parking_lot::Mutex;
 
 use crate::{Backend, Defaults, MemberStatus, Status, Store};
 use ringkeep_base::env::{BoxFuture, Deadline, Env};
@@ -142,7 +143,8 @@ impl Client {
             try_timeout,
         );
         let closed = AtomicBool::new(false);
-        let core = Arc::new(ClientCore { env, settings, peers, source, router, closed });
+        let core =
+            Arc::new(ClientCore { env, settings, peers, source, router, closed, unready: Mutex::default() });
         let source = Arc::clone(&core.source);
         Ok(Self { store: Store::over(core, options.defaults), source })
     }
@@ -189,6 +191,8 @@ struct ClientCore {
     source: Arc<FetchedTopology>,
     router: Router,
     closed: AtomicBool,
+    /// What the last wait for `ready` has found missing.
+    unready: Mutex<Option<String>>,
 }
 
 impl ClientCore {
@@ -219,12 +223,35 @@ impl Backend for ClientCore {
         self.source.current()
     }
 
+    fn unready(&self) -> String {
+        let unknown = || "no member can read and write every key yet: run `ringkeep status`".to_owned();
+        self.unready.lock().clone().unwrap_or_else(unknown)
+    }
+
+    fn started(self: Arc<Self>) -> BoxFuture<'static, Result<()>> {
+        if self.peers.relay().is_none() {
+            return self.ready();
+        }
+        Box::pin(async move {
+            loop {
+                self.open()?;
+                match self.source.unready(self.env.deadline(self.settings.timeout())).await {
+                    Ok(reason) if reason.is_empty() => return Ok(()),
+                    Ok(reason) => *self.unready.lock() = Some(reason),
+                    Err(error) if error.retryable() => {}
+                    Err(error) => return Err(error),
+                }
+                self.env.sleep(READY_INTERVAL).await;
+            }
+        })
+    }
+
     fn ready(self: Arc<Self>) -> BoxFuture<'static, Result<()>> {
         Box::pin(async move {
             loop {
                 let deadline = self.env.deadline(self.settings.timeout());
                 match Arc::clone(&self).status(deadline).await {
-                    Ok(status) if !status.available => {}
+                    Ok(status) if !status.available => *self.unready.lock() = status.notes.into_iter().next(),
                     // Try again: another member may answer, or this one later.
                     Err(error) if error.retryable() => {}
                     // Clients without permission to read the status can still read and write.

@@ -1,5 +1,6 @@
 //! Fetches the topology and addresses for a client from any member, and sends its admin requests.
 
+use std::collections::{BTreeSet, VecDeque};
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -118,12 +119,24 @@ impl FetchedTopology {
     ) -> Result<Kind> {
         let changes = matches!(kind, Kind::StartJob(_));
         let (mut reasons, mut maybe_applied) = (String::new(), false);
-        let (members, mut is_unauthorized, mut of_other_clusters) = (addresses.len(), false, 0);
-        for address in addresses {
+        let (mut members, mut is_unauthorized, mut of_other_clusters) = (0, false, 0);
+        let (mut addresses, mut asked) = (VecDeque::from(addresses), BTreeSet::new());
+        while let Some(address) = addresses.pop_front() {
             if maybe_applied || !reasons.is_empty() && changes && deadline().passed() {
                 // Do not repeat a change: it might undo what another client has done since.
                 break;
             }
+            if !asked.insert(address.clone()) {
+                continue;
+            }
+            if self.seeds.contains(&address) {
+                let found = self.peers.pool().expand(&address).await;
+                if found.len() > 1 {
+                    found.into_iter().rev().for_each(|address| addresses.push_front(address));
+                    continue;
+                }
+            }
+            members += 1;
             let request = Request::Control(control::encode(kind.clone()));
             let reply = self.peers.pool().call(&address, &request, deadline()).await;
             match reply.and_then(Response::into_result) {
@@ -190,6 +203,9 @@ impl FetchedTopology {
         }
         for Peer { number, address, .. } in reply.peers {
             self.peers.locate(NodeNumber(number), &address);
+        }
+        if let Some(topology) = self.current() {
+            self.peers.retain(|node| !topology.is_former(node));
         }
         Ok(())
     }
@@ -275,8 +291,17 @@ impl FetchedTopology {
     }
 
     pub(super) async fn status(&self, deadline: Deadline) -> Result<Status> {
-        match self.ask(&Kind::Status(control::proto::Status {}), deadline).await? {
+        match self.ask(&Kind::Status(control::proto::Status::default()), deadline).await? {
             Kind::StatusReply(reply) => Ok(status_of(reply)),
+            _ => Err(control::unexpected_reply("a request for status")),
+        }
+    }
+
+    /// Returns why the relay is not ready. Empty if it is.
+    pub(super) async fn unready(&self, deadline: Deadline) -> Result<String> {
+        let status = Kind::Status(control::proto::Status { ready: true });
+        match self.ask_each(self.addresses(), &status, || deadline).await? {
+            Kind::StatusReply(reply) => Ok(reply.unready),
             _ => Err(control::unexpected_reply("a request for status")),
         }
     }
@@ -285,7 +310,7 @@ impl FetchedTopology {
     pub(super) async fn member_status(&self, id: &str, deadline: Deadline) -> Result<MemberStatus> {
         let unknown = || Error::invalid(format!("no member {id:?} has an address"));
         let address = self.address_of_member(id).ok_or_else(unknown)?;
-        let status = Kind::Status(control::proto::Status {});
+        let status = Kind::Status(control::proto::Status::default());
         match self.ask_each(vec![address], &status, || deadline).await? {
             Kind::StatusReply(reply) => Ok(MemberStatus {
                 done: Distribution::from_counts(&reply.operations_done),

@@ -265,6 +265,8 @@ impl From<&Member> for proto::Member {
             durable: member.durable,
             version_least: version_code(member.versions.least),
             version_most: version_code(member.versions.most),
+            ephemeral: member.ephemeral,
+            skipped: (member.skipped != Epoch::default()).then(|| member.skipped.into()),
         }
     }
 }
@@ -284,6 +286,8 @@ impl TryFrom<proto::Member> for Member {
                 least: version_of(message.version_least)?,
                 most: version_of(message.version_most)?,
             },
+            ephemeral: message.ephemeral,
+            skipped: super::epoch(message.skipped),
         };
         member.validate()?;
         Ok(member)

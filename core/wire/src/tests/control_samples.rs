@@ -26,6 +26,8 @@ fn member(number: u32, id: &str, location: &str) -> proto::Member {
         location: location.to_owned(),
         capacity: 1.5,
         durable: true,
+        ephemeral: false,
+        skipped: None,
         version_least: 2,
         version_most: 3,
     }
@@ -168,7 +170,7 @@ fn agreement() -> Vec<(&'static str, Kind)> {
         founder: Some(joiner()),
     };
     vec![
-        ("prepare", Kind::Prepare(proto::Prepare { decree: decree(), ballot })),
+        ("prepare", Kind::Prepare(proto::Prepare { decree: decree(), ballot, addresses: 7 })),
         ("promise", Kind::Promise(promise)),
         ("accept", Kind::Accept(proto::Accept { decree: decree(), ballot, value: value() })),
         ("accepted", Kind::Accepted(proto::Accepted { decree: decree(), ballot, promised })),
@@ -259,6 +261,8 @@ fn moves_and_status() -> Vec<(&'static str, Kind)> {
         incomplete: vec![5, 258],
         recovering: vec![3],
         busy: true,
+        missed_ms: [(2, 31_000)].into(),
+        closing: true,
     };
     let member = proto::NodeStatus {
         number: 2,
@@ -271,6 +275,7 @@ fn moves_and_status() -> Vec<(&'static str, Kind)> {
         version: "0.1.0".to_owned(),
     };
     let status = proto::StatusReply {
+        unready: "closing".to_owned(),
         health: "degraded".to_owned(),
         epoch,
         partitions: 256,
@@ -288,7 +293,7 @@ fn moves_and_status() -> Vec<(&'static str, Kind)> {
     vec![
         ("ask_moves", Kind::AskMoves(proto::AskMoves { epoch })),
         ("moves_reply", Kind::MovesReply(moves)),
-        ("status", Kind::Status(proto::Status {})),
+        ("status", Kind::Status(proto::Status::default())),
         ("status_reply", Kind::StatusReply(status)),
         ("error", Kind::Error(failure())),
         ("persist", Kind::Persist(proto::Persist {})),

@@ -108,7 +108,7 @@ async fn members_are_repaired_sent_away_and_removed() {
         assert_eq!(answer.status, 202, "{answer:?}");
         check(&description, answer_to(&description, "post", path), &answer.json(), path);
     }
-    let id = ring[2].node.id().to_owned();
+    let id = ring[2].node.id();
     while ring[0].node.status().await.unwrap().members.len() > 2 {
         ring[0].node.env().sleep(Duration::from_millis(20)).await;
     }
@@ -144,6 +144,7 @@ async fn a_node_is_ready_once_it_serves_its_quorums() {
     let waiting = Served::open(nowhere).await;
     assert_eq!(waiting.get("/health").await.status, 200);
     assert_eq!((alone.get("/healthy").await.status, waiting.get("/healthy").await.status), (200, 503));
+    assert_eq!((alone.get("/started").await.status, waiting.get("/started").await.status), (200, 503));
     let ready = waiting.get("/ready").await;
     assert_eq!(ready.status, 503, "{ready:?}");
     assert!(ready.body.starts_with("not ready: "), "{ready:?}");

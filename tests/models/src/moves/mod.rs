@@ -36,6 +36,8 @@ pub(crate) struct State {
     copied: Set,
     /// Nodes that dropped their data (`Flaw::DropsBeforeCopying` only).
     dropped: Set,
+    /// Nodes that know that they were skipped, and have not compared their copy since. Reads do not count them.
+    recovering: Set,
     request: Option<Request>,
     written: bool,
     /// Whether the write was acknowledged or read.
@@ -63,6 +65,8 @@ pub(crate) enum Action {
     Drop(usize),
     /// A new owner copies from an old one.
     Copy(usize, usize),
+    /// A recovering owner compares its copy with all other owners.
+    Recover(usize),
     /// The move enters its next stage.
     Advance,
     Back,
@@ -86,6 +90,9 @@ impl World {
         let (known, new) = (self.at(state.knows[node]), self.at(stage));
         if new.epoch() > known.epoch() {
             state.knows[node] = stage;
+            if self.play.flaw != Flaw::CountsUncopied {
+                state.recovering |= new.skipped & !known.skipped & bit(node);
+            }
             if new.changed() != known.changed() {
                 state.sources[node] = 0;
                 state.dropped &= !bit(node);
@@ -106,7 +113,7 @@ impl World {
         if !self.admits(state, node, request.under) {
             return;
         }
-        request.answered |= bit(node);
+        request.answered |= bit(node) & if request.writes { ALL } else { !state.recovering };
         if request.writes {
             state.holds |= bit(node);
         } else {
@@ -229,6 +236,7 @@ impl Model for World {
             sources: [0; NODES],
             copied: 0,
             dropped: 0,
+            recovering: 0,
             request: None,
             written: false,
             known: false,
@@ -241,6 +249,7 @@ impl Model for World {
         actions.extend([Action::Advance, Action::Back, Action::End, Action::GiveUp]);
         for node in (0..NODES).filter(|node| !self.is_gone(state, *node)) {
             actions.push(Action::Learn(node));
+            actions.extend((state.recovering & bit(node) != 0).then_some(Action::Recover(node)));
             let newcomer = self.at(state.knows[node]).newcomers & bit(node) != 0;
             let drops = self.play.flaw == Flaw::DropsBeforeCopying && state.dropped & bit(node) == 0;
             actions.extend((newcomer && drops).then_some(Action::Drop(node)));
@@ -275,7 +284,7 @@ impl Model for World {
                 writes,
                 at: u8::try_from(node).unwrap(),
                 under: last.knows[node],
-                answered: bit(node),
+                answered: bit(node) & if writes { ALL } else { !last.recovering },
                 with: if writes { 0 } else { last.holds & bit(node) },
             })
         };
@@ -305,6 +314,15 @@ impl Model for World {
                 (state.holds, state.dropped) = (last.holds & !bit(node), last.dropped | bit(node));
             }
             Action::Copy(node, from) => self.copy(&mut state, node, from),
+            Action::Recover(node) => {
+                // The others confirm its epoch, so they accept no write of an earlier one afterwards.
+                let owners = self.at(last.knows[node]).owners;
+                for other in (0..NODES).filter(|other| owners & bit(*other) != 0) {
+                    self.confirm(&mut state, other, last.knows[node]);
+                }
+                state.holds |= if last.holds & owners == 0 { 0 } else { bit(node) };
+                state.recovering &= !bit(node);
+            }
             Action::Advance => self.enter(&mut state, self.advance(last)),
             Action::Back => self.enter(&mut state, self.at(last.latest).back),
             Action::Crash(node) => {
@@ -334,7 +352,7 @@ impl Model for World {
 }
 
 /// One of three owners leaves.
-const ONE: Play = Play { leaving: 1, lost: false, back: false, crashes: 0, flaw: Flaw::None };
+const ONE: Play = Play { leaving: 1, lost: false, back: false, skips: false, crashes: 0, flaw: Flaw::None };
 /// Two of three owners leave at once.
 const TWO: Play = Play { leaving: 2, ..ONE };
 /// One owner is lost and replaced.
@@ -359,6 +377,11 @@ fn nothing_is_lost_while_one_owner_is_replaced_at_the_second_attempt() {
 #[test]
 fn nothing_is_lost_while_a_lost_owner_is_replaced_and_one_crashes() {
     exhausts(Play { crashes: 1, ..LOST });
+}
+
+#[test]
+fn nothing_is_lost_if_a_leave_does_not_wait_for_a_dead_new_owner() {
+    exhausts(Play { skips: true, ..ONE });
 }
 
 #[test]
@@ -392,7 +415,7 @@ fn nothing_is_lost_under_all_faults_while_two_owners_are_replaced() {
 }
 
 fn is_seen(flaw: Flaw) {
-    let checker = World::new(Play { flaw, ..ONE })
+    let checker = World::new(Play { flaw, skips: flaw == Flaw::CountsUncopied, ..ONE })
         .checker()
         .finish_when(HasDiscoveries::AnyFailures)
         .spawn_bfs()
@@ -403,7 +426,13 @@ fn is_seen(flaw: Flaw) {
 
 #[test]
 fn planted_flaws_are_seen() {
-    [Flaw::AsksOneSet, Flaw::CopiesFromOne, Flaw::NeverLooksAgain, Flaw::DropsBeforeCopying]
-        .into_iter()
-        .for_each(is_seen);
+    [
+        Flaw::AsksOneSet,
+        Flaw::CopiesFromOne,
+        Flaw::NeverLooksAgain,
+        Flaw::DropsBeforeCopying,
+        Flaw::CountsUncopied,
+    ]
+    .into_iter()
+    .for_each(is_seen);
 }

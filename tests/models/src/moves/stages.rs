@@ -3,6 +3,7 @@
 //! the model fast.
 
 use std::collections::BTreeMap;
+use std::time::Duration;
 
 use ringkeep_base::{ClusterId, NodeNumber, PartitionId};
 use ringkeep_coordinator::quorum::Requirement;
@@ -31,6 +32,8 @@ pub(crate) enum Flaw {
     NeverLooksAgain,
     /// A new owner drops its data before it copies.
     DropsBeforeCopying,
+    /// A new owner that was skipped counts in reads at once.
+    CountsUncopied,
 }
 
 /// A scenario: which owners are replaced, and what goes wrong meanwhile.
@@ -42,6 +45,8 @@ pub(crate) struct Play {
     pub(crate) lost: bool,
     /// Whether the move may be abandoned once.
     pub(crate) back: bool,
+    /// Whether a new owner that does not report is taken for dead, so that the move does not wait for it.
+    pub(crate) skips: bool,
     pub(crate) crashes: u8,
     pub(crate) flaw: Flaw,
 }
@@ -52,6 +57,8 @@ pub(crate) struct Stage {
     topology: Topology,
     pub(crate) owners: Set,
     pub(crate) newcomers: Set,
+    /// Owners that have not copied.
+    pub(crate) skipped: Set,
     /// For each set of nodes: whether their answers form a quorum.
     pub(crate) answers: [bool; SETS],
     /// For each set of nodes: whether every later quorum includes one of them.
@@ -132,7 +139,7 @@ impl World {
             || topology.moves.values().any(|stage| matches!(stage, Moving::Dropping(_)));
         let mut next = vec![None; SETS * SETS];
         for (index, next) in next.iter_mut().enumerate().filter(|_| !is_last) {
-            let reports = reports(topology, index / SETS, index % SETS);
+            let reports = reports(topology, index / SETS, index % SETS, self.play.skips);
             *next = topology.with_advance(&topology.advance(&reports)).map(|next| self.add(&next));
         }
         self.stages[at].next = next;
@@ -157,6 +164,14 @@ impl World {
             topology: topology.clone(),
             owners: set_of(&both.owners()),
             newcomers: set_of(&both.owners()) & !set_of(&present),
+            skipped: set_of(
+                &topology
+                    .members
+                    .values()
+                    .filter(|member| member.skipped.number > 0)
+                    .map(|member| member.number)
+                    .collect(),
+            ),
             answers: std::array::from_fn(|set| asked.met_by(&nodes_of(set))),
             holders: std::array::from_fn(|set| held.met_by(&nodes_of(set))),
             sources: std::array::from_fn(enough),
@@ -174,11 +189,13 @@ fn quorum(topology: &Topology) -> Requirement {
 }
 
 /// Reports of the nodes in `confirmed`. Those also in `copied` report the partition as copied.
-fn reports(topology: &Topology, confirmed: usize, copied: usize) -> Reports {
+fn reports(topology: &Topology, confirmed: usize, copied: usize, skips: bool) -> Reports {
+    let missed = nodes_of(if skips { !confirmed } else { 0 }).into_iter().map(|node| (node, Duration::MAX));
+    let missed: BTreeMap<_, _> = missed.collect();
     let report_of = |node: NodeNumber| {
         let since = [(PARTITION, topology.changed_at(PARTITION))];
         let copied = nodes_of(copied).contains(&node).then_some(since).into_iter().flatten().collect();
-        (node, Report { epoch: topology.epoch, copied, ..Report::default() })
+        (node, Report { epoch: topology.epoch, copied, missed: missed.clone(), ..Report::default() })
     };
     nodes_of(confirmed).into_iter().map(report_of).collect()
 }

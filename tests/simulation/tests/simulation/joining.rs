@@ -31,7 +31,7 @@ fn missing(world: &World, topology: &Topology) -> Vec<String> {
     let (Some(node), Some(engine)) = (world.cluster.live(MACHINE), world.cluster.engine(MACHINE)) else {
         return Vec::new();
     };
-    let Some(me) = topology.member_with_id(node.id()) else { return Vec::new() };
+    let Some(me) = topology.member_with_id(&node.id()) else { return Vec::new() };
     let stored = engine.scan(&[DATA], &[DATA + 1], usize::MAX, usize::MAX).expect("memory can be read").items;
     let held: BTreeSet<_> =
         stored.iter().map(|(key, _)| split_data_key(key).expect("a node wrote it").key).collect();
@@ -53,7 +53,7 @@ async fn restarted_after(world: &World, pause: Duration) -> Vec<String> {
         first.default_bucket().put(key(number), "value").w(3).await.expect("all members are up");
     }
     world.settle().await;
-    let former = world.cluster.node(MACHINE).id().to_owned();
+    let former = world.cluster.node(MACHINE).id();
     let delay = Fault::Links { delay_ms: 20, jitter_ms: 0, lost_per_million: 0, reorder: false };
     world.cluster.apply(&delay);
     world.cluster.apply(&Fault::Leave { node: MACHINE });
@@ -147,7 +147,7 @@ fn partitions_return_to_their_owners_if_a_joining_member_dies() {
         world.cluster.apply(&Fault::Restart { node: MACHINE });
         world.settle().await;
         let topology = seen(&world, 0);
-        let joiner = world.cluster.node(MACHINE).id().to_owned();
+        let joiner = world.cluster.node(MACHINE).id();
         let joiner = topology.member_with_id(&joiner).expect("the node is a member").number;
         assert!(topology.share(joiner) > 0.2, "{}", topology.share(joiner));
     });
@@ -196,7 +196,7 @@ fn partitions_whose_next_owner_dies_return_to_those_that_are_there() {
         world.settle().await;
         let delay = Fault::Links { delay_ms: 20, jitter_ms: 0, lost_per_million: 0, reorder: false };
         world.cluster.apply(&delay);
-        let dies = world.cluster.node(2).id().to_owned();
+        let dies = world.cluster.node(2).id();
         world.cluster.apply(&Fault::Resize { bucket: 0, n: 1 });
         // Keys that are moving to this machine as their only owner.
         let caught = || -> Vec<String> {
@@ -236,11 +236,11 @@ fn moves_continue_if_their_driver_cannot_reach_the_new_member() {
             kv.put(key(number), "value").w(3).await.expect("all members are up");
         }
         world.settle().await;
-        let former = world.cluster.node(MACHINE).id().to_owned();
+        let former = world.cluster.node(MACHINE).id();
         world.cluster.apply(&Fault::Leave { node: MACHINE });
         let joined = || {
             let node = world.cluster.live(MACHINE).filter(|node| node.id() != former)?;
-            seen(&world, 1).member_with_id(node.id()).map(|member| member.number)
+            seen(&world, 1).member_with_id(&node.id()).map(|member| member.number)
         };
         while joined().is_none() {
             world.env.sleep(Duration::from_millis(5)).await;
@@ -295,7 +295,7 @@ fn a_new_owner_has_a_complete_copy_of_a_strong_shard_before_a_former_one_deletes
         cluster.apply(&delay);
         cluster.start(MACHINE).await.expect("no fault is active");
         let node = cluster.node(MACHINE);
-        let number = |topology: &Topology| topology.member_with_id(node.id()).map(|member| member.number);
+        let number = |topology: &Topology| topology.member_with_id(&node.id()).map(|member| member.number);
         let moved = |topology: &Topology| {
             !topology.is_moving() && number(topology).is_some_and(|number| topology.held_by(number) > 0)
         };

@@ -33,7 +33,7 @@ fn a_new_topology_reaches_all_members_at_once_and_passes_those_that_hang() {
         let votes = |machine| {
             topology
                 .voters
-                .contains(&topology.member_with_id(world.cluster.node(machine).id()).unwrap().number)
+                .contains(&topology.member_with_id(&world.cluster.node(machine).id()).unwrap().number)
         };
         let paused: Vec<u32> = (1..NODES).step_by(2).filter(|machine| !votes(*machine)).collect();
         paused.iter().for_each(|node| world.cluster.apply(&Fault::Pause { node: *node }));

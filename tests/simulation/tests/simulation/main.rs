@@ -8,6 +8,7 @@ mod batches;
 mod buckets;
 mod clocks;
 mod clones;
+mod deployments;
 mod joining;
 mod large;
 mod levels;

@@ -335,7 +335,7 @@ fn a_member_goes_to_the_other_region_with_its_data() {
         world.env.sleep(Duration::from_secs(1)).await;
         node.moved(Duration::from_secs(120)).await.expect("the moves end");
         let topology = node.topology().unwrap();
-        let own = topology.member_with_id(node.id()).unwrap();
+        let own = topology.member_with_id(&node.id()).unwrap();
         assert_eq!(own.location.data_centre(), data_centre(1));
         let bucket_settings = topology.bucket_named(NAME).unwrap();
         for partition in topology.partition_ids() {

@@ -216,7 +216,7 @@ fn no_write_is_lost_if_a_machine_loses_its_disk_and_joins_again() {
         for (key, machine) in keys(3).zip([0, 1, 2]) {
             put(world, machine, key).await;
         }
-        let lost = world.cluster.node(0).id().to_owned();
+        let lost = world.cluster.node(0).id();
         world.cluster.apply(&Fault::Wipe { node: 0 });
         for key in keys(3) {
             shows(world, 1, key, 1).await;
@@ -228,7 +228,7 @@ fn no_write_is_lost_if_a_machine_loses_its_disk_and_joins_again() {
         let new = world.cluster.node(0);
         let members = new.status().await.unwrap().members;
         let of = |id: &str| members.iter().find(|member| member.id == id).map(|member| member.owns);
-        assert_eq!((members.len(), of(&lost), of(new.id())), (3, None, Some(1.0 / 3.0)));
+        assert_eq!((members.len(), of(&lost), of(&new.id())), (3, None, Some(1.0 / 3.0)));
         // The new member has the address of the lost one. Messages for the lost member must not disturb it.
         for _ in 0..50 {
             world.env.sleep(Duration::from_millis(100)).await;

@@ -1,5 +1,7 @@
 //! Messages for Paxos, joining, and partition moves.
 
+use std::collections::BTreeMap;
+
 use bytes::Bytes;
 
 use super::{Epoch, Member, Peer, Topology};
@@ -37,6 +39,9 @@ pub struct Prepare {
     pub decree: Option<Decree>,
     #[prost(message, optional, tag = "2")]
     pub ballot: Option<Ballot>,
+    /// While a cluster is founded under a name: the hash of its addresses, which the acceptor must see, too.
+    #[prost(fixed64, tag = "3")]
+    pub addresses: u64,
 }
 
 #[derive(Clone, PartialEq, prost::Message)]
@@ -185,6 +190,12 @@ pub struct MovesReply {
     /// Whether the member has requests that moves must not delay.
     #[prost(bool, tag = "9")]
     pub busy: bool,
+    /// The members that it has not heard of lately, each with the duration in milliseconds.
+    #[prost(btree_map = "uint32, uint32", tag = "10")]
+    pub missed_ms: BTreeMap<u32, u32>,
+    /// Whether the member is about to close or leave.
+    #[prost(bool, tag = "11")]
+    pub closing: bool,
 }
 
 #[derive(Clone, Copy, PartialEq, Eq, Hash, prost::Message)]

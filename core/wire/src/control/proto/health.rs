@@ -103,7 +103,11 @@ pub struct GossipDelta {
 }
 
 #[derive(Clone, Copy, PartialEq, Eq, Hash, prost::Message)]
-pub struct Status {}
+pub struct Status {
+    /// Asks for `StatusReply::unready`. An ephemeral node then asks all members.
+    #[prost(bool, tag = "1")]
+    pub ready: bool,
+}
 
 #[derive(Clone, PartialEq, prost::Message)]
 pub struct NodeStatus {
@@ -158,4 +162,7 @@ pub struct StatusReply {
     pub operations_done: Vec<u64>,
     #[prost(uint64, tag = "13")]
     pub operations_failed: u64,
+    /// Why the answering node is not ready. Empty if it is, or if this was not asked.
+    #[prost(string, tag = "14")]
+    pub unready: String,
 }

@@ -133,6 +133,11 @@ pub struct Member {
     pub version_least: u32,
     #[prost(uint32, tag = "7")]
     pub version_most: u32,
+    #[prost(bool, tag = "8")]
+    pub ephemeral: bool,
+    /// The last epoch in which it became an owner without copying.
+    #[prost(message, optional, tag = "9")]
+    pub skipped: Option<Epoch>,
 }
 
 #[derive(Clone, PartialEq, Eq, Hash, prost::Message)]

@@ -1,0 +1,42 @@
+//! Tells whether a process is the last one that has a directory open. Each holds a shared lock on one file, which
+//! also ends if the process is killed.
+
+use std::fs::{File, OpenOptions, TryLockError};
+use std::os::unix::fs::OpenOptionsExt;
+use std::path::Path;
+
+use ringkeep_base::error::{Error, Result};
+
+const FILE: &str = "attach.lock";
+
+/// This process's lock. Dropping it releases the lock.
+#[derive(Debug)]
+pub(super) struct Presence(File);
+
+impl Presence {
+    /// Returns `None` while the last process closes the node.
+    pub(super) fn enter(directory: &Path) -> Result<Option<Self>> {
+        let path = directory.join(FILE);
+        let fault = |error| Error::io(path.display(), error);
+        let mut options = OpenOptions::new();
+        let file = options.write(true).create(true).truncate(false).mode(0o600).open(&path).map_err(fault)?;
+        match file.try_lock_shared() {
+            Ok(()) => Ok(Some(Self(file))),
+            Err(TryLockError::WouldBlock) => Ok(None),
+            Err(TryLockError::Error(error)) => Err(fault(error)),
+        }
+    }
+
+    /// Ends this presence. If it was the last one, returns a lock that keeps new processes out. Of several
+    /// processes that do this at once, one gets it.
+    pub(super) fn into_last(self) -> Option<Self> {
+        (self.0.unlock().is_ok() && self.0.try_lock().is_ok()).then_some(self)
+    }
+}
+
+impl Drop for Presence {
+    fn drop(&mut self) {
+        // A forked child may share the open file, so closing it may not release the lock.
+        let _released = self.0.unlock();
+    }
+}

@@ -1,0 +1,190 @@
+//! The successive members that run behind one handle. An ephemeral node that is no longer a member does not
+//! stop. An applicant with a new id takes its place, and leaves the data directory untouched. Once the cluster has
+//! admitted that id, the directory is erased, and the new member starts in it. Other nodes have one incarnation.
+
+use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
+use std::time::Duration;
+
+use parking_lot::Mutex;
+
+use crate::NodeCore;
+use crate::lifecycle::{Host, start};
+use crate::topology::is_former_member;
+use ringkeep_base::env::Deadline;
+use ringkeep_base::error::{Error, Result};
+use ringkeep_base::watched::Watched;
+use ringkeep_storage::{Engine, MemoryDisk, MemoryEngine};
+use ringkeep_wire::Listener;
+
+/// Pause after an incarnation could not start, for example because the port was still in use.
+const RETRY_PAUSE: Duration = Duration::from_millis(250);
+
+/// How a node begins.
+#[derive(Clone, PartialEq, Eq, Debug)]
+pub(crate) enum Incarnation {
+    /// With what its directory contains. Only this one may create a cluster.
+    First,
+    /// Without a disk. It ends once the cluster has admitted it.
+    Applicant,
+    /// On an empty disk, with the id of the applicant.
+    Admitted(String),
+}
+
+/// The current node of a handle, and what the next one needs.
+#[derive(Debug)]
+pub(crate) struct Incarnations {
+    pub(crate) host: Host,
+    current: Watched<Arc<NodeCore>>,
+    /// The engine of the data directory. It stays open between incarnations, so that the directory stays locked.
+    disk: Mutex<Arc<dyn Engine>>,
+    /// The path of the socket for other processes, if there is one.
+    socket: Mutex<Option<String>>,
+    /// Held while one incarnation replaces another.
+    turn: tokio::sync::Mutex<()>,
+    closed: AtomicBool,
+}
+
+impl Incarnations {
+    /// Starts the first incarnation.
+    pub(crate) async fn open(
+        host: Host,
+        disk: Arc<dyn Engine>,
+        listener: Option<Box<dyn Listener>>,
+    ) -> Result<Arc<Self>> {
+        let core = match is_former_member(disk.as_ref())? {
+            false => {
+                start(&host, host.settings.clone(), Arc::clone(&disk), listener, Incarnation::First).await?
+            }
+            true if host.settings.ephemeral && !host.settings.seeds.is_empty() => {
+                start(&host, host.settings.clone(), no_disk(&host)?, listener, Incarnation::Applicant).await?
+            }
+            true => {
+                return Err(Error::invalid(
+                    "the node of this directory has left the cluster or was removed: start it on an empty \
+                    directory, as a new node. With ephemeral and seeds, it does that by itself",
+                ));
+            }
+        };
+        let (current, disk) = (Watched::new(core), Mutex::new(disk));
+        let (socket, turn, closed) = Default::default();
+        let incarnations = Arc::new(Self { host, current, disk, socket, turn, closed });
+        if incarnations.host.settings.ephemeral {
+            incarnations.host.env.spawn(Arc::clone(&incarnations).run());
+        }
+        Ok(incarnations)
+    }
+
+    pub(crate) fn current(&self) -> Arc<NodeCore> {
+        self.current.get()
+    }
+
+    /// Whether another incarnation follows this one.
+    pub(super) fn is_replaced(&self, core: &NodeCore) -> bool {
+        core.gate.is_superseded() && !self.closed.load(Ordering::Acquire)
+    }
+
+    /// Waits for the incarnation after `core`. Returns false if the deadline passes first, or the node is closed.
+    pub(super) async fn wait_for_next(&self, core: &Arc<NodeCore>, deadline: Deadline) -> bool {
+        let next = self.current.wait(|current| {
+            let has_changed = !Arc::ptr_eq(current, core);
+            (has_changed || self.closed.load(Ordering::Acquire)).then_some(has_changed)
+        });
+        deadline.limit(next).await.unwrap_or(false)
+    }
+
+    /// Serves other processes on this machine through a socket that only its owner can open.
+    pub(crate) async fn serve_at_socket(&self, path: &str) -> Result<()> {
+        let _turn = self.turn.lock().await;
+        if self.socket.lock().replace(path.to_owned()).is_none() {
+            self.current().serve_at_socket(path).await?;
+        }
+        Ok(())
+    }
+
+    async fn run(self: Arc<Self>) {
+        loop {
+            let before = self.current();
+            before.gate.superseded().await;
+            let _turn = self.turn.lock().await;
+            before.retire().await;
+            let mut is_erased = false;
+            loop {
+                if self.closed.load(Ordering::Acquire) {
+                    return;
+                }
+                match self.start_after(&before, &mut is_erased).await {
+                    Ok(next) => break drop(self.current.replace(next)),
+                    Err(error) => tracing::warn!(%error, "this node cannot join again yet"),
+                }
+                self.host.env.sleep(RETRY_PAUSE).await;
+            }
+        }
+    }
+
+    async fn start_after(&self, before: &NodeCore, is_erased: &mut bool) -> Result<Arc<NodeCore>> {
+        let host = &self.host;
+        let listener = host.listen_again().await?;
+        // The seeds may be out of date, and the node that created the cluster has none.
+        let mut settings = host.settings.clone();
+        (settings.create, settings.replace) = (false, None);
+        let (engine, incarnation) = if before.incarnation == Incarnation::Applicant {
+            settings.seeds.clone_from(&before.settings.seeds);
+            if !*is_erased {
+                let disk = Arc::clone(&self.disk.lock());
+                *self.disk.lock() = disk.erase()?;
+                *is_erased = true;
+            }
+            (Arc::clone(&self.disk.lock()), Incarnation::Admitted(before.identity.id.clone()))
+        } else {
+            settings
+                .seeds
+                .extend(before.peers.addresses().into_iter().map(|(_, address)| address.to_string()));
+            (no_disk(host)?, Incarnation::Applicant)
+        };
+        let next = start(host, settings, engine, listener, incarnation).await?;
+        next.gossip.announce_gateway(&before.gossip.gateway());
+        let socket = self.socket.lock().clone();
+        if let Some(path) = socket {
+            next.serve_at_socket(&path).await.inspect_err(|_| next.stop())?;
+        }
+        Ok(next)
+    }
+
+    /// Closes the node. If it is ephemeral and `leaves` is set, it hands over its data first.
+    pub(crate) async fn shut_down(self: Arc<Self>, timeout: Duration, leaves: bool) -> Result<()> {
+        if !self.host.settings.ephemeral {
+            return self.current().shut_down(timeout, false).await;
+        }
+        self.mark_closed();
+        let handle = self.host.env.handle().clone();
+        // Runs outside the environment, which it stops. It also continues if the caller gives up.
+        let ending = handle.spawn(async move {
+            let _turn = self.turn.lock().await;
+            let ended = self.current().shut_down(timeout, leaves).await;
+            self.host.env.stop();
+            let disk = Arc::clone(&self.disk.lock());
+            ended.and(disk.close())
+        });
+        ending
+            .await
+            .unwrap_or_else(|error| Err(Error::new(ringkeep_base::ErrorKind::Internal, error.to_string())))
+    }
+
+    /// Stops all tasks, without a flush or a graceful disconnect.
+    pub(crate) fn stop(&self) {
+        self.mark_closed();
+        self.current().stop();
+        self.host.env.stop();
+    }
+
+    fn mark_closed(&self) {
+        self.closed.store(true, Ordering::Release);
+        // Wakes the operations that wait for the next incarnation.
+        self.current.change(|_| {});
+    }
+}
+
+fn no_disk(host: &Host) -> Result<Arc<dyn Engine>> {
+    Ok(Arc::new(MemoryEngine::open(&MemoryDisk::faithful(), host.settings.durability)?))
+}

@@ -1,0 +1,59 @@
+//! The notes of a status about members that do not answer: the cause, and the command that ends it.
+
+use ringkeep_base::NodeNumber;
+use ringkeep_base::settings::Settings;
+use ringkeep_ring::moves::{Report, Reports};
+use ringkeep_ring::{Topology, majority};
+use ringkeep_store::MemberInfo;
+
+/// Maximum number of members with a note of their own.
+const MEMBERS_NAMED: usize = 16;
+
+/// Describes the absent members, after what their absence prevents.
+pub(super) fn absence_notes(
+    topology: &Topology,
+    members: &[MemberInfo],
+    partitions_available: u32,
+    settings: &Settings,
+) -> Vec<String> {
+    let number = |member: &MemberInfo| NodeNumber(member.number);
+    let members = members.iter().filter(|member| !topology.is_removed(number(member)));
+    let (up, absent): (Vec<_>, Vec<_>) =
+        members.partition(|member| matches!(&*member.state, "up" | "leaving"));
+    if absent.is_empty() {
+        return Vec::new();
+    }
+    let up: Reports = up.into_iter().map(|member| (number(member), Report::default())).collect();
+    let is_ephemeral =
+        |member: &&MemberInfo| topology.members.get(&number(member)).is_some_and(|one| one.ephemeral);
+    let voters = topology.voters.iter().filter(|voter| up.contains_key(voter)).count();
+    let has_voters = voters >= majority(topology.voters.len());
+    let command = match (absent.iter().all(is_ephemeral), has_voters) {
+        (true, _) => "\"ringkeep recover\" continues with what is left",
+        (false, true) => "\"ringkeep remove --force ID\" for each continues with what is left",
+        (false, false) => "run \"ringkeep recover\", then \"ringkeep remove ID\" for each",
+    };
+    let consequence = match topology.partitions - partitions_available {
+        0 if has_voters => None,
+        0 => Some(format!(
+            "only {voters} of {} voters answer, so nobody can join or leave",
+            topology.voters.len()
+        )),
+        lacking => Some(format!("{lacking} of {} partitions lack a quorum", topology.partitions)),
+    };
+    let consequence = consequence
+        .map(|text| format!("{text}: start the missing members again. If they are lost for good, {command}"));
+    let note = |member: &&MemberInfo| {
+        let MemberInfo { id, state, .. } = member;
+        let state = if state == "joining" { "has not answered yet" } else { "does not answer" };
+        let remedy = if !is_ephemeral(member) {
+            format!("start it again, or run \"ringkeep remove {id}\" if it is lost for good")
+        } else if has_voters && topology.lost_without(number(member), &up, true).is_empty() {
+            format!("it is removed after {} s, unless it returns", settings.remove_after_ms / 1_000)
+        } else {
+            format!("it is not removed, because data could be lost. Start it again; or {command}")
+        };
+        format!("{id} (n{}) {state}: {remedy}", member.number)
+    };
+    consequence.into_iter().chain(absent.iter().take(MEMBERS_NAMED).map(note)).collect()
+}

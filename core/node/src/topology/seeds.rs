@@ -1,0 +1,114 @@
+//! What the names in `seeds` stand for: the addresses of other nodes, this node's own address, and whether these
+//! nodes may create a cluster together.
+
+use std::collections::BTreeSet;
+use std::net::{IpAddr, SocketAddr};
+
+use xxhash_rust::xxh3::xxh3_64;
+
+use ringkeep_base::env::Deadline;
+use ringkeep_base::settings::{Settings, parse_address};
+use ringkeep_wire::Transport;
+
+/// The usual reason why a name lacks nodes that are not ready.
+const HINT: &str = "a headless service needs publishNotReadyAddresses";
+
+/// Returns the address from which a port on all addresses reaches one of `others`. `None` if no name is known yet.
+pub(crate) async fn own_address(
+    transport: &dyn Transport,
+    bound: SocketAddr,
+    others: &[String],
+    deadline: Deadline,
+) -> Option<String> {
+    for other in others {
+        let found = deadline.limit(transport.resolve(other)).await.unwrap_or_default();
+        let sources = found.iter().filter_map(|address| transport.source_towards(address));
+        // A port on `::` also accepts IPv4, but a port on `0.0.0.0` no IPv6.
+        let usable = sources.filter(|source| bound.is_ipv6() || source.is_ipv4());
+        if let Some(source) = usable.max_by_key(IpAddr::is_ipv6) {
+            return Some(SocketAddr::new(source, bound.port()).to_string());
+        }
+    }
+    None
+}
+
+/// The result of looking up all seeds: for each, its addresses.
+#[derive(Clone, Debug, Default)]
+pub(super) struct Lookup(pub(super) Vec<(String, Vec<String>)>);
+
+fn is_ipv6(address: &str) -> bool {
+    address.starts_with('[')
+}
+
+impl Lookup {
+    /// What to dial: the addresses of seeds that have several, and the other seeds themselves.
+    pub(super) fn targets(&self) -> Vec<String> {
+        let mut targets = Vec::new();
+        for (seed, found) in &self.0 {
+            for target in if found.len() > 1 { found.as_slice() } else { std::slice::from_ref(seed) } {
+                if !targets.contains(target) {
+                    targets.push(target.clone());
+                }
+            }
+        }
+        targets
+    }
+
+    /// Whether the only seed is a name for several nodes, so that it cannot be this node's own address.
+    pub(super) fn is_one_name_for_several(&self) -> bool {
+        let has_several = |found: &[String], v6| found.iter().filter(|one| is_ipv6(one) == v6).count() > 1;
+        matches!(self.0.as_slice(), [(_, found)] if has_several(found, false) || has_several(found, true))
+    }
+
+    /// The addresses of all nodes, if these may create a cluster: there are enough, and this node is one of them.
+    ///
+    /// # Errors
+    /// A text that says what is missing. Empty if the seeds contain no name.
+    pub(super) fn founders(&self, own: Option<&str>, settings: &Settings) -> Result<Vec<String>, String> {
+        // A node with an address of each family must count once.
+        let all = self.0.iter().flat_map(|(_, found)| found);
+        let all: BTreeSet<_> = all.filter(|one| own.is_none_or(|own| is_ipv6(own) == is_ipv6(one))).collect();
+        let hosts = self.0.iter().filter_map(|(seed, _)| Some(parse_address(seed).ok()?.0));
+        let names: Vec<_> = hosts.filter(|host| host.parse::<IpAddr>().is_err()).collect();
+        let (names, count, expect) = (names.join(", "), all.len(), settings.expect as usize);
+        Err(match own {
+            _ if names.is_empty() => String::new(),
+            _ if count == 0 => format!("{names} has 0 of {expect} addresses: {HINT}"),
+            None => format!("no address of {names} can be reached from listen: set listen or advertise"),
+            Some(own) if !all.iter().any(|one| *one == own) => {
+                format!("the addresses of {names} do not include this node's, {own}: {HINT}")
+            }
+            Some(_) if count < expect => {
+                format!(
+                    "{names} has {count} of {expect} addresses: start more nodes, or lower expect; {HINT}"
+                )
+            }
+            Some(_) => return Ok(all.into_iter().cloned().collect()),
+        })
+    }
+}
+
+/// Identifies a list of founders. Never 0.
+pub(super) fn hash(founders: &[String]) -> u64 {
+    xxh3_64(founders.join(",").as_bytes()).max(1)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn founders(found: &[&str], own: &str) -> Result<Vec<String>, String> {
+        let found = found.iter().map(|&address| address.to_owned()).collect();
+        Lookup(vec![("app.internal:7400".to_owned(), found)]).founders(Some(own), &Settings::default())
+    }
+
+    #[test]
+    fn founders_are_enough_nodes_among_which_this_one_finds_itself() {
+        let (a, b, c) = ("10.0.0.1:7400", "10.0.0.2:7400", "10.0.0.3:7400");
+        assert_eq!(founders(&[a, b, c], b).unwrap(), [a, b, c]);
+        assert!(founders(&[], a).unwrap_err().starts_with("app.internal has 0 of 3 addresses: a headless"));
+        assert!(founders(&[a, b, c], "10.0.0.4:7400").unwrap_err().contains("do not include this node's"));
+        let both_families = founders(&[a, b, "[fd00::1]:7400", "[fd00::2]:7400"], a);
+        assert!(both_families.unwrap_err().contains("has 2 of 3 addresses"));
+    }
+}

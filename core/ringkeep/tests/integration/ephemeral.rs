@@ -1,0 +1,82 @@
+//! Ephemeral members with real directories and sockets. Deployments under faults are in the simulation.
+
+use std::path::Path;
+
+use ringkeep::{Attached, Env, Node, Settings};
+
+use crate::{PATIENCE, patient, until};
+
+fn env() -> Env {
+    Env::system(tokio::runtime::Handle::current()).unwrap()
+}
+
+fn settings(path: &Path, seed: Option<&Node>) -> Settings {
+    let seeds = Vec::from_iter(seed.map(|seed| seed.address().unwrap().to_owned()));
+    let (path, listen) = (Some(path.to_owned()), Some("127.0.0.1:0".to_owned()));
+    Settings { path, listen, create: seeds.is_empty(), seeds, ephemeral: true, partitions: 8, ..patient() }
+}
+
+fn ids(node: &Node) -> Vec<String> {
+    node.topology().unwrap().members.values().map(|member| member.id.clone()).collect()
+}
+
+/// A node with a key, and the folder of all directories.
+async fn first_node() -> (Node, tempfile::TempDir) {
+    let folder = tempfile::tempdir().unwrap();
+    let first = Node::open(settings(&folder.path().join("first"), None), env()).await.unwrap();
+    first.default_bucket().put("key", "value").await.unwrap();
+    (first, folder)
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn the_node_leaves_with_the_last_attached_process_and_joins_again_at_the_next_start() {
+    let (first, folder) = first_node().await;
+    let attach =
+        async || Attached::open(settings(&folder.path().join("shared"), Some(&first)), env()).await.unwrap();
+    let workers = [attach().await, attach().await, attach().await];
+    workers[2].ready(Some(PATIENCE)).await.unwrap();
+    let both = vec![first.id(), workers[0].node_id().unwrap()];
+    workers[0].close(Some(PATIENCE)).await.unwrap();
+    workers[1].ready(Some(PATIENCE)).await.unwrap();
+    assert_eq!(ids(&first), both, "a recycled worker must not end the membership");
+    let closed = tokio::join!(workers[1].close(Some(PATIENCE)), workers[2].close(Some(PATIENCE)));
+    closed.0.and(closed.1).unwrap();
+    until(first.env(), "the node has left", || ids(&first) == [first.id()]).await;
+
+    let again = attach().await;
+    again.ready(Some(PATIENCE)).await.unwrap();
+    assert!(!both.contains(&again.node_id().unwrap()) && ids(&first).len() == 2);
+    first.close(Some(PATIENCE)).await.unwrap();
+    assert_eq!(again.default_bucket().get("key").await.unwrap().unwrap(), "value");
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_removed_node_joins_again_while_its_processes_keep_their_handles() {
+    let (first, folder) = first_node().await;
+    let attach =
+        async || Attached::open(settings(&folder.path().join("shared"), Some(&first)), env()).await.unwrap();
+    let workers = [attach().await, attach().await];
+    workers[1].ready(Some(PATIENCE)).await.unwrap();
+    let (id, address) = (workers[0].node_id().unwrap(), workers[0].address());
+    first.remove(&id, true).await.unwrap().wait(Some(PATIENCE)).await.unwrap();
+    until(first.env(), "it has joined again", || ids(&first).len() == 2 && !ids(&first).contains(&id)).await;
+    for worker in &workers {
+        worker.ready(Some(PATIENCE)).await.unwrap();
+        worker.default_bucket().incr("count", 1).await.unwrap();
+    }
+    assert!(workers[1].node().is_none(), "the directory must stay locked");
+    assert_eq!(workers[0].address(), address);
+    first.close(Some(PATIENCE)).await.unwrap();
+    assert_eq!(workers[1].default_bucket().incr("count", 1).await.unwrap(), 3);
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_node_on_all_addresses_takes_the_one_from_which_it_reaches_its_seeds() {
+    let (first, folder) = first_node().await;
+    let listen = Some("0.0.0.0:0".to_owned());
+    let settings =
+        Settings { listen, insecure: true, ..settings(&folder.path().join("second"), Some(&first)) };
+    let second = Node::open(settings, env()).await.unwrap();
+    second.ready(Some(PATIENCE)).await.unwrap();
+    assert!(second.address().unwrap().starts_with("127.0.0.1:"));
+}

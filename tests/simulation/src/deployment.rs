@@ -1,0 +1,278 @@
+//! An orchestrator: starts, pauses and stops the replicas of an application. All have the same settings, and one
+//! name lists those that run. Each replica writes all the time, and `check` finds out whether anything was lost.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::sync::Arc;
+use std::time::Duration;
+
+use futures_util::future::join_all;
+use parking_lot::Mutex;
+use ringkeep::{Node, Settings, Store};
+use ringkeep_base::env::SystemClock;
+use ringkeep_base::pause_switch::PauseSwitch;
+use ringkeep_base::{ClusterId, Env};
+use ringkeep_node::NodeParts;
+use ringkeep_ring::{BucketSettings, Replicas};
+use ringkeep_storage::{MemoryDisk, MemoryEngine};
+use ringkeep_wire::{Limits, LinkQuality, MemoryNetwork};
+
+use crate::clock::{SkewedClock, Stopwatch};
+use crate::cluster::{address, host};
+
+/// The only seed of all replicas.
+pub const NAME: &str = "app.internal:7400";
+/// The eventual bucket. The default bucket is strong.
+pub const EVENTUAL: &str = "eventual";
+/// The time that a replica gets to close.
+pub const GRACE: Duration = Duration::from_secs(25);
+/// How long anything may take that must end by itself.
+const PATIENCE: Duration = Duration::from_secs(300);
+
+#[derive(Debug, Default)]
+struct Replica {
+    disk: MemoryDisk,
+    pause_switch: PauseSwitch,
+    /// The node and the environment of its application, while the process runs.
+    process: Option<(Node, Env)>,
+}
+
+#[derive(Debug, Default)]
+struct State {
+    replicas: Vec<Replica>,
+    listed: BTreeSet<String>,
+    clusters: BTreeSet<ClusterId>,
+    /// Keys whose write was acknowledged, with their buckets.
+    written: BTreeSet<(&'static str, String)>,
+    /// For each counter: increments that were acknowledged, and those that were or may have been applied.
+    counted: BTreeMap<String, (i64, i64)>,
+}
+
+/// The replicas of one application. Clones share them.
+#[derive(Clone, Debug)]
+pub struct Deployment {
+    /// The environment of the orchestrator.
+    pub env: Env,
+    /// The network between the replicas.
+    pub network: MemoryNetwork,
+    /// Time since the start.
+    pub stopwatch: Stopwatch,
+    settings: Settings,
+    state: Arc<Mutex<State>>,
+}
+
+impl Deployment {
+    /// Runs `body` in simulated time. `tune` changes the settings of all replicas.
+    pub fn run<T>(seed: u64, tune: impl FnOnce(&mut Settings), body: impl AsyncFnOnce(&Self) -> T) -> T {
+        let runtime = tokio::runtime::Builder::new_current_thread().enable_time().start_paused(true).build();
+        let runtime = runtime.expect("a runtime without a network driver needs nothing from the system");
+        let seeds = vec![NAME.to_owned()];
+        let mut settings =
+            Settings { seeds, ephemeral: true, insecure: true, partitions: 8, ..Settings::default() };
+        tune(&mut settings);
+        runtime.block_on(async {
+            let env = Env::new(runtime.handle().clone(), Arc::new(SystemClock), seed, String::new());
+            let network = MemoryNetwork::new(&env, seed, Limits::default());
+            let delay = Duration::from_millis(1);
+            network.set_usual(LinkQuality { delay, jitter: delay, ..LinkQuality::default() });
+            network.set_name(NAME, BTreeSet::new());
+            let stopwatch = Stopwatch::start(&env);
+            let deployment = Self { env, network, stopwatch, settings, state: Arc::default() };
+            deployment.env.spawn(deployment.clone().watch_topologies());
+            let result = body(&deployment).await;
+            deployment.running().into_iter().for_each(|replica| deployment.kill(replica));
+            deployment.env.stop();
+            assert!(deployment.state.lock().clusters.len() <= 1, "seed {seed}: a second cluster was created");
+            result
+        })
+    }
+
+    async fn watch_topologies(self) {
+        loop {
+            for topology in self.running().into_iter().filter_map(|replica| self.node(replica).topology()) {
+                self.state.lock().clusters.insert(topology.cluster);
+            }
+            self.env.sleep(Duration::from_millis(100)).await;
+        }
+    }
+
+    fn with<T>(&self, replica: u32, act: impl FnOnce(&mut Replica) -> T) -> T {
+        act(self.state.lock().replicas.get_mut(replica as usize).expect("the replica was added"))
+    }
+
+    /// The replicas whose process runs, the oldest first.
+    #[must_use]
+    pub fn running(&self) -> Vec<u32> {
+        let state = self.state.lock();
+        (0..)
+            .zip(&state.replicas)
+            .filter(|(_, one)| one.process.is_some())
+            .map(|(number, _)| number)
+            .collect()
+    }
+
+    /// The node of a running replica.
+    #[must_use]
+    pub fn node(&self, replica: u32) -> Node {
+        self.with(replica, |one| one.process.clone()).expect("the replica runs").0
+    }
+
+    /// The switch that pauses a replica's process.
+    #[must_use]
+    pub fn pause_switch(&self, replica: u32) -> PauseSwitch {
+        self.with(replica, |one| one.pause_switch.clone())
+    }
+
+    /// Adds a replica to the name, or takes it out.
+    pub fn list(&self, replica: u32, is_listed: bool) {
+        let listed = &mut self.state.lock().listed;
+        let _changed =
+            if is_listed { listed.insert(address(replica)) } else { listed.remove(&address(replica)) };
+        self.network.set_name(NAME, listed.clone());
+    }
+
+    /// Starts a replica with a new address and an empty disk.
+    pub async fn add(&self) -> u32 {
+        let replica = {
+            let replicas = &mut self.state.lock().replicas;
+            replicas.push(Replica::default());
+            u32::try_from(replicas.len() - 1).expect("a test has few replicas")
+        };
+        self.start(replica).await;
+        replica
+    }
+
+    /// Starts the process of a replica with the disk that it has.
+    pub async fn start(&self, replica: u32) {
+        self.list(replica, true);
+        let (disk, pause_switch) = self.with(replica, |one| (one.disk.clone(), one.pause_switch.clone()));
+        let env = || {
+            let clock = Arc::new(SkewedClock::new(self.stopwatch.clone()));
+            Env::new(self.env.handle().clone(), clock, self.env.random(), host(replica))
+                .with_pause_switch(pause_switch.clone())
+        };
+        let engine = MemoryEngine::open(&disk, self.settings.durability).expect("no process has the disk");
+        let parts = NodeParts {
+            settings: Settings { listen: Some(address(replica)), ..self.settings.clone() },
+            env: env(),
+            engine: Arc::new(engine),
+            transport: self.network.transport(&host(replica)),
+        };
+        let (node, application) = (Node::open_with(parts).await.expect("the node opens"), env());
+        application.spawn(self.clone().write(node.store().clone(), application.clone()));
+        self.with(replica, |one| one.process = Some((node, application)));
+    }
+
+    /// Ends a process at once. The name still lists it.
+    pub fn kill(&self, replica: u32) {
+        self.with(replica, |one| {
+            if let Some((node, application)) = one.process.take() {
+                application.stop();
+                node.kill();
+                one.disk.kill();
+            }
+        });
+    }
+
+    /// Closes these replicas at the same time, and takes them out of the name.
+    pub async fn stop(&self, replicas: &[u32]) {
+        let stop = async |replica: &u32| {
+            self.node(*replica).close(Some(GRACE)).await.expect("the node closes");
+            self.kill(*replica);
+            self.list(*replica, false);
+        };
+        join_all(replicas.iter().map(stop)).await;
+    }
+
+    /// Waits until a replica is ready, as a startup probe does.
+    ///
+    /// # Panics
+    /// If that takes more than five simulated minutes.
+    pub async fn ready(&self, replica: u32) {
+        if let Err(error) = self.node(replica).ready(Some(PATIENCE)).await {
+            let mut views = String::new();
+            for other in self.running() {
+                views += &format!("\nm{other}: {:?}", self.node(other).status().await);
+            }
+            panic!("m{replica} is not ready after {:?}: {error}{views}", self.stopwatch.elapsed());
+        }
+    }
+
+    /// Waits until all running replicas are ready, and are members of the same topology.
+    pub async fn all_ready(&self) {
+        loop {
+            let running = self.running();
+            for replica in &running {
+                self.ready(*replica).await;
+            }
+            let members =
+                |replica: &u32| self.node(*replica).topology().map(|topology| topology.members.len());
+            if running.iter().all(|replica| members(replica) == Some(running.len())) {
+                return;
+            }
+            self.env.sleep(Duration::from_millis(100)).await;
+        }
+    }
+
+    /// Starts this many replicas at once, and waits until they are ready.
+    pub async fn grow_by(&self, count: usize) {
+        for _ in 0..count {
+            self.add().await;
+        }
+        self.all_ready().await;
+    }
+
+    /// Creates the eventual bucket.
+    pub async fn create_bucket(&self) {
+        let bucket = BucketSettings::eventual(EVENTUAL, Replicas::Count(3));
+        let first = *self.running().first().expect("a replica runs");
+        self.node(first).create_bucket(bucket).await.expect("the bucket is created");
+    }
+
+    /// The application: writes new keys to both buckets, and increments counters.
+    async fn write(self, store: Store, env: Env) {
+        loop {
+            env.sleep(Duration::from_millis(100 + env.random_below(400))).await;
+            let key = format!("{:x}", env.random());
+            for bucket in ["default", EVENTUAL] {
+                if store.bucket(bucket).put(key.clone(), "value").await.is_ok() {
+                    self.state.lock().written.insert((bucket, key.clone()));
+                }
+            }
+            let counter = format!("counter{}", env.random_below(4));
+            // The process may be killed meanwhile.
+            self.state.lock().counted.entry(counter.clone()).or_default().1 += 1;
+            let result = store.default_bucket().incr(counter.clone(), 1).await;
+            let mut state = self.state.lock();
+            let (least, most) = state.counted.entry(counter).or_default();
+            *least += i64::from(result.is_ok());
+            *most -= i64::from(result.is_err_and(|error| !error.maybe_applied()));
+        }
+    }
+
+    /// Checks through a replica that no acknowledged write is lost, and that each increment counts once.
+    ///
+    /// # Panics
+    /// If not.
+    pub async fn check(&self, replica: u32) {
+        let (store, written, counted) = {
+            let node = self.node(replica);
+            let state = self.state.lock();
+            (node.store().clone(), state.written.clone(), state.counted.clone())
+        };
+        assert!(written.iter().any(|(bucket, _)| *bucket == "default"), "nothing was written");
+        let mut found = BTreeSet::new();
+        for bucket in written.iter().map(|(bucket, _)| *bucket).collect::<BTreeSet<_>>() {
+            let mut scan = store.bucket(bucket).scan(Default::default());
+            while let Some(item) = scan.next().await.expect("the scan succeeds") {
+                found.insert((bucket, String::from_utf8_lossy(&item.key).into_owned()));
+            }
+        }
+        let lost: Vec<_> = written.difference(&found).collect();
+        assert!(lost.is_empty(), "{} of {} writes are lost: {lost:?}", lost.len(), written.len());
+        for (counter, (least, _)) in counted {
+            let value = store.default_bucket().incr(counter.clone(), 0).await.expect("the counter is read");
+            let most = self.state.lock().counted.get(&counter).map_or(0, |(_, most)| *most);
+            assert!((least..=most).contains(&value), "{counter} is {value}, not {least} to {most}");
+        }
+    }
+}
