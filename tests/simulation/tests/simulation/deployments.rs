@@ -174,7 +174,7 @@ fn replicas_that_start_under_faults_create_one_cluster() {
                             .await;
                         let restarted = any_of(app, &app.running());
                         app.kill(restarted);
-                        app.env.sleep(Duration::from_millis(app.env.random_below(200))).await;
+                        app.env.sleep(Duration::from_millis(1 + app.env.random_below(200))).await;
                         app.start(restarted).await;
                         if app.env.random_below(2) == 0 {
                             app.network.heal_all();
