@@ -218,6 +218,9 @@ impl ScanPage {
     }
 }
 
+/// The keys and values that a range had at one moment, in key order.
+pub type Snapshot = Box<dyn Iterator<Item = Result<(Bytes, Bytes)>> + Send>;
+
 /// Data that was on disk and has become unreadable.
 #[derive(Clone, PartialEq, Eq, Default, Debug)]
 pub struct Lost {
@@ -372,6 +375,15 @@ pub trait Engine: Send + Sync + fmt::Debug {
     /// # Errors
     /// The same as for `get`.
     fn scan(&self, from: &[u8], to: &[u8], items_max: usize, bytes_max: usize) -> Result<ScanPage>;
+
+    /// Takes a snapshot of the user data with `from <= key < to`. The caller prevents writes to this range during
+    /// the call. The snapshot holds the entries that are in memory, and keeps the table files of the others.
+    ///
+    /// # Errors
+    /// The same as for `get`.
+    fn snapshot(&self, from: &[u8], to: &[u8]) -> Result<Snapshot> {
+        Ok(Box::new(self.scan(from, to, usize::MAX, usize::MAX)?.items.into_iter().map(Ok)))
+    }
 
     /// Estimates the size of the tables with `from <= key < to`, without reading them. 0 for an engine in memory.
     fn estimate_bytes(&self, _from: &[u8], _to: &[u8]) -> u64 {

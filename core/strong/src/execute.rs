@@ -226,6 +226,7 @@ impl Run<'_> {
             }
             // The leader stores the cancellation with the request's id.
             Step::Cancel => None,
+            Step::Snapshot { .. } => return Err(Error::invalid("a snapshot must be the only step")),
         }))
     }
 

@@ -12,6 +12,7 @@
 //! - `maintain_leaders` elects leaders in the background after members have joined, left or failed, and
 //!   `transfer` spreads them evenly.
 //! - `catch_up` brings replicas up to date that lack more than the backlog, with the keys that `changed` lists.
+//! - `snapshot` lets a backup read a whole shard as it was at one moment.
 //! - `transact` serves requests at the leader, `elect` finds or elects the leader, `replicate` sends
 //!   changes to the other owners, and `follow` applies them there.
 
@@ -33,6 +34,7 @@ mod poll;
 mod record;
 mod replicate;
 mod shard;
+mod snapshot;
 mod stored;
 mod sweep;
 mod transact;
@@ -97,6 +99,7 @@ pub struct Strong {
     incomplete: Mutex<BTreeSet<ShardId>>,
     /// The shards in which this node has led locks since it last looked.
     with_locks: Mutex<BTreeSet<ShardId>>,
+    snapshots: snapshot::Snapshots,
     /// See `Countdown::timer`.
     timer: u64,
 }
@@ -158,6 +161,7 @@ impl Strong {
             unannounced: Unannounced::default(),
             timer: ringkeep_ring::token(BucketId(0), deps.timer.as_bytes()),
             with_locks: Mutex::default(),
+            snapshots: snapshot::Snapshots::default(),
             deps,
             limits,
             shards: RwLock::default(),

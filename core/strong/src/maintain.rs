@@ -122,6 +122,7 @@ impl Strong {
                 self.unload();
                 unload = self.deps.env.deadline(UNLOAD);
             }
+            self.snapshots.expire();
             let _repeated_later = self.sweep().await;
             self.checkpoint_locks(self.deps.env.uptime_ms()).await;
             let Ok(topology) = current(self.deps.source.as_ref()) else { continue };

@@ -8,13 +8,13 @@ use bytes::Bytes;
 use tokio::sync::oneshot;
 use tokio::time::Instant;
 
-use super::Strong;
 use super::backlog::RECORD_BYTES;
 use super::execute::{Changes, Draft, Effect, Rules, execute};
 use super::leading::Leading;
 use super::outcomes::RequestState;
 use super::record::{ExpiryPolicy, Record};
 use super::shard::{Shard, State};
+use super::{Limits, Strong};
 use ringkeep_base::env::Deadline;
 use ringkeep_base::error::{Error, ErrorKind, Result};
 use ringkeep_base::hlc::{LeaseNeeded, Reading};
@@ -156,20 +156,18 @@ impl Strong {
         if let (Some(leading), []) = (&mut state.leading, request.steps) {
             leading.probe();
         }
+        if let [Step::Snapshot { cursor }] = request.steps {
+            let page = self.read_snapshot(shard.id, state, *cursor)?;
+            return Ok(self.wait_to_read(shard, state, Ok(page), now));
+        }
         // Requests without an id are never retried.
         let identified = writes && request.id != RequestId::default();
         if identified && let Some(known) = Self::recognise(state, request)? {
             return Ok(self.wait(shard, state, Ok(known), None, now));
         }
-        let rules = Rules {
-            ttl_ms: bucket.ttl_ms,
-            value_bytes_max: self.limits.value_bytes_max,
-            results_bytes_max: self.limits.results_bytes_max,
-        };
-        let effect = {
-            let (id, state, engine) = (shard.id, &*state, self.engine());
-            execute(request.steps, expiry_policy, rules, &mut |key| state.read(id, key, engine))
-        };
+        let effect = execute(request.steps, expiry_policy, self.rules(bucket), &mut |key| {
+            state.read(shard.id, key, self.engine())
+        });
         let effect = match effect.and_then(|effect| self.check_size(effect)) {
             // The error depends on what was read, so it needs the same confirmation as a read.
             Err(error) if error.kind() == ErrorKind::InvalidArgument => {
@@ -194,6 +192,11 @@ impl Strong {
         let kept = kept.as_deref().map(|outcome| (request.id, outcome));
         let written = self.write(shard.id, state, version, changes, kept)?;
         Ok(self.wait(shard, state, Ok(outcome), Some(written), now))
+    }
+
+    fn rules(&self, bucket: &BucketSettings) -> Rules {
+        let Limits { value_bytes_max, results_bytes_max, .. } = self.limits;
+        Rules { ttl_ms: bucket.ttl_ms, value_bytes_max, results_bytes_max }
     }
 
     /// Refuses a client whose clock is far ahead. It may have seen a version that an earlier leader issued with a

@@ -193,6 +193,10 @@ fn needed(request: &Request, message: Option<&Kind>) -> (AccessLevel, &'static s
     match (request, message) {
         (Request::Read { .. } | Request::Scan { .. }, _) => (AccessLevel::Reader, "read"),
         (Request::Write { .. }, _) => (AccessLevel::Writer, "write"),
+        // A snapshot keeps memory and files beyond its request.
+        (Request::Transact { steps, .. }, _) if matches!(steps[..], [Step::Snapshot { .. }]) => {
+            (AccessLevel::Admin, "back up the cluster")
+        }
         (Request::Transact { steps, .. }, _) if steps.iter().any(Step::writes) => {
             (AccessLevel::Writer, "write")
         }

@@ -50,7 +50,7 @@ pub struct Listing {
 }
 
 /// The keys that a node found, in order.
-#[derive(Clone, PartialEq, Eq, Debug)]
+#[derive(Clone, PartialEq, Eq, Default, Debug)]
 pub struct Listed {
     /// The partitions whose shards the node leads. The page is complete for them, up to its last
     /// key.
@@ -104,6 +104,26 @@ impl Listed {
             }
         }
         self
+    }
+
+    /// Encodes the list as a page of a snapshot.
+    #[must_use]
+    pub fn encode(&self) -> Bytes {
+        let mut bytes = Vec::new();
+        let last = self.put(&mut bytes);
+        bytes.extend_from_slice(last);
+        bytes.into()
+    }
+
+    /// Decodes the output of `encode`.
+    ///
+    /// # Errors
+    /// `Corruption` if the bytes are invalid.
+    pub fn decode(bytes: Bytes) -> Result<Self> {
+        let mut reader = Reader::new(bytes);
+        let listed = Self::read(&mut reader)?;
+        reader.end()?;
+        Ok(listed)
     }
 
     /// Encodes everything except the last value, which it returns.

@@ -101,6 +101,12 @@ pub enum Step {
     /// repeated request. The outcome has a version if the attempt was canceled. From then on, the id
     /// stands for the new steps of a client that has seen this version.
     Cancel,
+    /// Reads the next page of a snapshot of the whole shard. The only step. The value of the result is an encoded
+    /// `Listed`, and its version the next cursor. Refused if this leader does not have the snapshot.
+    Snapshot {
+        /// The cursor from the previous page, which is valid once. 0 takes a new snapshot.
+        cursor: Time,
+    },
 }
 
 /// A value that a transaction read or wrote.
@@ -183,7 +189,7 @@ impl RequestId {
 }
 
 impl Step {
-    /// The key of the step. Empty for `Cancel`.
+    /// The key of the step. Empty for `Cancel` and `Snapshot`.
     #[must_use]
     pub fn key(&self) -> &Bytes {
         match self {
@@ -194,14 +200,14 @@ impl Step {
             | Self::Add { key, .. }
             | Self::Expire { key, .. }
             | Self::Append { key, .. } => key,
-            Self::Cancel => &EMPTY,
+            Self::Cancel | Self::Snapshot { .. } => &EMPTY,
         }
     }
 
     /// Whether the step can change something.
     #[must_use]
     pub fn writes(&self) -> bool {
-        !matches!(self, Self::Get { .. } | Self::Check { .. })
+        !matches!(self, Self::Get { .. } | Self::Check { .. } | Self::Snapshot { .. })
     }
 
     /// The value in the step. Empty if it has none.
@@ -226,11 +232,14 @@ impl Step {
             Self::Append { .. } => 7,
             Self::Expire { .. } => 8,
             Self::Cancel => 9,
+            Self::Snapshot { .. } => 10,
         };
         out.put_u8(tag);
         put_short_bytes(out, self.key());
         match self {
-            Self::Check { expected: Expected::Version(version), .. } => out.put_u64_le(version.0),
+            Self::Check { expected: Expected::Version(time), .. } | Self::Snapshot { cursor: time } => {
+                out.put_u64_le(time.0);
+            }
             Self::Put { expires, value, .. } | Self::Append { expires, value, .. } => {
                 expires.put(out);
                 put_length(out, value);
@@ -268,6 +277,7 @@ impl Step {
             }),
             8 => Ok(Self::Expire { key, expires: Expiry::read(reader)? }),
             9 if key.is_empty() => Ok(Self::Cancel),
+            10 if key.is_empty() => Ok(Self::Snapshot { cursor: reader.time()? }),
             other => Err(Error::corrupt(format!("a transaction has a step of the unknown kind {other}"))),
         }
     }

@@ -76,6 +76,7 @@ impl NodeCore {
         let waits = self.engine.durability() == Durability::Sync && request.steps.iter().any(Step::writes);
         let needs_router = request.origin.is_some()
             || request.retry.is_some()
+            || request.partition.is_some_and(|given| given != partition)
             || waits
             || !strong.leads_alone(shard, &topology)
             || request.steps.len() > 1 && request.steps.iter().any(apart);
@@ -123,7 +124,7 @@ impl NodeCore {
             Ok(bucket) => bucket,
             Err(response) => return Ok(response),
         };
-        for step in steps.iter().filter(|step| **step != Step::Cancel) {
+        for step in steps.iter().filter(|step| !matches!(step, Step::Cancel | Step::Snapshot { .. })) {
             self.checks.key(step.key())?;
             self.checks.value(step.value())?;
             if topology.partition_of(route.bucket, step.key()) != route.partition {

@@ -202,6 +202,10 @@ impl Engine for DiskEngine {
             .inspect(|page| account::work(page.byte_len()))
     }
 
+    fn snapshot(&self, from: &[u8], to: &[u8]) -> Result<crate::engine::Snapshot> {
+        self.shared.snapshot(from, to)
+    }
+
     fn drop_range(&self, from: &[u8], to: &[u8]) -> Result<()> {
         self.shared.drop_range(from, to)
     }

@@ -9,7 +9,7 @@ use bytes::Bytes;
 use super::runs::{LARGE_BYTES, Runs};
 use super::shared::Shared;
 use super::table::{Entry, MemoryTable};
-use crate::engine::ScanPage;
+use crate::engine::{ScanPage, Snapshot};
 use crate::key::after;
 use crate::merge::refill;
 use ringkeep_base::error::Result;
@@ -114,6 +114,32 @@ impl Shared {
         }
         memory.retain_mut(|source| source.peek(to, (0, items_max)).is_some());
         Ok(Merge { to, memory, tables: view.range(from, to)? })
+    }
+
+    /// See `Engine::snapshot`. Tables never change, so only the entries of the memtables are copied.
+    pub(super) fn snapshot(self: &Arc<Self>, from: &[u8], to: &[u8]) -> Result<Snapshot> {
+        let dropped = self.dropped.within(from, to);
+        let Merge { mut memory, tables, .. } = self.noting(self.entries(from, to, CHUNK.1))?;
+        let empty = Arc::new(MemoryTable::new());
+        for source in &mut memory {
+            let mut copy = VecDeque::new();
+            while source.peek(to, (0, CHUNK.1)).is_some() {
+                copy.append(&mut source.chunk);
+            }
+            // A flush can free the memtable.
+            (source.chunk, source.table) = (copy, Arc::clone(&empty));
+        }
+        let (mut entries, shared) = (Merge { to: &[], memory, tables }, Arc::downgrade(self));
+        let next = move || {
+            let entry = entries.next((0, 1));
+            match shared.upgrade() {
+                Some(shared) => shared.noting(entry).transpose(),
+                None => entry.transpose(),
+            }
+        };
+        Ok(Box::new(std::iter::from_fn(next).filter_map(move |entry| {
+            entry.map(|(key, value)| dropped.end_of(&key).is_none().then_some(key).zip(value)).transpose()
+        })))
     }
 
     /// Returns a page of a scan.

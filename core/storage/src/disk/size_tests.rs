@@ -234,6 +234,20 @@ fn writes_flushes_and_compactions_go_on_during_a_checkpoint() {
     assert_eq!((canceled.kind(), files(target.path()).len()), (ErrorKind::Canceled, 1));
 }
 
+#[test]
+fn a_snapshot_keeps_its_state_through_writes_flushes_and_compactions() {
+    let (_directory, engine) = filled(300);
+    write(&engine, 10..20, None);
+    write(&engine, 250..900, Some(7));
+    let before = engine.scan(&key(5), &key(800), usize::MAX, usize::MAX).unwrap().items;
+    assert_eq!(before.len(), 785);
+    let snapshot = engine.snapshot(&key(5), &key(800)).unwrap();
+    write(&engine, 0..600, None);
+    write(&engine, 600..1_000, Some(9));
+    engine.flush().and_then(|()| compact_all(&engine)).unwrap();
+    assert!(snapshot.map(Result::unwrap).eq(before));
+}
+
 fn damage_oldest_table(engine: &DiskEngine) -> u64 {
     let view = engine.shared.tables.view();
     let table = view.iter().min_by_key(|table| table.id()).unwrap();

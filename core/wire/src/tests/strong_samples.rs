@@ -68,6 +68,8 @@ pub(super) fn requests(route: Route) -> Vec<(&'static str, Request)> {
     let (again, forward, seen) = (true, true, Time(77));
     let transact =
         Request::Transact { route, id: ID, again, forward, seen, timeout_ms: 5_000, steps: steps() };
+    let steps = vec![Step::Snapshot { cursor: Time(5) }];
+    let snapshot = Request::Transact { route, id: ID, again, forward, seen, timeout_ms: 5_000, steps };
     let copy = Some(Page { token: 3, to: Some(bytes("user:9")), compare: true, ..Page::default() });
     let last = Some(Page { token: 4, urgent: true, outcomes: vec![batch(70)], ..Page::default() });
     let updates = vec![update(at(77), None), update(Position::default(), copy), update(at(77), last)];
@@ -85,6 +87,7 @@ pub(super) fn requests(route: Route) -> Vec<(&'static str, Request)> {
     let ballot = Ballot { epoch: route.epoch, shard: SHARD, term: TERM, position: at(77), trial: true };
     vec![
         ("transact", transact),
+        ("snapshot", snapshot),
         ("replicate", Request::Replicate { epoch: route.epoch, updates }),
         ("ballot", Request::Ballot(ballot)),
         ("list", Request::List(listing)),
