@@ -464,7 +464,7 @@ class Store : public Bucket {
         [&](rk_error *error) { return rk_admin(store_.get(), command.c_str(), json.c_str(), &raw, error); });
     return std::string(Entry(raw)[0]);
   }
-  // Starts a long operation: repair, drop_bucket, leave, remove or backup. Arguments in JSON, as for rk_job_start.
+  // Starts a long operation, such as repair, backup_file or restore_file. Arguments in JSON, as for rk_job_start.
   Job start_job(const std::string &command, const std::string &json = "") const {
     rk_job *raw = nullptr;
     detail::check(

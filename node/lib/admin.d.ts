@@ -138,6 +138,16 @@ export interface ClusterAdmin {
    */
   backup(path: string | URL, o?: Abortable): Promise<Job>
   /**
+   * Backs up the whole cluster to one file, while writes go on. Transactions are whole in it. The job runs in
+   * this process, and ends if the store closes. The file appears when the job is done.
+   */
+  backupFile(path: string | URL, o?: Abortable): Promise<Job>
+  /**
+   * Loads a file of `backupFile` into this cluster, which must have no keys. The job runs in this process. It
+   * refuses a truncated or damaged file before it changes anything.
+   */
+  restoreFile(path: string | URL, o?: Abortable): Promise<Job>
+  /**
    * Changes the given bucket settings; `ttl: null` removes the TTL. All members apply them within a second. A
    * new `n` moves partitions in the background; see `status`.
    */

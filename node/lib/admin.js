@@ -63,6 +63,14 @@ class ClusterAdmin {
     return this.#start('backup', { path: pathText(path) }, o)
   }
 
+  async backupFile(path, o) {
+    return this.#start('backup_file', { path: pathText(path) }, o)
+  }
+
+  async restoreFile(path, o) {
+    return this.#start('restore_file', { path: pathText(path) }, o)
+  }
+
   async alterBucket(name, o = {}) {
     const { signal, ...changes } = checkObject(o)
     const json = JSON.stringify({ name: checkName(name), ...JSON.parse(bucketSettings(changes)) })

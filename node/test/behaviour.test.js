@@ -160,7 +160,9 @@ const JOBS = {
   drop_bucket: (store, { name }) => store.cluster.dropBucket(name),
   leave: (store) => store.cluster.leave(),
   remove: (store, { node_id, ...options }) => store.cluster.remove(node_id, options),
-  backup: (store, { path }) => store.cluster.backup(path)
+  backup: (store, { path }) => store.cluster.backup(path),
+  backup_file: (store, { path }) => store.cluster.backupFile(path),
+  restore_file: (store, { path }) => store.cluster.restoreFile(path)
 }
 
 /** Returns the bounds, the limit and the options of a scan. */

@@ -269,6 +269,20 @@ class ClusterAdmin:
         """
         return self._store._start_job("backup", to_json({"path": path_text(path)}))
 
+    def backup_file(self, path: PathLike) -> Job:
+        """Backs up the whole cluster to one file, while writes go on. Transactions are whole in it.
+
+        The job runs in this process, and ends if the store closes. The file appears when the job is done.
+        """
+        return self._store._start_job("backup_file", to_json({"path": path_text(path)}))
+
+    def restore_file(self, path: PathLike) -> Job:
+        """Loads a file of `backup_file` into this cluster, which must have no keys.
+
+        The job runs in this process. It refuses a truncated or damaged file before it changes anything.
+        """
+        return self._store._start_job("restore_file", to_json({"path": path_text(path)}))
+
     def alter_member(self, node_id: str, *, capacity: float | None = None, location: str | None = None) -> None:
         """Changes the capacity or location of a member. Omitted arguments stay as they are.
 
@@ -369,6 +383,20 @@ class AioClusterAdmin:
         directory is no valid backup.
         """
         return await self._store._start_job("backup", to_json({"path": path_text(path)}))
+
+    async def backup_file(self, path: PathLike) -> AioJob:
+        """Backs up the whole cluster to one file, while writes go on. Transactions are whole in it.
+
+        The job runs in this process, and ends if the store closes. The file appears when the job is done.
+        """
+        return await self._store._start_job("backup_file", to_json({"path": path_text(path)}))
+
+    async def restore_file(self, path: PathLike) -> AioJob:
+        """Loads a file of `backup_file` into this cluster, which must have no keys.
+
+        The job runs in this process. It refuses a truncated or damaged file before it changes anything.
+        """
+        return await self._store._start_job("restore_file", to_json({"path": path_text(path)}))
 
     async def alter_member(self, node_id: str, *, capacity: float | None = None, location: str | None = None) -> None:
         """Changes the capacity or location of a member. Omitted arguments stay as they are.

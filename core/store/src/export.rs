@@ -8,7 +8,7 @@ use bytes::Bytes;
 use serde::{Deserialize, Serialize};
 
 use super::bucket::Bucket;
-use super::entry::Value;
+use super::entry::{Entry, Value};
 use super::options::ScanOptions;
 use super::options::{Ttl, WriteOptions};
 use ringkeep_base::error::{Error, Result};
@@ -16,7 +16,7 @@ use ringkeep_client::EventsRequest;
 use ringkeep_ring::Resolver;
 
 /// Maximum line length in bytes: a record of maximum size with every byte escaped.
-const LINE_BYTES_MAX: u64 = 128 << 20;
+pub(crate) const LINE_BYTES_MAX: u64 = 128 << 20;
 const DIGITS: &[u8; 64] = b"ABCDEFGHIJKLMNOPQRSTUVWXYZabcdefghijklmnopqrstuvwxyz0123456789+/";
 
 /// Result of an import.
@@ -29,9 +29,6 @@ pub struct Imported {
     /// Values skipped because they had expired.
     pub expired: u64,
 }
-
-/// A value and its expiry time.
-type Expiring = (Bytes, Option<u64>);
 
 #[derive(Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
@@ -69,17 +66,7 @@ impl Bucket {
         let fault = |error| Error::io("export", error);
         let (mut scan, mut keys) = (self.scan(ScanOptions::default()), 0);
         while let Some(item) = scan.next().await? {
-            let (key, key64) = text_or_64(&item.key);
-            // Siblings hidden by `lww` are not exported. They could become visible after the import, once the
-            // value that hides them has expired.
-            let shown = match item.entry.value() {
-                Ok(value) => value.map(std::slice::from_ref).unwrap_or_default(),
-                Err(_conflict) => item.entry.siblings(),
-            };
-            let values = shown.iter().map(LineValue::of).collect();
-            let line = serde_json::to_string(&Line { key, key64, values });
-            let line = line.map_err(|error| Error::invalid(error.to_string()))?;
-            out.write_all(line.as_bytes()).and_then(|()| out.write_all(b"\n")).map_err(fault)?;
+            write_line(out, &item.key, exported(&item.entry)).map_err(fault)?;
             keys += 1;
             advance(keys);
         }
@@ -118,7 +105,7 @@ impl Bucket {
             let passed = self.env().now().saturating_duration_since(read_at);
             let now = cluster_ms.saturating_add(u64::try_from(passed.as_millis()).unwrap_or(u64::MAX));
             let mut written = 0;
-            for (value, expires) in values {
+            for Value { bytes: value, expires } in values {
                 if held.iter().any(|held| held.bytes == value) {
                     continue;
                 }
@@ -145,6 +132,24 @@ impl LineValue {
     }
 }
 
+/// The values of an entry that belong into an export. Siblings hidden by `lww` do not: they could become visible
+/// after the import, once the value that hides them has expired.
+pub(crate) fn exported(entry: &Entry) -> &[Value] {
+    match entry.value() {
+        Ok(value) => value.map(std::slice::from_ref).unwrap_or_default(),
+        Err(_conflict) => entry.siblings(),
+    }
+}
+
+/// Writes the line of a key.
+pub(crate) fn write_line(out: &mut (dyn Write + Send), key: &[u8], values: &[Value]) -> std::io::Result<()> {
+    let (key, key64) = text_or_64(key);
+    let mut line =
+        serde_json::to_vec(&Line { key, key64, values: values.iter().map(LineValue::of).collect() })?;
+    line.push(b'\n');
+    out.write_all(&line)
+}
+
 fn next_line(input: &mut (dyn BufRead + Send), number: u64) -> Result<Option<Vec<u8>>> {
     let mut line = Vec::new();
     let mut bounded = input.take(LINE_BYTES_MAX);
@@ -156,10 +161,12 @@ fn next_line(input: &mut (dyn BufRead + Send), number: u64) -> Result<Option<Vec
 }
 
 /// Parses a line into its key and its values with their expiry times.
-fn parse(line: &[u8]) -> Result<(Bytes, Vec<Expiring>)> {
+pub(crate) fn parse(line: &[u8]) -> Result<(Bytes, Vec<Value>)> {
     let line: Line = serde_json::from_slice(line).map_err(|error| Error::invalid(error.to_string()))?;
     let key = bytes_of("key", line.key, line.key64)?;
-    let value = |one: LineValue| Ok((bytes_of("value", one.value, one.value64)?, one.expires));
+    let value = |one: LineValue| {
+        Ok(Value { bytes: bytes_of("value", one.value, one.value64)?, expires: one.expires })
+    };
     Ok((key, line.values.into_iter().map(value).collect::<Result<_>>()?))
 }
 
@@ -197,7 +204,14 @@ fn encode(bytes: &[u8]) -> String {
 
 /// Decodes base64. Accepts only what `encode` produces.
 fn decode(text: &[u8]) -> Option<Vec<u8>> {
-    let value = |digit: &u8| DIGITS.iter().position(|known| known == digit);
+    let value = |digit: &u8| match digit {
+        b'A'..=b'Z' => Some(u32::from(digit - b'A')),
+        b'a'..=b'z' => Some(u32::from(digit - b'a') + 26),
+        b'0'..=b'9' => Some(u32::from(digit - b'0') + 52),
+        b'+' => Some(62),
+        b'/' => Some(63),
+        _ => None,
+    };
     let mut bytes = Vec::with_capacity(text.len() / 4 * 3);
     if !text.len().is_multiple_of(4) {
         return None;
@@ -208,12 +222,12 @@ fn decode(text: &[u8]) -> Option<Vec<u8>> {
         if padding > 2 || (padding > 0 && number + 1 < groups) {
             return None;
         }
-        let mut bits = 0;
+        let mut bits = 0_u32;
         for place in 0..4 {
             let digit = group.get(place).filter(|_| place < 4 - padding);
             bits = bits << 6 | digit.map_or(Some(0), value)?;
         }
-        let [_, high, middle, low] = u32::try_from(bits).ok()?.to_be_bytes();
+        let [_, high, middle, low] = bits.to_be_bytes();
         let all = [high, middle, low];
         bytes.extend(all.iter().take(3 - padding));
         // The unused bits must be 0, so that each value has only one encoding.

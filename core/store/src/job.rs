@@ -7,6 +7,9 @@ use std::time::Duration;
 use super::handle::{Store, StoreInner};
 use ringkeep_base::env::{BoxFuture, Deadline};
 use ringkeep_base::error::{Error, ErrorKind, Result};
+use ringkeep_base::ids::NodeNumber;
+use ringkeep_base::latch::Latch;
+use ringkeep_base::watched::Watched;
 use ringkeep_client::{AdminOperation, JobId, JobReport, JobWatch};
 use ringkeep_ring::BucketChanges;
 
@@ -15,10 +18,70 @@ use ringkeep_ring::BucketChanges;
 pub struct Job {
     store: Arc<StoreInner>,
     watch: JobWatch,
+    /// Cancels a job that runs in this process. `None` if a member runs it.
+    stop: Option<Arc<Latch>>,
+}
+
+/// Publishes the progress of a job that runs in this process.
+#[derive(Clone)]
+pub(crate) struct Progress(JobWatch);
+
+impl Progress {
+    /// Sets the progress, from 0 to 1. It never decreases, and reaches 1 only when the job succeeds.
+    pub(crate) fn set(&self, done: f64, detail: String) {
+        self.0
+            .change(|report| (report.progress, report.detail) = (done.clamp(report.progress, 0.999), detail));
+    }
+
+    /// Whether the job has ended, so that its threads should stop.
+    pub(crate) fn has_ended(&self) -> bool {
+        self.0.look(|report| report.outcome.is_some())
+    }
+}
+
+/// Ends a job as `Closed` if its task is dropped.
+struct Running(JobWatch);
+
+impl Drop for Running {
+    fn drop(&mut self) {
+        self.0.change(|report| {
+            report.outcome.get_or_insert_with(|| Err(closed()));
+        });
+    }
+}
+
+pub(crate) fn closed() -> Error {
+    Error::new(ErrorKind::Closed, "the store was closed")
 }
 
 impl Job {
-    /// Returns the job's id, with which other stores can open the job.
+    /// Runs a job in this process. No member knows it, and it ends when the store closes.
+    pub(crate) fn spawn<F>(store: &Store, kind: &str, work: impl FnOnce(Progress) -> F) -> Self
+    where
+        F: Future<Output = Result<()>> + Send + 'static,
+    {
+        let id = JobId { node: NodeNumber(0), number: store.env().random() };
+        let report =
+            JobReport { id, kind: kind.to_owned(), progress: 0.0, detail: String::new(), outcome: None };
+        let (watch, stop) = (Arc::new(Watched::new(report)), Arc::<Latch>::default());
+        let work = work(Progress(Arc::clone(&watch)));
+        let (running, stopped) = (Running(Arc::clone(&watch)), Arc::clone(&stop));
+        store.env().spawn(async move {
+            let outcome = tokio::select! {
+                biased;
+                () = stopped.wait() => Err(Error::new(ErrorKind::Canceled, "the job was canceled")),
+                outcome = work => outcome,
+            };
+            running.0.change(|report| {
+                report.progress = if outcome.is_ok() { 1.0 } else { report.progress };
+                report.outcome = Some(outcome);
+            });
+            drop(running);
+        });
+        Self { store: Arc::clone(&store.0), watch, stop: Some(stop) }
+    }
+
+    /// Returns the job's id, with which other stores can open a job that a member runs.
     #[must_use]
     pub fn id(&self) -> JobId {
         self.watch.look(|report| report.id)
@@ -64,8 +127,12 @@ impl Job {
     /// `Timeout`, `Closed`, or `QuorumUnavailable` if the member that runs the job does not answer.
     #[must_use]
     pub fn cancel(&self) -> BoxFuture<'static, Result<()>> {
-        let (store, watch) = (Arc::clone(&self.store), Arc::clone(&self.watch));
+        let Self { store, watch, stop } = self.clone();
         Box::pin(async move {
+            if let Some(stop) = stop {
+                stop.set();
+                return Ok(());
+            }
             let (id, ended) = watch.look(|report| (report.id, report.outcome.is_some()));
             if ended {
                 return Ok(());
@@ -81,7 +148,7 @@ async fn ended(store: &StoreInner, watch: &JobWatch) -> Result<()> {
     tokio::select! {
         biased;
         outcome = watch.wait(|report| report.outcome.clone()) => outcome,
-        () = store.backend.env().stopping() => Err(Error::new(ErrorKind::Closed, "the store was closed")),
+        () = store.backend.env().stopping() => Err(closed()),
     }
 }
 
@@ -99,6 +166,8 @@ fn name_of(watch: &JobWatch) -> &'static str {
         "leave" => "leave",
         "remove" => "remove",
         "backup" => "backup",
+        "backup_file" => "backup_file",
+        "restore_file" => "restore_file",
         _ => "job",
     })
 }
@@ -115,13 +184,18 @@ impl Store {
     /// If the deadline has passed, the operation may have started (`maybe_applied`).
     #[must_use]
     pub fn start_job(&self, operation: AdminOperation) -> BoxFuture<'static, Result<Job>> {
+        match &operation {
+            AdminOperation::BackupFile { path } => return self.backup_file(path),
+            AdminOperation::RestoreFile { path } => return self.restore_file(path),
+            _ => {}
+        }
         let store = Arc::clone(&self.0);
         Box::pin(async move {
             let (kind, deadline) = (operation.kind(), deadline_of(&store));
             let started = Arc::clone(&store.backend).start_job(operation, deadline);
             let late = |late: Error| Err(late.maybe_applied_if(true));
             let watch = deadline.limit(started).await.unwrap_or_else(late);
-            watch.map(|watch| Job { store, watch }).map_err(|error| error.during(kind))
+            watch.map(|watch| Job { store, watch, stop: None }).map_err(|error| error.during(kind))
         })
     }
 
@@ -133,7 +207,7 @@ impl Store {
             let deadline = deadline_of(&store);
             let found = Arc::clone(&store.backend).watch_job(id, deadline);
             let watch = deadline.limit(found).await.and_then(|result| result);
-            watch.map(|watch| Job { store, watch }).map_err(|error| error.during("job"))
+            watch.map(|watch| Job { store, watch, stop: None }).map_err(|error| error.during("job"))
         })
     }
 

@@ -4,6 +4,7 @@
 
 mod admin;
 mod backend;
+mod backup;
 mod bucket;
 mod clear;
 mod context;
@@ -19,6 +20,7 @@ mod members;
 mod operations;
 mod options;
 pub mod remote;
+mod replacement;
 mod scan;
 mod slow;
 mod strong;
@@ -27,6 +29,7 @@ mod version;
 
 pub use admin::{MemberInfo, MemberStatus, Status};
 pub use backend::Backend;
+pub use backup::check_buckets;
 pub use bucket::Bucket;
 pub use clear::Clear;
 pub use context::Context;
@@ -37,10 +40,11 @@ pub use handle::{Defaults, Store};
 pub use inquiry::ClusterEvents;
 pub use job::Job;
 pub use lock::{Acquire, Lock};
-pub use many::TOGETHER;
+pub use many::{TOGETHER, group_steps};
 pub use operations::{Delete, Get, GetMany, Merge, Put, PutMany, Read, ReadMany};
 pub(crate) use options::check_timeout;
 pub use options::{ReadOptions, ScanOptions, TimeLimit, Ttl, WriteOptions, after_retry};
+pub use replacement::Replacement;
 pub use ringkeep_client::{
     AdminOperation, ClusterEvent, EventsPage, EventsRequest, Explanation, HeldRecord, JobId, JobReport,
     ReadAnswer, ReplicaInfo,

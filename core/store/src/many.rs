@@ -13,8 +13,9 @@ use super::options::{TimeLimit, WriteOptions, expiry};
 use super::strong;
 use ringkeep_base::env::BoxFuture;
 use ringkeep_base::error::{ErrorKind, Result};
+use ringkeep_base::ids::BucketId;
 use ringkeep_client::TransactRequest;
-use ringkeep_ring::Kind;
+use ringkeep_ring::{Kind, Topology};
 use ringkeep_wire::strong::Step;
 
 /// Maximum concurrent items of a batch: enough to fill a connection, few enough to poll together cheaply.
@@ -40,6 +41,27 @@ pub(super) async fn each<I, T: Send + 'static>(
         }
     };
     stream::iter(items.into_iter().map(start)).buffered(TOGETHER).collect().await
+}
+
+/// Groups independent steps into transactions of a moderate size, each within one partition.
+pub fn group_steps(
+    topology: &Topology,
+    bucket: BucketId,
+    steps: impl Iterator<Item = Step>,
+) -> Vec<Vec<Step>> {
+    let mut partitions = BTreeMap::<_, Vec<(Vec<Step>, usize)>>::new();
+    for step in steps {
+        let groups = partitions.entry(topology.partition_of(bucket, step.key())).or_default();
+        let size = step.key().len() + step.value().len();
+        match groups.last_mut() {
+            Some((steps, bytes)) if steps.len() < GROUP_ITEMS && *bytes + size <= GROUP_BYTES => {
+                steps.push(step);
+                *bytes += size;
+            }
+            _ => groups.push((vec![step], size)),
+        }
+    }
+    partitions.into_values().flatten().map(|(steps, _)| steps).collect()
 }
 
 /// A value to store, and its place among the results.

@@ -68,6 +68,24 @@ pub enum AdminOperation {
         /// Target directory, which must be empty or missing.
         path: PathBuf,
     },
+    /// Reads the whole cluster into one file. The job runs in the process that starts it.
+    BackupFile {
+        /// The file, or `-` for standard output.
+        path: PathBuf,
+    },
+    /// Loads such a file into an empty cluster. The job runs in the process that starts it.
+    RestoreFile {
+        /// The file, or `-` for standard input.
+        path: PathBuf,
+    },
+    /// The members' part of `RestoreFile`: they note that it has begun or ended, and issue later versions than
+    /// the old cluster.
+    Restoring {
+        /// The checksum of the file, or `None` at the end.
+        checksum: Option<u64>,
+        /// When the backup was taken, in Unix milliseconds.
+        taken_ms: u64,
+    },
 }
 
 impl AdminOperation {
@@ -94,6 +112,9 @@ impl AdminOperation {
             Self::Leave { .. } => "leave",
             Self::Remove { .. } => "remove",
             Self::Backup { .. } => "backup",
+            Self::BackupFile { .. } => "backup_file",
+            Self::RestoreFile { .. } => "restore_file",
+            Self::Restoring { .. } => "restoring",
         }
     }
 
@@ -115,9 +136,12 @@ impl AdminOperation {
                 "a client is not a member: call leave in the process of the node that should leave",
             )),
             Self::Backup { .. } => Err(Error::invalid(
-                "a client stores no data: call backup in the process of each node, with a path on its \
-                machine",
+                "a client stores no data: call backup_file, or call backup in the process of each node, with a \
+                path on its machine",
             )),
+            Self::BackupFile { .. } | Self::RestoreFile { .. } => {
+                Err(Error::invalid(format!("{} runs only in the process that starts it", self.kind())))
+            }
             _ => Ok(()),
         }
     }
@@ -180,7 +204,12 @@ mod tests {
 
     #[test]
     fn a_node_starts_its_own_operations_for_no_other() {
-        for operation in ["{\"leave\":{}}", "{\"backup\":{\"path\":\"/there\"}}"] {
+        for operation in [
+            r#"{"leave":{}}"#,
+            r#"{"backup":{"path":"/there"}}"#,
+            r#"{"backup_file":{"path":"/there"}}"#,
+            r#"{"restore_file":{"path":"/there"}}"#,
+        ] {
             let message = StartJob { operation: operation.to_owned(), epoch: None };
             let error = AdminOperation::try_from(&message).unwrap_err();
             assert_eq!(error.kind(), ErrorKind::InvalidArgument, "{error}");

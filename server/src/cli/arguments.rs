@@ -50,9 +50,9 @@ pub(super) enum Command {
     Certs(Certs),
     /// Create a token for clients without a certificate, and print it.
     Token(Token),
-    /// Back up the running node of a data directory.
+    /// Back up the whole cluster to one file, or with --path one node to a directory.
     Backup(Backup),
-    /// Load the backups of all nodes of a cluster into a new, empty cluster.
+    /// Load a backup file into an empty cluster, or with --path the backups of all nodes.
     Restore(Restore),
     /// Explain an error and what to do about it.
     Error(Kind),
@@ -123,7 +123,7 @@ impl Command {
             | Self::Error(Kind { common, .. })
             | Self::Settings(common)
             | Self::Completions(Completions { common, .. }) => common.json,
-            Self::Backup(Backup { local, .. }) | Self::Restore(Restore { local, .. }) => local.json,
+            Self::Backup(Backup { client, .. }) | Self::Restore(Restore { client, .. }) => client.json,
         }
     }
 }
@@ -428,34 +428,27 @@ pub(super) struct Token {
 }
 
 #[derive(Args, Debug)]
-pub(super) struct Local {
-    /// Data directory of a node that runs on this machine.
-    #[arg(long, env = "RINGKEEP_PATH", value_name = "DIR", value_parser = path())]
-    pub(super) path: PathBuf,
-    /// How long to wait without a sign of life from the node, such as 500ms, 2s or 1m.
-    #[arg(long, value_parser = duration::parse, value_name = "TIME", default_value = "1m")]
-    pub(super) timeout: Duration,
-    /// Print JSON.
-    #[arg(long)]
-    pub(super) json: bool,
-}
-
-#[derive(Args, Debug)]
 pub(super) struct Backup {
-    /// New directory for the backup.
+    /// The file, or - for standard output. With --path, a new directory.
     #[arg(value_parser = path())]
-    pub(super) directory: PathBuf,
+    pub(super) file: PathBuf,
+    /// Back up only the node that runs on this machine with this data directory.
+    #[arg(long, value_name = "DIR", value_parser = path())]
+    pub(super) path: Option<PathBuf>,
     #[command(flatten)]
-    pub(super) local: Local,
+    pub(super) client: ClientOptions,
 }
 
 #[derive(Args, Debug)]
 pub(super) struct Restore {
-    /// Backup directories, one per node.
-    #[arg(required = true, value_parser = path())]
-    pub(super) directories: Vec<PathBuf>,
+    /// The file, or - for standard input. With --path, the directories of all nodes' backups.
+    #[arg(required = true, value_name = "FILE", value_parser = path())]
+    pub(super) files: Vec<PathBuf>,
+    /// Load the backups of nodes through the node that runs on this machine with this data directory.
+    #[arg(long, value_name = "DIR", value_parser = path())]
+    pub(super) path: Option<PathBuf>,
     #[command(flatten)]
-    pub(super) local: Local,
+    pub(super) client: ClientOptions,
 }
 
 #[cfg(test)]

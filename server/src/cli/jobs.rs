@@ -39,6 +39,13 @@ impl WaitLimit {
 
 /// Shows the progress of a job until it has ended or the time limit has passed.
 pub(super) async fn follow(job: Job, out: Output, patience: Option<Duration>) -> Outcome {
+    wait(&job, out, patience).await?;
+    let report = job.report();
+    done(out, &report.kind, &report.detail)
+}
+
+/// Like `follow`, but prints nothing to standard output.
+pub(super) async fn wait(job: &Job, out: Output, patience: Option<Duration>) -> Outcome {
     let mut progress = Progress::new(out);
     let env = Env::system(tokio::runtime::Handle::current())?;
     let patience = WaitLimit::new(&env, patience);
@@ -51,12 +58,11 @@ pub(super) async fn follow(job: Job, out: Output, patience: Option<Duration>) ->
             continue;
         }
         progress.end();
-        ended?;
-        return done(out, &report.kind, &report.detail);
+        return Ok(ended?);
     }
 }
 
-fn done(out: Output, kind: &str, detail: &str) -> Outcome {
+pub(super) fn done(out: Output, kind: &str, detail: &str) -> Outcome {
     if out.json {
         out.value(&json!({ "done": kind, "detail": detail }))?;
     } else {

@@ -20,7 +20,7 @@ use super::arguments::{ClientOptions, Export, Import};
 use super::duration;
 use super::outcome::{Failure, Outcome};
 use super::output::{Output, Progress};
-use super::replacement::Replacement;
+use ringkeep_store::Replacement;
 
 /// Number of keys between two progress updates.
 const STEP: u64 = 256;

@@ -1,4 +1,4 @@
-//! Backup and restore, which only the node itself can do, because their paths refer to its machine. They are
+//! Backup and restore of single nodes. Only the node can do them, because their paths refer to its machine. They are
 //! requested through a Unix socket in the data directory, which only its owner can open. The request is one
 //! line of JSON. The answer is JSON lines with the progress and finally the result.
 
@@ -16,7 +16,7 @@ use serde::{Deserialize, Serialize};
 use tokio::io::{AsyncBufReadExt, AsyncReadExt, AsyncWriteExt};
 use tokio::net::UnixListener;
 
-use super::arguments::{Backup, Local, Restore};
+use super::arguments::ClientOptions;
 use super::outcome::{Failure, Outcome};
 use super::output::{Output, Progress};
 
@@ -26,6 +26,8 @@ const SOCKET: &str = "ringkeep.sock";
 const LOOK: Duration = Duration::from_millis(100);
 /// Time limit for receiving the request.
 const PATIENCE: Duration = Duration::from_secs(5);
+/// How long the node may be silent, unless `--timeout` is given.
+const SILENCE_MAX: Duration = Duration::from_secs(60);
 /// Maximum length of the request.
 const LINE_BYTES_MAX: u64 = 1 << 20;
 
@@ -129,32 +131,39 @@ async fn carry_out(
     }
 }
 
-pub(super) fn backup(backup: &Backup) -> Outcome {
-    ask(&backup.local, &LocalRequest::Backup(absolute(&backup.directory)?))
+pub(super) fn backup(path: &Path, options: &ClientOptions, directory: &Path) -> Outcome {
+    if directory == Path::new("-") {
+        return Err(
+            Error::invalid("the backup of a node is a directory: leave out --path for a stream").into()
+        );
+    }
+    ask(path, options, &LocalRequest::Backup(absolute(directory)?))
 }
 
-pub(super) fn restore(restore: &Restore) -> Outcome {
-    let directories = restore.directories.iter().map(absolute).collect::<io::Result<_>>()?;
-    ask(&restore.local, &LocalRequest::Restore(directories))
+pub(super) fn restore(path: &Path, options: &ClientOptions, directories: &[PathBuf]) -> Outcome {
+    if directories.iter().any(|directory| directory.is_file() || directory == Path::new("-")) {
+        return Err(Error::invalid("the backup of a node is a directory: leave out --path for a file").into());
+    }
+    let directories = directories.iter().map(absolute).collect::<io::Result<_>>()?;
+    ask(path, options, &LocalRequest::Restore(directories))
 }
 
-fn ask(local: &Local, request: &LocalRequest) -> Outcome {
-    let out = Output::new(local.json);
-    let socket = local.path.join(SOCKET);
+fn ask(path: &Path, options: &ClientOptions, request: &LocalRequest) -> Outcome {
+    let (out, timeout) = (Output::new(options.json), options.timeout.unwrap_or(SILENCE_MAX));
+    let socket = path.join(SOCKET);
     let reached = SocketPath::new(&socket).and_then(|socket| UnixStream::connect(&*socket));
-    let mut stream = reached.map_err(|error| {
-        Error::io(format_args!("no node on this machine uses {}", local.path.display()), error)
-    })?;
+    let mut stream = reached
+        .map_err(|error| Error::io(format_args!("no node on this machine uses {}", path.display()), error))?;
     let mut line = serde_json::to_vec(request).map_err(|error| Error::invalid(error.to_string()))?;
     line.push(b'\n');
     stream.write_all(&line)?;
     // The node reports progress regularly, so silence means a problem.
-    stream.set_read_timeout(Some(local.timeout))?;
+    stream.set_read_timeout(Some(timeout))?;
     let mut progress = Progress::new(out);
     for line in BufReader::new(stream).lines() {
         let line = line.map_err(|error| match error.kind() {
             io::ErrorKind::WouldBlock => {
-                Error::new(ErrorKind::Timeout, format!("the node has not answered for {:?}", local.timeout))
+                Error::new(ErrorKind::Timeout, format!("the node has not answered for {timeout:?}"))
             }
             _ => Error::io(SOCKET, error),
         })?;

@@ -3,6 +3,7 @@
 //! 4 failed without effect and may succeed later.
 
 mod arguments;
+mod backup;
 mod bench;
 mod buckets;
 mod cluster;
@@ -18,7 +19,6 @@ mod notify;
 mod outcome;
 mod output;
 mod reference;
-mod replacement;
 mod secrets;
 mod serve;
 mod settings;
@@ -32,7 +32,7 @@ use std::ffi::OsString;
 
 use clap::{CommandFactory, Parser};
 use ringkeep::{Client, Env, Error};
-use ringkeep_store::remote;
+use ringkeep_store::{Replacement, remote};
 use ringkeep_wire::Token;
 use tokio::runtime::Builder;
 
@@ -40,7 +40,6 @@ use arguments::{Arguments, ClientOptions, Command, Leave, RingCommand};
 use buckets::BucketCommand;
 use outcome::{Failure, Outcome};
 use output::Output;
-use replacement::Replacement;
 
 /// Exit code of an interrupted program, by shell convention.
 const INTERRUPTED: u8 = 130;
@@ -104,8 +103,8 @@ fn carry_out(command: Command) -> Outcome {
         Command::Demo(demo) => demo::run(&demo),
         Command::Certs(certs) => secrets::certs(&certs),
         Command::Token(token) => secrets::token(&token),
-        Command::Backup(backup) => local::backup(&backup),
-        Command::Restore(restore) => local::restore(&restore),
+        Command::Backup(backup) => backup::backup(&backup),
+        Command::Restore(restore) => backup::restore(&restore),
         Command::Error(kind) => errors::tell(&kind),
         Command::Settings(common) => reference::print(&common),
         Command::Completions(asked) => {

@@ -178,6 +178,7 @@ fn a_cluster_with_certificates_accepts_a_token_and_logs_its_use() {
         2,
         "the token exists already"
     );
+    let writer = made(&["token", "app", "--role", "writer", "--file", &file]).ok();
     let settings = ["ca=ca.pem", "cert=member.pem", "key=member.key.pem"].map(|setting| {
         let (name, file) = setting.split_once('=').unwrap();
         format!("tls.{name}={}", path(&format!("certs/{file}")))
@@ -194,6 +195,7 @@ fn a_cluster_with_certificates_accepts_a_token_and_logs_its_use() {
     connect(&["buckets", "create", "carts"], token.trim()).ok();
     connect(&["put", "k", "v", "--bucket", "carts"], token.trim()).ok();
     contains(&connect(&["get", "k"], token.trim()).err, &["carts"]);
+    contains(&connect(&["backup", "-"], writer.trim()).err, &["right to back up"]);
     contains(&connect(&["status"], "guessed").err, &["not known"]);
     // The node accepts a certificate that is valid for this member only, without a restart.
     let status = connect(&["status", "--json"], token.trim()).json();

@@ -6,6 +6,7 @@
     reason = "a test that finds something else than it expects fails"
 )]
 
+mod backup;
 mod browser;
 mod changes;
 mod cli;

@@ -31,6 +31,7 @@ fn a_url_is_refused_as_a_path() {
     for arguments in [
         &["backup", "--path", "data", "s3://x/y"][..],
         &["restore", "--path", "data", "s3://x/y"],
+        &["backup", "s3://x/y"],
         &["serve", "--path", "s3://x/y"],
         &["certs", "s3://x/y"],
         &["export", "s3://x/y"],

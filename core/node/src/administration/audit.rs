@@ -84,6 +84,9 @@ pub(super) fn operation(operation: &AdminOperation) -> Option<String> {
         AdminOperation::Remove { node_id, force: false } => format!("remove {node_id}"),
         AdminOperation::Remove { node_id, force: true } => format!("remove {node_id} by force"),
         AdminOperation::Backup { path } => format!("backup {}", path.display()),
+        AdminOperation::BackupFile { .. } | AdminOperation::RestoreFile { .. } => return None,
+        AdminOperation::Restoring { checksum: Some(_), .. } => "begin restore_file".to_owned(),
+        AdminOperation::Restoring { checksum: None, .. } => "end restore_file".to_owned(),
     })
 }
 

@@ -116,31 +116,6 @@ pub(super) fn notes(backups: &[Backup], there: &Topology, record_age_max_ms: u64
     notes
 }
 
-/// Checks that all buckets can be created here, before any is.
-///
-/// # Errors
-/// The same as for the creation of a bucket.
-pub(super) fn check_buckets(there: &Topology, here: &Topology) -> Result<()> {
-    let mut trial = here.clone();
-    for settings in there.buckets.values() {
-        match trial.bucket_named(&settings.name) {
-            None => trial = trial.with_bucket(settings.clone())?,
-            Some(known) if known.kind != settings.kind => {
-                return Err(Error::invalid(format!(
-                    "bucket {:?} is {} here and {} in the backup: create the new cluster with the setting \
-                    kind={}",
-                    settings.name,
-                    known.kind.as_str(),
-                    settings.kind.as_str(),
-                    settings.kind.as_str()
-                )));
-            }
-            Some(_) => {}
-        }
-    }
-    Ok(())
-}
-
 #[cfg(test)]
 mod tests {
     use super::*;

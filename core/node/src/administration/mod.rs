@@ -125,6 +125,13 @@ impl Administration {
             AdminOperation::Leave { node_id } => self.leave_body(node_id, deadline).await?,
             AdminOperation::Remove { node_id, force } => self.remove_body(node_id, force, deadline).await?,
             AdminOperation::Backup { path } => self.backup_body(path)?,
+            AdminOperation::Restoring { checksum, taken_ms } => {
+                self.agreement.propose(&self.restoring(checksum, taken_ms)?, deadline).await?;
+                return self.ended_job(kind);
+            }
+            AdminOperation::BackupFile { .. } | AdminOperation::RestoreFile { .. } => {
+                return Err(Error::invalid(format!("{kind} is a job of the store, not of a member")));
+            }
         };
         self.run_job(kind, work)
     }

@@ -9,8 +9,9 @@ use std::time::Duration;
 use bytes::Bytes;
 use futures_util::future::{join_all, try_join_all};
 
+use super::Administration;
 use super::backup::{OnProgress, Restored, verify_backup};
-use super::backup_set::{Backup, check_buckets, check_set, fingerprint, notes};
+use super::backup_set::{Backup, check_set, fingerprint, notes};
 use super::restore_strong::load_strong;
 use crate::NodeCore;
 use crate::lifecycle::Serving;
@@ -24,6 +25,7 @@ use ringkeep_ring::{BucketChanges, Consistency, Kind, Level, Topology};
 use ringkeep_storage::backup::{RESTORING, data_of, unpack};
 use ringkeep_storage::key::{Bounds, DATA, after, copy_bounds, split_data_key};
 use ringkeep_storage::{Batch, DiskEngine, DiskSettings, Engine};
+use ringkeep_store::check_buckets;
 use ringkeep_wire::control::decode_topology;
 use ringkeep_wire::{Ingest, RequestedLevel, Route};
 
@@ -57,7 +59,7 @@ pub(super) async fn restore(
     };
     let here = core.topology.current().ok_or_else(ringkeep_client::no_cluster)?;
     check_set(&backups, &newest.topology, &here)?;
-    check_buckets(&newest.topology, &here)?;
+    check_buckets(newest.topology.buckets.values(), &here)?;
     check_clock_of(core, &backups)?;
     // An interrupted restore may be repeated: loading a key twice does no harm.
     let restoring = Some(fingerprint(&backups));
@@ -69,7 +71,8 @@ pub(super) async fn restore(
     let opened = backups.iter().map(|backup| open_backup(core, backup)).collect::<Result<Vec<_>>>()?;
     let notes = notes(&backups, &newest.topology, core.settings.limits.record_age_ms);
     let mut restored = Restored { notes, ..Restored::default() };
-    let begin = Change::Restoring(restoring, version_floor(core, &backups));
+    let latest_ms = backups.iter().map(|backup| Time(backup.manifest.clock).unix_ms()).max();
+    let begin = Change::Restoring(restoring, core.administration.version_floor(latest_ms.unwrap_or(0)));
     core.agreement.propose(&begin, core.env.deadline(core.settings.timeout())).await?;
     let buckets = make_buckets(core, &newest.topology, &mut restored).await?;
     let deadline = core.env.deadline(core.settings.timeout());
@@ -101,13 +104,26 @@ fn check_clock_of(core: &NodeCore, backups: &[Backup]) -> Result<()> {
     Ok(())
 }
 
-/// A time above all versions that the old cluster may have issued since its backups. Its clocks may have been
-/// ahead by the allowed skew, and its versions by a lease more after a restart.
-fn version_floor(core: &NodeCore, backups: &[Backup]) -> Time {
-    let clocks = backups.iter().map(|backup| Time(backup.manifest.clock).unix_ms());
-    let latest_ms = clocks.fold(core.env.unix_ms(), u64::max);
-    let ahead_ms = core.settings.limits.clock_skew_ms + 2 * core.settings.storage.clock_lease_ms;
-    Time::from_unix_ms(latest_ms + ahead_ms)
+impl Administration {
+    /// The change that begins or ends the restore of a file.
+    ///
+    /// # Errors
+    /// `ClockSkew` for a backup from the future, whose time would become that of all versions.
+    pub(super) fn restoring(&self, checksum: Option<u64>, taken_ms: u64) -> Result<Change> {
+        let ahead_ms = taken_ms.saturating_sub(self.env.unix_ms());
+        if ahead_ms > self.settings.limits.clock_skew_ms {
+            let text = format!("the backup is {ahead_ms} ms ahead of the cluster's clock. Check NTP");
+            return Err(Error::new(ErrorKind::ClockSkew, text));
+        }
+        Ok(Change::Restoring(checksum, self.version_floor(taken_ms)))
+    }
+
+    /// A time above all versions that the old cluster may have issued since its backup. Its clocks may have been
+    /// ahead by the allowed skew, and its versions by a lease more after a restart.
+    fn version_floor(&self, backup_ms: u64) -> Time {
+        let ahead_ms = self.settings.limits.clock_skew_ms + 2 * self.settings.storage.clock_lease_ms;
+        Time::from_unix_ms(backup_ms.max(self.env.unix_ms()) + ahead_ms)
+    }
 }
 
 async fn check_empty(core: &Arc<NodeCore>, here: &Topology) -> Result<()> {

@@ -14,17 +14,13 @@ use ringkeep_base::ids::BucketId;
 use ringkeep_client::{TransactRequest, current};
 use ringkeep_ring::{Topology, majority};
 use ringkeep_storage::Engine;
+use ringkeep_store::group_steps;
 use ringkeep_strong::StoredShard;
 use ringkeep_wire::Expiry;
 use ringkeep_wire::strong::{FoundValue, ShardId, Step};
 
 /// Number of transactions in flight.
 const TOGETHER: usize = 64;
-/// The most values and bytes in one transaction. A larger value has its own.
-const GROUP: (usize, usize) = (256, 256 << 10);
-
-/// The steps of a transaction, and the bytes of their keys and values.
-type Group = (Vec<Step>, usize);
 
 /// The latest replica of each shard, with its engine and the number of backups that have one.
 type Latest<'a> = BTreeMap<ShardId, (&'a dyn Engine, StoredShard, usize)>;
@@ -50,7 +46,7 @@ pub(super) async fn load_strong(
             behind = Some(last.clone());
             restored.records += page.len() as u64;
             for writes in writes_of(core, *bucket, page)?.chunks(TOGETHER) {
-                let write = async |(steps, _): &Group| {
+                let write = async |steps: &Vec<Step>| {
                     let (deadline, trace) = (core.env.deadline(core.settings.timeout()), core.env.trace());
                     core.transact_anywhere(&TransactRequest::new(*bucket, steps.clone(), deadline, trace))
                         .await
@@ -72,28 +68,18 @@ pub(super) async fn load_strong(
     Ok(())
 }
 
-/// Turns values into transactions, each within one partition of this cluster. Leaves out expired values.
-fn writes_of(core: &NodeCore, bucket: BucketId, values: Vec<(Bytes, FoundValue)>) -> Result<Vec<Group>> {
+/// Turns values into transactions. Leaves out expired values.
+fn writes_of(core: &NodeCore, bucket: BucketId, values: Vec<(Bytes, FoundValue)>) -> Result<Vec<Vec<Step>>> {
     let (topology, now) = (current(core.topology.as_ref())?, core.env.unix_ms());
-    let mut partitions = BTreeMap::<_, Vec<Group>>::new();
-    for (key, FoundValue { expires, value, .. }) in values {
+    let put = |(key, FoundValue { expires, value, .. })| {
         let expires = match expires {
             None => Expiry::Never,
             Some(at) if at > now => Expiry::AfterMs(at - now),
-            Some(_) => continue,
+            Some(_) => return None,
         };
-        let groups = partitions.entry(topology.partition_of(bucket, &key)).or_default();
-        let size = key.len() + value.len();
-        let put = Step::Put { key, expires, value };
-        match groups.last_mut() {
-            Some((steps, bytes)) if steps.len() < GROUP.0 && *bytes + size <= GROUP.1 => {
-                steps.push(put);
-                *bytes += size;
-            }
-            _ => groups.push((vec![put], size)),
-        }
-    }
-    Ok(partitions.into_values().flatten().collect())
+        Some(Step::Put { key, expires, value })
+    };
+    Ok(group_steps(&topology, bucket, values.into_iter().filter_map(put)))
 }
 
 fn latest<'a>(engines: &[&'a dyn Engine]) -> Result<Latest<'a>> {

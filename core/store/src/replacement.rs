@@ -11,7 +11,7 @@ const OPEN: [&str; 4] = ["/dev/fd", "/dev/stdout", "/dev/stderr", "/proc"];
 
 /// The temporary file, in the directory of its target. Dropping it unfinished deletes it.
 #[derive(Debug)]
-pub(super) struct Replacement {
+pub struct Replacement {
     file: File,
     path: PathBuf,
     place: PathBuf,
@@ -19,7 +19,8 @@ pub(super) struct Replacement {
 
 impl Replacement {
     /// Whether the target can be replaced. Pipes, devices and open files must be written directly.
-    pub(super) fn suits(place: &Path) -> bool {
+    #[must_use]
+    pub fn suits(place: &Path) -> bool {
         let open = OPEN.iter().any(|open| place.starts_with(open));
         let special = fs::metadata(place).is_ok_and(|there| !there.is_file());
         !(open || special)
@@ -27,7 +28,7 @@ impl Replacement {
 
     /// Creates the temporary file. It gets the permissions of the file that it replaces; a new file is
     /// readable only by its owner. `unique` makes its name unique.
-    pub(super) fn begin(place: &Path, unique: u64) -> io::Result<Self> {
+    pub fn begin(place: &Path, unique: u64) -> io::Result<Self> {
         // Replace the target of a symbolic link, not the link.
         let place = fs::canonicalize(place).unwrap_or_else(|_| place.to_owned());
         // Check that the file is writable, because a rename succeeds even if it is not.
@@ -48,14 +49,16 @@ impl Replacement {
     }
 
     /// Returns a handle to the temporary file.
-    pub(super) fn file(&self) -> io::Result<File> {
+    pub fn file(&self) -> io::Result<File> {
         self.file.try_clone()
     }
 
     /// Syncs the file to disk and moves it to its target.
-    pub(super) fn finish(self) -> io::Result<()> {
+    pub fn finish(self) -> io::Result<()> {
         self.file.sync_all()?;
-        fs::rename(&self.path, &self.place)
+        fs::rename(&self.path, &self.place)?;
+        let directory = self.place.parent().filter(|parent| !parent.as_os_str().is_empty());
+        File::open(directory.unwrap_or(Path::new(".")))?.sync_all()
     }
 }
 

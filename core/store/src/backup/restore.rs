@@ -1,0 +1,264 @@
+//! Restores a backup file. It reads the file twice: first to check all of it, then to write its values. Input from a
+//! pipe is copied to a temporary file for this.
+
+use std::fs::{self, File, OpenOptions};
+use std::io::{self, BufReader, Read, Seek, Write};
+use std::os::fd::AsFd;
+use std::os::unix::fs::OpenOptionsExt;
+use std::path::{Path, PathBuf};
+use std::sync::Arc;
+
+use bytes::Bytes;
+use futures_util::future::try_join_all;
+
+use super::file::{Contents, Reader};
+use super::{STANDARD_STREAM, aside, deadline, majority, retry, share, topology_and_time};
+use crate::entry::Value;
+use crate::job::{Progress, closed};
+use crate::options::expiry;
+use crate::{AdminOperation, Bucket, ScanOptions, Store, TOGETHER, Ttl, WriteOptions, group_steps, strong};
+use ringkeep_base::error::{Error, Result};
+use ringkeep_client::{TransactRequest, no_cluster};
+use ringkeep_ring::{BucketChanges, BucketSettings, Kind, Resolver, Topology};
+use ringkeep_wire::strong::Step;
+
+/// Bytes of the file that are loaded at a time.
+const CHUNK_BYTES: u64 = 2 << 20;
+/// The share of the progress that the check of the file has.
+const CHECKED: f64 = 0.1;
+
+/// A key with its values, and the index of its bucket in the file.
+struct Item {
+    bucket: usize,
+    key: Bytes,
+    values: Vec<Value>,
+}
+
+/// See `Store::restore_file`.
+pub(super) async fn restore(store: Store, path: PathBuf, progress: Progress) -> Result<()> {
+    let (limits, reported) = (store.default_bucket(), progress.clone());
+    let (file, contents, bytes) = aside(&store, move || check_file(&path, &limits, &reported)).await?;
+    let (topology, now_ms) = topology_and_time(&store).await?;
+    check_buckets(&contents.buckets, &topology)?;
+    // An interrupted restore may be repeated: loading a key twice does no harm.
+    if topology.restoring != contents.checksum {
+        check_empty(&store, &topology).await?;
+    }
+    let (checksum, taken_ms) = (contents.checksum, contents.taken_ms);
+    retry(&store, || store.run(AdminOperation::Restoring { checksum, taken_ms })).await?;
+    for bucket in &contents.buckets {
+        retry(&store, || store.run(bucket_operation(bucket, &topology))).await?;
+    }
+    let (contents, mut reader, mut keys) = (Arc::new(contents), Reader::new(BufReader::new(file)), 0);
+    while reader.contents.checksum.is_none() {
+        let known = Arc::clone(&contents);
+        let (rest, items) = aside(&store, move || read_chunk(reader, &known, now_ms)).await?;
+        reader = rest;
+        let groups: Vec<_> = items.chunk_by(|one, next| one.bucket == next.bucket).collect();
+        for items in groups {
+            let bucket = items.first().and_then(|item| contents.buckets.get(item.bucket));
+            load(&store, bucket.ok_or_else(changed)?, items).await?;
+        }
+        keys += items.len();
+        let done = CHECKED + (1.0 - CHECKED) * share(reader.bytes, bytes);
+        progress.set(done, format!("{keys} keys in {} buckets", contents.buckets.len()));
+    }
+    if reader.contents.checksum != checksum {
+        return Err(changed());
+    }
+    retry(&store, || store.run(AdminOperation::Restoring { checksum: None, taken_ms })).await
+}
+
+fn changed() -> Error {
+    Error::corrupt("the backup has changed during the restore")
+}
+
+/// Reads the whole input. Returns a file at the start of the same bytes, their contents and their number.
+fn check_file(path: &Path, limits: &Bucket, progress: &Progress) -> Result<(File, Contents, u64)> {
+    let fault = |error| Error::io(path.display(), error);
+    let mut file = match path == Path::new(STANDARD_STREAM) {
+        true => io::stdin().as_fd().try_clone_to_owned().map(File::from),
+        false => File::open(path),
+    }
+    .map_err(fault)?;
+    let metadata = file.metadata().map_err(fault)?;
+    if metadata.is_dir() {
+        let text = format!("{} is a directory: restore the backups of nodes with --path", path.display());
+        return Err(Error::invalid(text));
+    }
+    let is_seekable = metadata.is_file() && file.stream_position().map_err(fault)? == 0;
+    let copy = if is_seekable { None } else { Some(temporary_file(limits.env().random())?) };
+    let mut reader =
+        Reader::new(BufReader::with_capacity(1 << 16, Tee { input: &file, copy: copy.as_ref() }));
+    let mut reported = 0;
+    while let Some((key, values)) = reader.next()? {
+        // The checksum is not known yet, so this may be damage, too.
+        let at = |error: Error| Error::invalid(format!("line {}: {}", reader.line, error.message()));
+        limits.check_key(&key).map_err(at)?;
+        values.iter().try_for_each(|value| limits.check_value(&value.bytes)).map_err(at)?;
+        if reader.bytes - reported >= CHUNK_BYTES {
+            reported = reader.bytes;
+            let done = if is_seekable { share(reported, metadata.len()) } else { 0.0 };
+            progress.set(CHECKED * done, format!("{reported} bytes are checked"));
+            if progress.has_ended() {
+                return Err(closed());
+            }
+        }
+    }
+    let Reader { contents, bytes, .. } = reader;
+    let mut file = copy.unwrap_or(file);
+    file.rewind().map_err(fault)?;
+    Ok((file, contents, bytes))
+}
+
+/// Creates a file without a name, which disappears even if this process is killed.
+fn temporary_file(unique: u64) -> Result<File> {
+    let path = std::env::temp_dir().join(format!("ringkeep-{unique:016x}"));
+    let file = OpenOptions::new().read(true).write(true).create_new(true).mode(0o600).open(&path);
+    file.and_then(|file| fs::remove_file(&path).map(|()| file))
+        .map_err(|error| Error::io(path.display(), error))
+}
+
+/// Copies the input while it is read.
+struct Tee<'a> {
+    input: &'a File,
+    copy: Option<&'a File>,
+}
+
+impl Read for Tee<'_> {
+    fn read(&mut self, buffer: &mut [u8]) -> io::Result<usize> {
+        let read = self.input.read(buffer)?;
+        if let Some(copy) = &mut self.copy {
+            let fault =
+                |error: io::Error| io::Error::new(error.kind(), format!("its copy in TMPDIR: {error}"));
+            copy.write_all(buffer.split_at(read).0).map_err(fault)?;
+        }
+        Ok(read)
+    }
+}
+
+/// Checks that all buckets of a backup can be created here, before any is.
+///
+/// # Errors
+/// The same as for the creation of a bucket.
+pub fn check_buckets<'a>(
+    buckets: impl IntoIterator<Item = &'a BucketSettings>,
+    here: &Topology,
+) -> Result<()> {
+    let mut trial = here.clone();
+    for settings in buckets {
+        match trial.bucket_named(&settings.name) {
+            None => trial = trial.with_bucket(settings.clone())?,
+            Some(known) if known.kind != settings.kind => {
+                return Err(Error::invalid(format!(
+                    "bucket {:?} is {} here and {} in the backup: create the new cluster with the setting \
+                    kind={}",
+                    settings.name,
+                    known.kind.as_str(),
+                    settings.kind.as_str(),
+                    settings.kind.as_str()
+                )));
+            }
+            Some(_) => {}
+        }
+    }
+    Ok(())
+}
+
+async fn check_empty(store: &Store, topology: &Topology) -> Result<()> {
+    for bucket in topology.buckets.values() {
+        let first = || async {
+            let options =
+                ScanOptions { limit: Some(1), read: majority(bucket.kind), ..ScanOptions::default() };
+            store.bucket(&bucket.name).scan(options).next().await
+        };
+        if let Some(item) = retry(store, first).await? {
+            let remedy = match topology.restoring {
+                Some(_) => "Repeat the unfinished restore with the same backup",
+                None => "Create a new cluster, or clear its buckets",
+            };
+            return Err(Error::invalid(format!(
+                "bucket {:?} already has data (key {:?}): restore needs an empty cluster. {remedy}",
+                bucket.name, item.key
+            )));
+        }
+    }
+    Ok(())
+}
+
+/// Creates a bucket of the backup. An existing one gets the settings that decide which values are visible.
+fn bucket_operation(bucket: &BucketSettings, topology: &Topology) -> AdminOperation {
+    if topology.bucket_named(&bucket.name).is_none() {
+        return AdminOperation::CreateBucket(bucket.clone());
+    }
+    let (resolver, ttl_ms) = (Some(bucket.resolver), Some(bucket.ttl_ms.unwrap_or(0)));
+    let changes = BucketChanges { resolver, ttl_ms, ..BucketChanges::default() };
+    AdminOperation::AlterBucket { name: bucket.name.clone(), changes }
+}
+
+type FileReader = Reader<BufReader<File>>;
+
+/// Reads the next keys, without discarded ones and without values that have expired.
+fn read_chunk(mut reader: FileReader, contents: &Contents, now_ms: u64) -> Result<(FileReader, Vec<Item>)> {
+    let (mut items, end) = (Vec::new(), reader.bytes + CHUNK_BYTES);
+    while reader.bytes < end
+        && let Some((key, mut values)) = reader.next()?
+    {
+        values.retain(|value| value.expires.is_none_or(|expires| expires > now_ms));
+        if !values.is_empty() && !contents.is_discarded(reader.line) {
+            items.push(Item { bucket: reader.contents.buckets.len() - 1, key, values });
+        }
+    }
+    Ok((reader, items))
+}
+
+/// Writes keys of one bucket.
+async fn load(store: &Store, settings: &BucketSettings, items: &[Item]) -> Result<()> {
+    let bucket = &store.bucket(&settings.name);
+    if settings.kind == Kind::Eventual {
+        for items in items.chunks(TOGETHER) {
+            try_join_all(items.iter().map(|item| retry(store, || put(bucket, settings.resolver, item))))
+                .await?;
+        }
+        return Ok(());
+    }
+    let resolved = &retry(store, || bucket.resolve_or_wait(deadline(store))).await?;
+    let topology = store.topology().ok_or_else(no_cluster)?;
+    let mut steps = Vec::new();
+    for Item { key, values, .. } in items {
+        for value in values {
+            let expires = expiry(Some(ttl_of(value)));
+            steps.push(Step::Put { key: key.clone(), expires, value: value.bytes.clone() });
+        }
+    }
+    let write = |steps: &Vec<Step>| {
+        let request = TransactRequest::new(resolved.id, steps.clone(), deadline(store), store.env().trace());
+        strong::transact(bucket, resolved, request)
+    };
+    for groups in group_steps(&topology, resolved.id, steps.into_iter()).chunks(TOGETHER) {
+        try_join_all(groups.iter().map(|steps| retry(store, || write(steps)))).await?;
+    }
+    Ok(())
+}
+
+/// Writes the values of a key to an eventual bucket. It skips siblings that an earlier attempt has written.
+async fn put(bucket: &Bucket, resolver: Resolver, Item { key, values, .. }: &Item) -> Result<()> {
+    let read = majority(Kind::Eventual);
+    let write =
+        WriteOptions { consistency: read.consistency, sloppy: read.sloppy, ..WriteOptions::default() };
+    let held = match resolver {
+        Resolver::Siblings => bucket.read(key.clone()).options(read).await?.siblings,
+        Resolver::Lww => Vec::new(),
+    };
+    for value in values {
+        if !held.iter().any(|held| held.bytes == value.bytes) {
+            let options = WriteOptions { ttl: Some(ttl_of(value)), ..write.clone() };
+            bucket.put(key.clone(), value.bytes.clone()).options(options).await?;
+        }
+    }
+    Ok(())
+}
+
+fn ttl_of(value: &Value) -> Ttl {
+    value.expires.map_or(Ttl::Never, Ttl::At)
+}
