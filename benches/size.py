@@ -90,10 +90,13 @@ class Ring:
     def note_memory(self):
         self.peak_bytes = max(self.peak_bytes, *(self.proc(node, "status", "VmHWM") << 10 for node in self.nodes))
 
-    def received(self, node):
-        """The bytes that have arrived on the open connections of a node."""
+    def received(self, node, sender=None):
+        """The bytes that have arrived on the open connections of a node, from all or from one other node."""
         sockets = subprocess.run(["ss", "-HtinpO"], check=True, capture_output=True, text=True).stdout.splitlines()
-        own = (line for line in sockets if f"pid={self.nodes[node].pid}," in line)
+        own = [line for line in sockets if f"pid={self.nodes[node].pid}," in line]
+        if sender is not None:
+            theirs = {(*line.split()[3:5],) for line in sockets if f"pid={self.nodes[sender].pid}," in line}
+            own = [line for line in own if (*line.split()[4:2:-1],) in theirs]
         return sum(int(count) for line in own for count in re.findall(r"bytes_received:(\d+)", line))
 
     def io(self, field):
@@ -119,7 +122,8 @@ def send_requests(uri, keys, results):
             else:
                 await db.put(f"{{one}}load{number % 100}" if number % 60 == 0 else f"load{number % 1000}", b"x")
             results.put(time.monotonic() - began)
-        except ringkeep.errors.Error:
+        except ringkeep.errors.Error as error:
+            print(error, file=sys.stderr)
             results.put(None)
 
     async def main():
@@ -163,16 +167,24 @@ def rate(count, seconds=10):
 
 
 def grow(ring, db, load, nodes, more_bytes=0, restarts=False):
-    """Adds nodes at once. Optionally kills the first of them when it has half of its share."""
+    """Adds nodes at once. Optionally restarts the leader of the large shard, and later kills the first new node."""
     share = (MEGABYTES * MB * 5 / 6 + more_bytes) * 3 / (len(ring.nodes) + len(nodes))
     load.take()
     began, received = time.monotonic(), collections.Counter()
     for node in nodes:
         ring.start(node)
     if restarts:
-        while ring.received(nodes[0]) < share / 2:
+        while ring.received(nodes[0]) < share / 4:
             time.sleep(0.05)
-        received[nodes[0]] = ring.received(nodes[0])
+        leader = ring.node_of(next(one.id for one in db.explain("{one}").replicas if one.role == "leader"))
+        for node in nodes:
+            # The kernel forgets the traffic of closed connections.
+            received[node] += ring.received(node, leader)
+        ring.stop(leader)
+        ring.start(leader)
+        while received[nodes[0]] + ring.received(nodes[0]) < share / 2:
+            time.sleep(0.05)
+        received[nodes[0]] += ring.received(nodes[0])
         ring.stop(nodes[0], signal.SIGKILL)
         ring.start(nodes[0])
     ring.wait()
@@ -181,6 +193,18 @@ def grow(ring, db, load, nodes, more_bytes=0, restarts=False):
     shares = {node: share + (node in large) * MEGABYTES * MB / 6 for node in nodes}
     ratio = max((received[node] + ring.received(node)) / shares[node] for node in nodes)
     text = f"{seconds:.0f} s, {failed} requests failed, received {ratio:.2f} times its share"
+    return text, not failed and ratio <= 1.2
+
+
+def more_replicas(ring, load):
+    ring.run("buckets", "alter", "default", "-n", "1")
+    ring.wait()
+    load.take()
+    before = sum(map(ring.received, ring.nodes))
+    ring.run("buckets", "alter", "default", "-n", "3")
+    seconds, (failed, _, _) = ring.wait(), load.take()
+    ratio = (sum(map(ring.received, ring.nodes)) - before) / (2 * (MEGABYTES * MB + SMALL_BYTES))
+    text = f"{seconds:.0f} s, {failed} requests failed, received {ratio:.2f} times their shares"
     return text, not failed and ratio <= 1.2
 
 
@@ -299,7 +323,8 @@ def measure(ring):
     yield "50 expiring keys a second", expires(ring, db)
     yield "the first key behind 50,000 deleted ones", queue_head(db)
     yield "a tenth more data is written and deleted", frees_space(ring, db)
-    yield "3 → 5 nodes, one killed in its copy", grow(ring, db, load, [3, 4], SMALL_BYTES, restarts=True)
+    yield "`n` from 1 to 3", more_replicas(ring, load)
+    yield "3 → 5 nodes, with an election and a kill during the copy", grow(ring, db, load, [3, 4], SMALL_BYTES, restarts=True)
     yield "peak memory of a node", memory(ring)
 
 
