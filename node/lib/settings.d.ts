@@ -61,6 +61,9 @@ export interface Settings {
   listen?: string | undefined
   advertise?: string | undefined
   seeds?: string[] | undefined
+  expect?: number | undefined
+  ephemeral?: boolean | undefined
+  remove_after_ms?: number | undefined
   cluster_name?: string | undefined
   create?: boolean | undefined
   attach?: boolean | undefined

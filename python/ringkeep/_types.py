@@ -147,8 +147,12 @@ class Settings(TypedDict, total=False):
 
     - `n`, `kind`: replicas and kind of the default bucket. Only the node that creates the cluster uses the
       kind.
+    - `ephemeral`: the node may be replaced at any time by one with another address and an empty disk.
     """
 
+    expect: int
+    ephemeral: bool
+    remove_after_ms: int
     n: int
     kind: BucketKind
     timeout_ms: int
