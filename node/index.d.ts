@@ -335,6 +335,8 @@ export interface OpenOptions extends Abortable {
   durability?: 'sync' | 'interval' | undefined
   /** Number of partitions. A power of two, fixed when the cluster is created. */
   partitions?: number | undefined
+  /** Encrypts and authenticates all connections, in place of `tls`. `ringkeep secret` prints one. */
+  secret?: string | undefined
   tls?: TlsConfig | undefined
   /** Allows unencrypted connections from other machines. */
   insecure?: boolean | undefined
@@ -357,6 +359,8 @@ export interface ConnectOptions extends Abortable {
   clusterName?: string | undefined
   /** Where the client runs: `cloud/region/zone`. It prefers nodes in its data centre. */
   location?: string | undefined
+  /** The secret of the cluster, in place of certificates. */
+  secret?: string | undefined
   /** Certificates. In the URI, these are the options `tls.ca`, `tls.cert` and `tls.key`. */
   tls?: TlsConfig | undefined
   /** Token of a client without a certificate. Requires `tls.ca`. */

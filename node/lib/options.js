@@ -38,6 +38,7 @@ const CONNECT = {
   ...TIMEOUT,
   location: ['location', 'a string', text],
   clusterName: ['cluster_name', 'a string', text],
+  secret: ['secret', 'a string', any],
   token: ['token', 'a string', any],
   tls: ['tls', 'an object', any, tlsFiles]
 }

@@ -1,6 +1,6 @@
 // Settings of a node, with the names of the settings file. docs/SETTINGS.md explains each of them.
 
-/** TLS certificates, as paths of PEM files. A client with a token needs only `ca`. */
+/** TLS certificates, as paths of PEM files or as PEM text. A client with a token needs only `ca`. */
 export interface TlsConfig {
   /** Certificate of this process, followed by any intermediate certificates. */
   readonly cert?: string | undefined
@@ -75,6 +75,7 @@ export interface Settings {
   n?: number | undefined
   kind?: 'strong' | 'eventual' | undefined
   admin?: string | undefined
+  secret?: string | undefined
   insecure?: boolean | undefined
   timeout_ms?: number | undefined
   slow_log_ms?: number | undefined

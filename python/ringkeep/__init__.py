@@ -136,6 +136,7 @@ def connect(
     - `cluster_name`: name of the cluster. Nodes of clusters with another name are refused.
     - `timeout`: default timeout of an operation, in seconds. 5 seconds if it is not set.
     - `location`: where the client runs, such as `cloud/region/zone`. It prefers nodes in its data centre.
+    - `secret`: the secret of the cluster, in place of certificates.
     - `tls`: certificates. In the URI, these are the options `tls.ca`, `tls.cert` and `tls.key`.
     - `token`: token of a client without a certificate. Requires the `ca` of `tls`.
     - `consistency` and `sloppy`: defaults for the default bucket, if that is eventual.

@@ -73,7 +73,7 @@ class WriteOptions(TypedDict, total=False):
 
 
 class TlsConfig(TypedDict, total=False):
-    """TLS certificates, as paths of PEM files.
+    """TLS certificates, as paths of PEM files or as PEM text.
 
     `cert` and `key` belong to this process; `ca` is the certificate authority of the cluster. A client with a
     token needs only `ca`. `tokens` is for nodes: the TOML file with accepted tokens, which `ringkeep token`
@@ -92,6 +92,7 @@ class ConnectOptions(TypedDict, total=False):
     cluster_name: str | None
     timeout: float | timedelta | None
     location: str | None
+    secret: str | None
     tls: TlsConfig | None
     token: str | None
     consistency: Consistency | None
@@ -147,9 +148,11 @@ class Settings(TypedDict, total=False):
 
     - `n`, `kind`: replicas and kind of the default bucket. Only the node that creates the cluster uses the
       kind.
+    - `secret`: encrypts and authenticates all connections, in place of `tls`. `ringkeep secret` prints one.
     - `ephemeral`: the node may be replaced at any time by one with another address and an empty disk.
     """
 
+    secret: str
     expect: int
     ephemeral: bool
     remove_after_ms: int

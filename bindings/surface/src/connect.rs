@@ -40,6 +40,7 @@ fn merge(uris: &[String], given: ConnectOptions) -> Result<remote::ConnectOption
             merged.tls = parsed.tls;
         }
         merged.token = parsed.token.or(merged.token);
+        merged.secret = parsed.secret.or(merged.secret);
     }
     if merged.addresses.is_empty() {
         merged.addresses = remote::ConnectOptions::parse(URI_DEFAULT)?.addresses;
@@ -61,6 +62,7 @@ fn merge(uris: &[String], given: ConnectOptions) -> Result<remote::ConnectOption
         }
         merged.tls = tls;
     }
+    merged.secret = given.secret.or(merged.secret);
     if let Some(token) = given.token {
         merged.token = Some(Token::new(token)?);
     }

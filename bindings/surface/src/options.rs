@@ -7,7 +7,7 @@ use std::time::Duration;
 use bytes::Bytes;
 use ringkeep_base::Draft;
 use ringkeep_base::error::{Error, Result};
-use ringkeep_base::settings::{Settings, TIMEOUT_MS_MAX, TlsSettings};
+use ringkeep_base::settings::{Secret, Settings, TIMEOUT_MS_MAX, TlsSettings};
 use ringkeep_ring::Consistency;
 use ringkeep_store::{Condition, Context, ReadOptions, Ttl, Version, WriteOptions};
 use serde::Deserialize;
@@ -113,6 +113,8 @@ impl CallOptions<'_> {
 pub struct ConnectOptions {
     /// Token that authenticates a client without a certificate.
     pub token: Option<String>,
+    /// The secret of the cluster, in place of certificates.
+    pub secret: Option<Secret>,
     /// TLS certificates for the connections to members.
     pub tls: Option<TlsSettings>,
     /// The client's location path, used by the local consistency levels.

@@ -7,8 +7,8 @@ use super::error::{Error, Result};
 use super::secrets::redact;
 use super::settings::{Settings, TlsSettings, coerce, unknown_name};
 
-/// Settings that are being collected.
-#[derive(Clone, Debug)]
+/// Settings that are being collected. Not `Debug`, because they may contain secrets.
+#[derive(Clone)]
 pub struct Draft {
     known: Map<String, Value>,
     values: Map<String, Value>,

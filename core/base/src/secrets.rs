@@ -7,12 +7,12 @@ use std::ops::Range;
 use crate::error::{Error, Result};
 
 /// The text that replaces a secret.
-const HIDDEN: &str = "<hidden>";
+pub(crate) const HIDDEN: &str = "<hidden>";
 /// The length of a token from `ringkeep token`, and of a line of PEM.
 const ENCODED_MIN: usize = 64;
 
 /// Replaces everything that looks like a secret: PEM text, long runs of hexadecimal digits or base64, the
-/// value of `token=`, and the password in a URL.
+/// value of `token=` or `secret=`, and the password in a URL.
 #[must_use]
 pub fn redact(text: &str) -> Cow<'_, str> {
     let mut text = Cow::Borrowed(text);
@@ -52,10 +52,11 @@ fn ends_word(letter: char) -> bool {
     letter.is_whitespace() || matches!(letter, '"' | '\'' | '`')
 }
 
-/// Finds the value of `token=`. It may contain an unescaped `&`, so the options after it count, too.
+/// Finds the value of `token=` or `secret=`. It may contain an unescaped `&`, so the options after it count, too.
 fn token_option(text: &str) -> Option<Range<usize>> {
-    text.match_indices("token=").find_map(|(at, name)| {
-        let start = at + name.len();
+    let is_secret = |name: &str| name.ends_with("token") || name.ends_with("secret");
+    text.match_indices('=').filter(|(at, _)| text.get(..*at).is_some_and(is_secret)).find_map(|(at, _)| {
+        let start = at + 1;
         let length = text.get(start..)?.split(ends_word).next()?.len();
         (length > 0).then_some(start..start + length)
     })
@@ -121,6 +122,7 @@ mod tests {
             (token.clone(), HIDDEN),
             (format!("{token}:7400 {LINE} {token}"), "<hidden>:7400 <hidden> <hidden>"),
             ("ringkeep://a?token=half&rest".to_owned(), "ringkeep://a?token=<hidden>"),
+            ("ringkeep://a?secret=x&token=y".to_owned(), "ringkeep://a?secret=<hidden>"),
             ("redis://:wörd@a:1".to_owned(), "redis://<hidden>@a:1"),
             ("ada:w@rd@a:1".to_owned(), "<hidden>@a:1"),
         ] {

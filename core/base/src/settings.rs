@@ -16,9 +16,10 @@ pub use address::{check_bound, is_loopback, parse_address};
 pub use groups::{LimitSettings, RepairSettings, StorageSettings, TimeoutSettings};
 pub use memory::MemoryShares;
 pub use path::check_path;
+pub use secret::Secret;
 use table::define_settings;
 pub use table::{Group, Setting};
-pub use tls::TlsSettings;
+pub use tls::{TlsSettings, pem_text};
 
 mod address;
 #[cfg(test)]
@@ -26,6 +27,7 @@ mod fuzz;
 mod groups;
 mod memory;
 mod path;
+mod secret;
 mod table;
 mod tls;
 
@@ -132,6 +134,10 @@ define_settings! {
         /// Address of the web page, metrics and JSON API, as `host:port`. In Rust, open the node with
         /// `ringkeep_admin::open`.
         admin: Option<String> = None;
+        /// Encrypts and authenticates all connections, in place of the certificates in `tls`. `ringkeep secret`
+        /// prints a new one. Everyone who has it has all rights. For a rotation, separate several by commas: the
+        /// first is used, and all are accepted.
+        secret: Option<Secret> = None;
         /// Allows unencrypted connections from other machines. Everyone on the network can then read and
         /// change the data.
         insecure: bool = false;
@@ -239,6 +245,7 @@ impl Settings {
         let mut faults = Vec::new();
         self.check_ranges(&mut faults);
         self.check_network(&mut faults);
+        self.check_encryption(&mut faults);
         let texts = [
             self.path.as_deref().map_or(Ok(()), |path| check_path("path", path)),
             check_public("cluster_name", self.cluster_name.as_deref().unwrap_or_default()),
@@ -308,23 +315,35 @@ impl Settings {
         if self.replace.is_some() && self.seeds.is_empty() {
             faults.push("replace needs seeds: the addresses of the remaining members".to_owned());
         }
-        for (name, address, secured) in
-            [("listen", &self.listen, self.tls.is_set()), ("admin", &self.admin, false)]
-        {
+    }
+
+    fn check_encryption(&self, faults: &mut Vec<String>) {
+        for (name, address, secured, remedy) in [
+            ("listen", &self.listen, self.has_tls(), "set secret to encrypt, or set insecure"),
+            ("admin", &self.admin, false, "set insecure"),
+        ] {
             if let Some((host, _)) = address.as_deref().and_then(|address| parse_address(address).ok())
                 && !self.insecure
                 && !secured
                 && !is_loopback(&host)
             {
-                let text = "accepts other machines without TLS; set insecure to allow it";
-                faults.push(format!("{name} on {host} {text}"));
+                faults.push(format!(
+                    "{name} on {host} accepts other machines without TLS; {remedy} to allow it"
+                ));
             }
         }
-        if self.tls.is_set()
-            && let Err(error) = self.tls.check()
-        {
-            faults.push(error.message().to_owned());
-        }
+        let checked = match &self.secret {
+            Some(secret) => secret.check(&self.tls),
+            None if self.tls.is_set() => self.tls.check(),
+            None => Ok(()),
+        };
+        faults.extend(checked.err().map(|error| error.message().to_owned()));
+    }
+
+    /// Whether connections use TLS, with a secret or with certificates.
+    #[must_use]
+    pub fn has_tls(&self) -> bool {
+        self.secret.is_some() || self.tls.is_set()
     }
 
     /// The default timeout of an operation.
@@ -352,8 +371,8 @@ pub fn parse_pairs(text: &str) -> Result<Vec<(String, String)>> {
     for pair in text.split('&').filter(|pair| !pair.is_empty()) {
         let (name, value) = pair.split_once('=').ok_or_else(|| {
             // A token with an unescaped `&` is split. The rest is secret, too, so do not show it.
-            let secret = pairs.iter().any(|(known, _)| known == "token");
-            let shown = if secret { "after the token".to_owned() } else { format!("{pair:?}") };
+            let secret = pairs.iter().find(|(known, _)| known == "token" || known == "secret");
+            let shown = secret.map_or_else(|| format!("{pair:?}"), |(name, _)| format!("after the {name}"));
             Error::invalid(format!("option {shown} has no '='"))
         })?;
         let name = decode(name, &|| "the name of an option".to_owned())?;

@@ -4,7 +4,7 @@
 
 pub use ringkeep_base::error::Detail;
 pub use ringkeep_base::settings::{
-    Durability, LimitSettings, RepairSettings, StorageSettings, TimeoutSettings, TlsSettings,
+    Durability, LimitSettings, RepairSettings, Secret, StorageSettings, TimeoutSettings, TlsSettings,
 };
 pub use ringkeep_base::{Env, Error, ErrorKind, Result, Settings};
 pub use ringkeep_node::{Node, attached::Attached};

@@ -29,6 +29,7 @@ mod request;
 mod response;
 mod rights;
 mod scratch;
+mod secret;
 mod server;
 mod shipment;
 pub mod strong;
@@ -56,6 +57,7 @@ pub use message::{
 pub use origin::principal_at;
 pub use request::Request;
 pub use response::Response;
+pub use secret::certificates;
 pub use server::{Serving, serve};
 pub use shipment::{SHIPMENT_OWNERS_MAX, Shipment, ShippedRecord};
 pub use tcp::{

@@ -95,7 +95,7 @@ pub async fn open(mut settings: Settings, env: Env) -> Result<(Node, Option<Page
 /// Returns why admin requests require a token, or `None` if they do not. They do not if only this machine can
 /// connect and the cluster requires no client certificates.
 fn guarded(settings: &Settings, address: &str) -> Option<&'static str> {
-    if settings.tls.cert.is_some() {
+    if settings.has_tls() {
         return Some("this cluster requires certificates");
     }
     let local = parse_address(address).is_ok_and(|(host, _)| is_loopback(&host));

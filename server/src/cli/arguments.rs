@@ -46,6 +46,8 @@ pub(super) enum Command {
     Shell(ClientOptions),
     /// Run three nodes under load in this process; press keys to kill, disconnect and restore them.
     Demo(Demo),
+    /// Print a new secret, which encrypts and authenticates the connections of a cluster.
+    Secret(Common),
     /// Create a test certificate authority and one certificate per role.
     Certs(Certs),
     /// Create a token for clients without a certificate, and print it.
@@ -121,6 +123,7 @@ impl Command {
             Self::Certs(Certs { common, .. })
             | Self::Token(Token { common, .. })
             | Self::Error(Kind { common, .. })
+            | Self::Secret(common)
             | Self::Settings(common)
             | Self::Completions(Completions { common, .. }) => common.json,
             Self::Backup(Backup { client, .. }) | Self::Restore(Restore { client, .. }) => client.json,
@@ -163,7 +166,7 @@ pub(super) struct ClientOptions {
         short,
         long,
         env = "RINGKEEP_CONNECT",
-        // The URI can contain a token.
+        // The URI can contain a token or a secret.
         hide_env_values = true,
         value_name = "URI",
         default_value = "ringkeep://127.0.0.1:7400",

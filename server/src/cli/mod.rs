@@ -32,6 +32,7 @@ use std::ffi::OsString;
 
 use clap::{CommandFactory, Parser};
 use ringkeep::{Client, Env, Error};
+use ringkeep_base::settings::pem_text;
 use ringkeep_store::{Replacement, remote};
 use ringkeep_wire::Token;
 use tokio::runtime::Builder;
@@ -101,6 +102,7 @@ fn carry_out(command: Command) -> Outcome {
         Command::Lock(lock) => lock::run(&lock),
         Command::Shell(options) => shell::run(&options),
         Command::Demo(demo) => demo::run(&demo),
+        Command::Secret(common) => secrets::secret(&common),
         Command::Certs(certs) => secrets::certs(&certs),
         Command::Token(token) => secrets::token(&token),
         Command::Backup(backup) => backup::backup(&backup),
@@ -154,12 +156,17 @@ async fn ask(client: Client, out: Output, command: RingCommand) -> Outcome {
 async fn connect(options: &ClientOptions) -> Result<Client, Error> {
     let env = Env::system(tokio::runtime::Handle::current())?;
     let mut connect_options = remote::ConnectOptions::parse(&options.connect)?;
-    if connect_options.token.is_some()
+    let secrets = [
+        ("token", "RINGKEEP_TOKEN", connect_options.token.is_some()),
+        ("secret", "RINGKEEP_SECRET", connect_options.secret.is_some()),
+        ("key", "RINGKEEP_TLS_KEY", connect_options.tls.key.as_deref().and_then(pem_text).is_some()),
+    ];
+    if let Some((what, variable, _)) = secrets.into_iter().find(|(.., given)| *given)
         && std::env::var("RINGKEEP_CONNECT").ok().as_ref() != Some(&options.connect)
     {
-        return Err(Error::invalid(
-            "other users of this machine can read a token in --connect: set RINGKEEP_TOKEN instead",
-        ));
+        return Err(Error::invalid(format!(
+            "other users of this machine can read a {what} in --connect: set {variable} instead"
+        )));
     }
     connect_options.defaults.timeout = options.timeout.or(connect_options.defaults.timeout);
     // Not an option, because other users of this machine can see the command line.

@@ -1,5 +1,5 @@
-//! Credentials for TLS: a test certificate authority with certificates, and tokens for clients without a
-//! certificate.
+//! Credentials for TLS: a secret, a test certificate authority with certificates, and tokens for clients
+//! without a certificate.
 
 use std::fs::{self, File, OpenOptions};
 use std::io::{self, Write};
@@ -8,17 +8,34 @@ use std::path::Path;
 
 use rcgen::{BasicConstraints, CertificateParams, DnType, IsCa, Issuer, KeyPair};
 use ring::rand::{SecureRandom, SystemRandom};
-use ringkeep::Error;
+use ringkeep::{Error, ErrorKind};
 use ringkeep_wire::AccessLevel;
 use serde_json::json;
 
-use super::arguments::{Certs, Token};
+use super::arguments::{Certs, Common, Token};
 use super::outcome::{Failure, Outcome};
 use super::output::Output;
 use super::settings;
 
-/// Length of a token in random bytes.
-const TOKEN_BYTES: usize = 32;
+/// Length of a secret or a token in random bytes.
+const RANDOM_BYTES: usize = 32;
+
+/// `ringkeep secret`: prints a new secret.
+pub(super) fn secret(common: &Common) -> Outcome {
+    let (out, secret) = (Output::new(common.json), random()?);
+    if out.json {
+        return Ok(out.value(&json!({ "secret": secret }))?);
+    }
+    Ok(out.line(secret)?)
+}
+
+/// Returns random hexadecimal digits. Messages hide a text of this form.
+fn random() -> Result<String, Error> {
+    let mut bytes = [0; RANDOM_BYTES];
+    let failed = |_| Error::new(ErrorKind::Io, "cannot get random numbers from the operating system");
+    SystemRandom::new().fill(&mut bytes).map_err(failed)?;
+    Ok(ringkeep_base::hex::encode(&bytes))
+}
 
 /// `ringkeep certs`: creates a certificate authority with one certificate per role, or a certificate for one
 /// member.
@@ -116,11 +133,7 @@ pub(super) fn token(token: &Token) -> Outcome {
     if table.contains_key(&token.name) {
         return Err(fault(format!("{} already has a token {:?}", token.file.display(), token.name)));
     }
-    let mut bytes = [0; TOKEN_BYTES];
-    SystemRandom::new()
-        .fill(&mut bytes)
-        .map_err(|_| fault("cannot get random numbers from the operating system".to_owned()))?;
-    let secret: String = bytes.iter().map(|byte| format!("{byte:02x}")).collect();
+    let secret = random()?;
     let mut entry = toml::Table::new();
     entry.insert(
         "sha256".to_owned(),

@@ -5,6 +5,7 @@ use std::path::Path;
 
 use ringkeep::Settings;
 use ringkeep_base::Draft;
+use ringkeep_base::settings::pem_text;
 use serde_json::{Map, Value};
 
 use super::arguments::Serve;
@@ -81,6 +82,10 @@ impl Gathered {
     fn command_line(&mut self, serve: &Serve) {
         for pair in &serve.set {
             match pair.split_once('=') {
+                Some(("secret", _)) => self.refuse_visible("secret"),
+                Some(("tls.key", text)) if pem_text(Path::new(text)).is_some() => {
+                    self.refuse_visible("tls.key");
+                }
                 Some((name, text)) => self.set_text("--set", name, text),
                 None => self.node.fault("--set", format!("{pair:?} has no '='")),
             }
@@ -104,6 +109,12 @@ impl Gathered {
         if let Some(listen) = &serve.redis {
             self.set_text("--redis", "redis.listen", listen);
         }
+    }
+
+    fn refuse_visible(&mut self, name: &str) {
+        let variable = format!("{PREFIX}{}", name.replace('.', "_").to_uppercase());
+        self.node
+            .fault("--set", format!("other users of this machine can read {name}: set {variable} instead"));
     }
 
     fn served(self) -> Result<Served, Failure> {

@@ -1,15 +1,15 @@
 //! The TLS settings of a node or client.
 
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
 
 use super::path::check_path;
 use super::table::define_settings;
 use crate::error::{Error, Result};
 
 define_settings! {
-    /// TLS certificates for all connections, as paths of PEM files. Nodes need `cert`, `key` and `ca`.
-    /// Traffic is unencrypted if none is set. Changed files are loaded again. If that fails, the old ones
-    /// stay in use.
+    /// TLS certificates for all connections, as paths of PEM files or as PEM text. Nodes need `cert`, `key`
+    /// and `ca`. Without them or a `secret`, traffic is unencrypted. Changed files are loaded again. If
+    /// that fails, the old ones stay in use.
     pub struct TlsSettings {
         /// The certificate of this process, followed by any intermediate certificates.
         cert: Option<PathBuf> = None;
@@ -55,9 +55,11 @@ impl TlsSettings {
         if whole { Ok(()) } else { Err(Error::invalid(Self::INCOMPLETE)) }
     }
 
-    fn check_paths(&self) -> Result<()> {
-        [("tls.cert", &self.cert), ("tls.key", &self.key), ("tls.ca", &self.ca), ("tls.tokens", &self.tokens)]
+    pub(super) fn check_paths(&self) -> Result<()> {
+        [("tls.cert", &self.cert), ("tls.key", &self.key), ("tls.ca", &self.ca)]
             .into_iter()
+            .filter(|(_, value)| value.as_deref().and_then(pem_text).is_none())
+            .chain([("tls.tokens", &self.tokens)])
             .try_for_each(|(name, path)| path.as_deref().map_or(Ok(()), |path| check_path(name, path)))
     }
 
@@ -66,4 +68,10 @@ impl TlsSettings {
     pub fn is_set(&self) -> bool {
         *self != Self::default()
     }
+}
+
+/// Returns the value of `cert`, `key` or `ca` if it is PEM text and not a path.
+#[must_use]
+pub fn pem_text(value: &Path) -> Option<&str> {
+    value.to_str().filter(|text| text.contains("-----BEGIN"))
 }

@@ -32,14 +32,14 @@ use ringkeep_replica::{HintLimits, Hints, Lease};
 use ringkeep_ring::{Departure, Location, Topology};
 use ringkeep_storage::{DiskEngine, DiskSettings, Engine, MemoryDisk, MemoryEngine};
 use ringkeep_store::{Backend, Defaults, Store};
-use ringkeep_wire::{Hello, Listener, Role, TcpTransport, Tokens, Transport, serve};
+use ringkeep_wire::{AccessLevel, Hello, Listener, Role, TcpTransport, Tokens, Transport, serve};
 
 pub(crate) async fn open(settings: Settings, env: Env) -> Result<Node> {
     settings.validate()?;
     let settings = settings.sized_for_machine();
     let engine = engine(&settings, &env)?;
-    let transport =
-        TcpTransport::new(&env, ringkeep_wire::Limits::of(&settings)).secured_by(&settings.tls)?;
+    let tls = ringkeep_wire::certificates(&settings.tls, settings.secret.as_ref(), AccessLevel::Member)?;
+    let transport = TcpTransport::new(&env, ringkeep_wire::Limits::of(&settings)).secured_by(&tls)?;
     // `ringkeep leave --path` finds the node there.
     let socket = settings.path.as_deref().filter(|_| settings.ephemeral).map(socket_in).transpose()?;
     let node = open_with(NodeParts { settings, env, engine, transport: Arc::new(transport) }).await?;

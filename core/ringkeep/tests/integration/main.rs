@@ -29,6 +29,7 @@ mod overload;
 mod promises;
 mod recover;
 mod requests;
+mod secret;
 mod settled;
 mod size;
 mod sloppy;

@@ -227,6 +227,21 @@ async fn new_certificates_are_taken_up_and_broken_ones_are_not() {
     node.close(None).await.unwrap();
 }
 
+#[tokio::test(flavor = "multi_thread")]
+async fn certificates_and_keys_may_be_pem_text() {
+    let authority = Authority::new();
+    let texts = |tls: TlsSettings, line_break: &str| {
+        let text = |path: PathBuf| fs::read_to_string(path).unwrap().replace('\n', line_break).into();
+        TlsSettings { cert: tls.cert.map(text), key: tls.key.map(text), ca: tls.ca.map(text), tokens: None }
+    };
+    let node = member(&texts(authority.sign("node", MEMBER, 2200), "\n"), None).await;
+    let reader = authority.sign("reader", "reader.ringkeep", 2200);
+    client(&node, texts(reader.clone(), "\\n")).await.unwrap();
+    let refused = client(&node, texts(reader, " ")).await.unwrap_err();
+    assert_eq!(refused.message(), "tls.ca (PEM text): it contains no certificate in PEM format");
+    node.close(None).await.unwrap();
+}
+
 #[tokio::test]
 async fn files_that_cannot_be_used_are_named() {
     let authority = Authority::new();

@@ -24,7 +24,7 @@ use ringkeep_client::{
 };
 use ringkeep_ring::bucket::BUCKET_DEFAULT;
 use ringkeep_ring::{Kind, Location, Topology};
-use ringkeep_wire::{Hello, Limits, LocalTransport, TcpTransport, Transport};
+use ringkeep_wire::{AccessLevel, Hello, Limits, LocalTransport, TcpTransport, Transport};
 use source::FetchedTopology;
 pub use uri::ConnectOptions;
 
@@ -53,14 +53,18 @@ impl Client {
         })
     }
 
-    /// Connects over TCP, with TLS if the options specify certificates.
+    /// Connects over TCP, with TLS if the options have a secret or certificates.
     ///
     /// # Errors
     /// The same as for `connect`.
     pub async fn connect_by(options: ConnectOptions, env: Env) -> Result<Self> {
-        options.tls.check_client(options.token.is_some())?;
+        if options.secret.is_some() && options.token.is_some() {
+            return Err(Error::invalid("a secret gives all rights, and a token fewer: set only one of them"));
+        }
+        let tls = ringkeep_wire::certificates(&options.tls, options.secret.as_ref(), AccessLevel::Admin)?;
+        tls.check_client(options.token.is_some())?;
         let settings = Settings::default();
-        let transport = TcpTransport::new(&env, Limits::of(&settings)).secured_by(&options.tls)?;
+        let transport = TcpTransport::new(&env, Limits::of(&settings)).secured_by(&tls)?;
         Self::connect_with(options, settings, env, Arc::new(transport)).await
     }
 

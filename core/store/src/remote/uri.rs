@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use crate::Defaults;
 use ringkeep_base::error::{Error, Result};
-use ringkeep_base::settings::{TlsSettings, parse_address, parse_pairs};
+use ringkeep_base::settings::{Secret, TlsSettings, parse_address, parse_pairs};
 use ringkeep_wire::Token;
 
 const SCHEME: &str = "ringkeep://";
@@ -22,7 +22,9 @@ pub struct ConnectOptions {
     pub defaults: Defaults,
     /// Location of the client. It prefers members in the same data centre.
     pub location: String,
-    /// TLS certificates. Connections are unencrypted if this is unset.
+    /// The secret of the cluster, in place of certificates.
+    pub secret: Option<Secret>,
+    /// TLS certificates. Without them or a secret, connections are unencrypted.
     pub tls: TlsSettings,
     /// Access token, for clients without a certificate.
     pub token: Option<Token>,
@@ -32,7 +34,7 @@ pub struct ConnectOptions {
 
 impl ConnectOptions {
     /// Parses a connection string. `docs/API.md` explains the parameters: `consistency`, `sloppy` (0 or 1), `timeout` (`500ms`, `2s`,
-    /// seconds), `location`, `cluster_name`, `tls.cert`, `tls.key`, `tls.ca` and `token`.
+    /// seconds), `location`, `cluster_name`, `secret`, `tls.cert`, `tls.key`, `tls.ca` and `token`.
     ///
     /// # Errors
     /// `InvalidArgument` with the invalid part.
@@ -69,13 +71,14 @@ impl ConnectOptions {
                 "timeout" => options.defaults.timeout = Some(parse_duration(&value)?),
                 "location" => options.location = value,
                 "cluster_name" => options.cluster_name = value,
+                "secret" => options.secret = Some(Secret::new(value)),
                 "tls.cert" => options.tls.cert = Some(value.into()),
                 "tls.key" => options.tls.key = Some(value.into()),
                 "tls.ca" => options.tls.ca = Some(value.into()),
                 "token" => options.token = Some(Token::new(value)?),
                 // The name may be part of a token with an unescaped `&`, so do not show it.
-                _ if options.token.is_some() => {
-                    return Err(fault("has an unknown parameter after the token"));
+                _ if options.token.is_some() || options.secret.is_some() => {
+                    return Err(fault("has an unknown parameter after the token or secret"));
                 }
                 _ => return Err(fault(&format!("has the unknown parameter {name:?}"))),
             }
@@ -160,6 +163,7 @@ mod tests {
             "redis://user:SEC&SECRET@a:1",
             "ringkeep://user:SECRET?SECRET@a:1",
             "ringkeep://a?token=abc&SECRET=x",
+            "ringkeep://a?secret=abc&SECRET=x",
         ] {
             let error = ConnectOptions::parse(bad).unwrap_err();
             assert!(!error.message().contains("SECRET"), "{error}");

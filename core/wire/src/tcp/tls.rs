@@ -1,6 +1,7 @@
 //! TLS 1.3 for connections. Certificates must come from the cluster's own authority, and their DNS names give
 //! the access level. Host names are not checked, because members can move.
 
+use std::fmt;
 use std::fs;
 use std::io;
 use std::path::{Path, PathBuf};
@@ -16,7 +17,9 @@ use tokio_rustls::rustls::pki_types::pem::PemObject;
 use tokio_rustls::rustls::pki_types::{CertificateDer, PrivateKeyDer, ServerName, UnixTime};
 use tokio_rustls::rustls::server::WebPkiClientVerifier;
 use tokio_rustls::rustls::version::TLS13;
-use tokio_rustls::rustls::{self, CertificateError, ClientConfig, RootCertStore, ServerConfig};
+use tokio_rustls::rustls::{
+    self, AlertDescription, CertificateError, ClientConfig, RootCertStore, ServerConfig,
+};
 use tokio_rustls::{TlsAcceptor, TlsConnector, TlsStream};
 
 use crate::access_level::{AccessLevel, NODE_SUFFIX};
@@ -24,7 +27,7 @@ use crate::grant::Grant;
 use crate::origin::principal_id;
 use ringkeep_base::error::{Error, ErrorKind, Result};
 use ringkeep_base::reread::Reread;
-use ringkeep_base::settings::TlsSettings;
+use ringkeep_base::settings::{TlsSettings, pem_text};
 
 /// Maximum size of a certificate or key file in bytes, about a hundred times the usual.
 const FILE_BYTES_MAX: u64 = 1 << 20;
@@ -36,13 +39,19 @@ const FAR: Duration = Duration::from_secs(1_000 * 365 * 86_400);
 pub type Secured = TlsStream<Quiet>;
 
 /// The certificates of this side. The files are read again whenever they change.
-#[derive(Debug)]
 pub(super) struct Tls {
     files: Files,
     configs: Reread<Configs>,
 }
 
-#[derive(Clone, Debug)]
+/// Shows no field, because the key may be given as text.
+impl fmt::Debug for Tls {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.write_str("Tls")
+    }
+}
+
+#[derive(Clone)]
 struct Configs {
     /// `None` for a client without a certificate.
     accepting: Option<Arc<ServerConfig>>,
@@ -51,7 +60,7 @@ struct Configs {
     expires_ms: Option<u64>,
 }
 
-#[derive(Debug)]
+/// Paths of files, or PEM text.
 struct Files {
     ca: PathBuf,
     /// The certificate file and the key file.
@@ -114,7 +123,8 @@ impl Tls {
     pub(super) fn open(settings: &TlsSettings) -> Result<Option<Self>> {
         let Some(ca) = settings.ca.clone() else { return Ok(None) };
         let own = settings.cert.clone().zip(settings.key.clone());
-        let watched = own.iter().flat_map(|(cert, key)| [cert, key]).chain([&ca]).cloned().collect();
+        let watched = own.iter().flat_map(|(cert, key)| [cert, key]).chain([&ca]);
+        let watched = watched.filter(|value| pem_text(value).is_none()).cloned().collect();
         let files = Files { ca, own, tokens: settings.tokens.is_some() };
         let configs = Reread::new(watched, || files.load())?;
         Ok(Some(Self { files, configs }))
@@ -193,8 +203,17 @@ pub(super) fn grant(stream: &Secured) -> Grant {
 
 /// Converts a socket error. Certificate errors become `Unauthorized`.
 pub(super) fn broken(context: String, error: io::Error) -> Error {
-    if error.get_ref().and_then(|inner| inner.downcast_ref::<rustls::Error>()).is_some() {
-        return Error::new(ErrorKind::Unauthorized, format!("{context}: {error}"));
+    if let Some(refusal) = error.get_ref().and_then(|inner| inner.downcast_ref::<rustls::Error>()) {
+        let advice = match refusal {
+            rustls::Error::InvalidCertificate(
+                CertificateError::BadSignature | CertificateError::UnknownIssuer,
+            )
+            | rustls::Error::AlertReceived(AlertDescription::DecryptError | AlertDescription::UnknownCA) => {
+                ". Both sides need the same secret or certificate authority"
+            }
+            _ => "",
+        };
+        return Error::new(ErrorKind::Unauthorized, format!("{context}: {error}{advice}"));
     }
     if error.kind() == io::ErrorKind::UnexpectedEof {
         return Error::new(ErrorKind::Closed, format!("{context}: the other side ended the connection"));
@@ -203,6 +222,10 @@ pub(super) fn broken(context: String, error: io::Error) -> Error {
 }
 
 fn read(path: &Path, setting: &str) -> Result<Vec<u8>> {
+    if let Some(text) = pem_text(path) {
+        // Many tools cannot put a line break into an environment variable.
+        return Ok(text.trim().replace("\\n", "\n").into_bytes());
+    }
     let length = fs::metadata(path).map_err(|error| fault(setting, path, &error))?.len();
     if length > FILE_BYTES_MAX {
         return Err(fault(setting, path, &format!("a certificate cannot have {length} bytes")));
@@ -229,8 +252,9 @@ fn expiry(error: Option<rustls::Error>) -> Option<UnixTime> {
     }
 }
 
-fn fault(setting: &str, path: &Path, reason: &dyn std::fmt::Display) -> Error {
-    Error::invalid(format!("tls.{setting} {}: {reason}", path.display()))
+fn fault(setting: &str, path: &Path, reason: &dyn fmt::Display) -> Error {
+    let shown = if pem_text(path).is_some() { Path::new("(PEM text)") } else { path };
+    Error::invalid(format!("tls.{setting} {}: {reason}", shown.display()))
 }
 
 /// A TCP stream that never raises SIGPIPE. It has no vectored writes, which cannot suppress the signal.
