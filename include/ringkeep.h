@@ -181,13 +181,14 @@ rk_status rk_open(const char *path, const char *options, rk_store **out, rk_erro
    "ringkeep://a:7400,b:7400?cluster_name=shop&timeout=2s". docs/API.md lists them. NULL: a node on this machine. */
 rk_status rk_connect(const char *uri, rk_store **out, rk_error *err);
 
-/* Waits until the store can serve operations. A new node can do so once it has joined its cluster.
-   timeout_ms -1: one minute. */
+/* Opens the node or client that the variables RINGKEEP_* describe: see docs/API.md. path as for rk_open. */
+rk_status rk_from_env(const char *path, rk_store **out, rk_error *err);
+
+/* Waits until the store can serve operations: a new node must join its cluster. timeout_ms -1: one minute. */
 rk_status rk_ready(rk_store *s, int64_t timeout_ms, rk_error *err);
 
 /* Closes a store. Running operations may finish within timeout_ms (-1: the configured default); the others
-   fail. Then this thread runs the callbacks that wait in its queues. No callback runs after it returns.
-   Idempotent. */
+   fail. Then this thread runs the callbacks that wait in its queues. None runs after it returns. Idempotent. */
 rk_status rk_close(rk_store *s, int64_t timeout_ms, rk_error *err);
 
 /* Frees a store, and closes it first if necessary. A node of a test cluster stays open. */
@@ -196,8 +197,7 @@ void rk_store_free(rk_store *s);
 /* The stable id of a node; NULL for a client. Borrowed until the store is freed. */
 const char *rk_node_id(const rk_store *s);
 
-/* The listen address of a node, "host:port"; NULL for a client or a node without a port. Borrowed until the
-   store is freed. */
+/* The "host:port" of a node; NULL for a client or a node without a port. Borrowed until the store is freed. */
 const char *rk_address(const rk_store *s);
 
 /* Opens a bucket; name NULL: the default bucket. Whether it exists is checked by each operation. */

@@ -433,15 +433,14 @@ class Job {
 class Store : public Bucket {
  public:
   // Opens one node without a port that keeps its data in memory. Options as for rk_open.
-  static Store memory(const std::string &options = "") { return open_with(nullptr, options); }
+  static Store memory(const std::string &options = "") { return opened(rk_open, nullptr, options.c_str()); }
   static Store open(const std::string &path, const std::string &options = "") {
-    return open_with(path.c_str(), options);
+    return opened(rk_open, path.c_str(), options.c_str());
   }
-  static Store connect(const std::string &uri) {
-    rk_store *store = nullptr;
-    detail::check([&](rk_error *error) { return rk_connect(uri.c_str(), &store, error); });
-    return Store(store);
-  }
+  static Store connect(const std::string &uri) { return opened(rk_connect, uri.c_str()); }
+  // Opens the node or client that the variables RINGKEEP_* describe, as rk_from_env does.
+  static Store from_env() { return opened(rk_from_env, nullptr); }
+  static Store from_env(const std::string &path) { return opened(rk_from_env, path.c_str()); }
   Bucket bucket(const std::string &name) const { return Bucket(open_bucket(store_.get(), name.c_str())); }
   // Waits until the store can serve operations.
   void ready() const {
@@ -481,9 +480,10 @@ class Store : public Bucket {
   explicit Store(rk_store *store) : Store(detail::Owned<rk_store, rk_store_free>(store)) {}
   explicit Store(detail::Owned<rk_store, rk_store_free> store)
       : Bucket(open_bucket(store.get(), nullptr)), store_(std::move(store)) {}
-  static Store open_with(const char *path, const std::string &options) {
+  template <typename Open, typename... Texts>
+  static Store opened(Open open, Texts... texts) {
     rk_store *store = nullptr;
-    detail::check([&](rk_error *error) { return rk_open(path, options.c_str(), &store, error); });
+    detail::check([&](rk_error *error) { return open(texts..., &store, error); });
     return Store(store);
   }
   static rk_bucket *open_bucket(rk_store *store, const char *name) {

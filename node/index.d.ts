@@ -379,6 +379,14 @@ export function open(path?: string | URL, o?: OpenOptions): Promise<Node>
  */
 export function connect(uri?: string | string[], o?: ConnectOptions): Promise<Client>
 
+/**
+ * Opens the store that the variables `RINGKEEP_*` in `process.env` describe. Without any, it is a single node. With
+ * `RINGKEEP_SEEDS` it is a member that listens on port 7400, and with `RINGKEEP_CONNECT` a client. An unknown variable
+ * is an error. `path` is the data directory of a node, unless `RINGKEEP_PATH` names another one. All processes that
+ * give the same one share a node.
+ */
+export function fromEnv(path?: string | URL, o?: Abortable): Promise<Node | Client>
+
 export type LogLevel = 'error' | 'warn' | 'info' | 'debug'
 
 /** A log message. */

@@ -27,13 +27,14 @@ const {
   InternalError
 } = require('./lib/errors.js')
 const { logTo } = require('./lib/log.js')
-const { Client, Node, Store, connect, open } = require('./lib/store.js')
+const { Client, Node, Store, connect, fromEnv, open } = require('./lib/store.js')
 const { TestCluster } = require('./lib/testing.js')
 
 // Plain names, one per line: Node.js detects only these for `import { open } from 'ringkeep'`.
 module.exports = {
   open,
   connect,
+  fromEnv,
   logTo,
   Store,
   Node,

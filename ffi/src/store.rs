@@ -7,7 +7,7 @@ use std::time::Duration;
 
 use parking_lot::Mutex;
 use ringkeep_surface::{
-    ConnectOptions, Error, ErrorKind, Op, Queue, Result, StoreHandle, errors, fork, options,
+    ConnectOptions, Error, ErrorKind, Op, Queue, Result, StoreHandle, Variables, errors, fork, options,
 };
 
 use crate::guard::{Out, free, guard, quiet};
@@ -135,8 +135,28 @@ pub unsafe extern "C" fn rk_connect(
     unsafe { guard(err, body) }
 }
 
-/// Waits until the store can serve operations. A new node can do so once it has joined its cluster.
-/// timeout_ms -1: one minute.
+/// Opens the node or client that the variables RINGKEEP_* describe: see docs/API.md. path as for rk_open.
+#[unsafe(no_mangle)]
+pub unsafe extern "C" fn rk_from_env(
+    path: *const c_char,
+    out: *mut *mut rk_store,
+    err: *mut rk_error,
+) -> rk_status {
+    // SAFETY: the caller passes NULL or valid pointers.
+    let out = unsafe { Out::clear(out) };
+    let body = || {
+        let out = out.required()?;
+        watch_forks();
+        // SAFETY: as above.
+        let path = unsafe { input::text(path, "path")? };
+        out.give(rk_store::new(wait(StoreHandle::from_env(path, &Variables::new(std::env::vars_os())))?));
+        Ok(errors::OK)
+    };
+    // SAFETY: as above.
+    unsafe { guard(err, body) }
+}
+
+/// Waits until the store can serve operations: a new node must join its cluster. timeout_ms -1: one minute.
 #[unsafe(no_mangle)]
 pub unsafe extern "C" fn rk_ready(s: *mut rk_store, timeout_ms: i64, err: *mut rk_error) -> rk_status {
     let body = || {
@@ -150,8 +170,7 @@ pub unsafe extern "C" fn rk_ready(s: *mut rk_store, timeout_ms: i64, err: *mut r
 }
 
 /// Closes a store. Running operations may finish within timeout_ms (-1: the configured default); the others
-/// fail. Then this thread runs the callbacks that wait in its queues. No callback runs after it returns.
-/// Idempotent.
+/// fail. Then this thread runs the callbacks that wait in its queues. None runs after it returns. Idempotent.
 #[unsafe(no_mangle)]
 pub unsafe extern "C" fn rk_close(s: *mut rk_store, timeout_ms: i64, err: *mut rk_error) -> rk_status {
     let body = || {
@@ -186,8 +205,7 @@ pub unsafe extern "C" fn rk_node_id(s: *const rk_store) -> *const c_char {
     id.map_or(std::ptr::null(), |id| id.as_ptr())
 }
 
-/// The listen address of a node, "host:port"; NULL for a client or a node without a port. Borrowed until the
-/// store is freed.
+/// The "host:port" of a node; NULL for a client or a node without a port. Borrowed until the store is freed.
 #[unsafe(no_mangle)]
 pub unsafe extern "C" fn rk_address(s: *const rk_store) -> *const c_char {
     // SAFETY: guaranteed by this function's caller.

@@ -140,4 +140,17 @@ async function connect(uri = URI_DEFAULT, o = {}) {
   return run((id) => loop.connect(id, uris, json), signalOf(o), undefined, client)
 }
 
-module.exports = { Store, Node, Client, open, connect, client, asyncDispose }
+async function fromEnv(path, o = {}) {
+  checkNames(o, ['signal'])
+  const directory = path === undefined ? undefined : pathText(path)
+  // A test may have replaced `process.env` by an object with values of any type.
+  const variables = Object.fromEntries(Object.entries(given(process.env)).map(([name, value]) => [name, String(value)]))
+  return run((id) => loop.openFromEnv(id, directory, variables), signalOf(o), undefined, nodeOrClient)
+}
+
+function nodeOrClient(_, id) {
+  const native = loop.takeStore(id)
+  return native.isClient ? new Client(INTERNAL, native) : new Node(INTERNAL, native)
+}
+
+module.exports = { Store, Node, Client, open, connect, fromEnv, client, asyncDispose }

@@ -85,6 +85,24 @@ describe('the end of a process', () => {
   })
 })
 
+describe('fromEnv', () => {
+  test('the_variables_make_a_shared_node_or_a_client', async (t) => {
+    const script = `const { fromEnv } = require(${MODULE}); const secret = '0123456789abcdef'.repeat(2)
+      Object.assign(process.env, { RINGKEEP_SECRET: secret, RINGKEEP_TIMEOUT_MS: 60000, RINGKEEP_LISTEN: '127.0.0.1:0', RINGKEEP_CREATE: true })
+      const stores = [await fromEnv(dir), await fromEnv(dir)]
+      process.env.RINGKEEP_CONNECT = 'ringkeep://' + stores[0].address
+      stores.push(await fromEnv(dir), await connect(process.env.RINGKEEP_CONNECT, { secret, timeout: 60000 }))
+      for (const db of stores) console.log(db.constructor.name, await db.incr('visits'))
+      for (const db of stores.reverse()) await db.close()`
+    assert.equal(await run(script, { dir: temporary(t) }), 'Node 1\nNode 2\nClient 3\nClient 4')
+  })
+
+  test('a_worker_thread_has_its_own_variables', async () => {
+    const worker = work(`process.env.RINGKEEP_SEED = 'app.internal:7400'; await require(${MODULE}).fromEnv()`)
+    await assert.rejects(ended(worker), /Did you mean RINGKEEP_SEEDS/)
+  })
+})
+
 describe('worker threads', () => {
   test('a_worker_has_its_own_stores', async () => {
     const worker = work(`const db = await open(); await db.put('k', 'v'); parentPort.postMessage(String(await db.get('k')))`)

@@ -1,8 +1,8 @@
 """Ringkeep: a replicated key-value store that runs inside your process.
 
-`open` starts a cluster member in this process; `connect` opens a client. Both return a store with the same
-operations. `ringkeep.aio` is the asyncio API, `ringkeep.testing` starts test clusters in one process, and
-`ringkeep.errors` lists all errors.
+`open` starts a cluster member in this process; `connect` opens a client; `from_env` lets environment variables
+decide. All return a store with the same operations. `ringkeep.aio` is the asyncio API, `ringkeep.testing` starts
+test clusters in one process, and `ringkeep.errors` lists all errors.
 """
 
 from __future__ import annotations
@@ -81,6 +81,7 @@ __all__ = [
     "aio",
     "connect",
     "errors",
+    "from_env",
     "log_to",
     "open",
     "testing",
@@ -144,6 +145,21 @@ def connect(
     from ._settings import client_options, uris
 
     return _ringkeep.connect_client(uris(uri), client_options(options))
+
+
+def from_env(path: PathLike | None = None) -> Node | Client:
+    """Opens the store that the environment variables `RINGKEEP_*` describe.
+
+    Without any, it is a single node. With `RINGKEEP_SEEDS` it is a member that listens on port 7400, and with
+    `RINGKEEP_CONNECT` a client. Every setting has a variable, such as `RINGKEEP_SECRET`. An unknown variable raises
+    InvalidArgument.
+
+    `path` is the data directory of a node, unless `RINGKEEP_PATH` names another one. All processes that give the
+    same one share a node, so call this in each worker of a server, after the fork.
+    """
+    from ._settings import environment
+
+    return _ringkeep.open_from_env(*environment(path))
 
 
 _LATER = {

@@ -36,9 +36,11 @@ __all__ = [
     "Node",
     "Store",
     "connect_client",
+    "open_from_env",
     "open_node",
     "run_program",
     "start_connect",
+    "start_from_env",
     "start_open",
     "TestCluster",
     "LogListener",
@@ -233,6 +235,8 @@ class LogListener:
 
 def open_node(path: str | None, settings: str, /) -> Node: ...
 def connect_client(uris: list[str], options: str, /) -> Client: ...
+def open_from_env(path: str | None, variables: list[tuple[str, str]], /) -> Node | Client: ...
+def start_from_env(path: str | None, variables: list[tuple[str, str]], /) -> AsyncStore | Pending[AsyncStore]: ...
 def run_program(arguments: list[str], /) -> int: ...
 def start_open(path: str | None, settings: str, /) -> AsyncStore | Pending[AsyncStore]: ...
 def start_connect(uris: list[str], options: str, /) -> AsyncStore | Pending[AsyncStore]: ...
@@ -307,6 +311,8 @@ class AsyncScan(Generic[_T]):
 @final
 class AsyncStore(AsyncBucket[bytes]):
     """Native part of `ringkeep.aio.Store`."""
+    @property
+    def is_client(self) -> bool: ...
     @property
     def id(self) -> str | None: ...
     @property

@@ -40,6 +40,11 @@ def node_settings(arguments: dict[str, Any], defaults: Mapping[str, Any] | None)
     return None if path is None else path_text(path), to_json(settings)
 
 
+def environment(path: Any) -> tuple[str | None, list[tuple[str, str]]]:
+    """Returns the path and the variables of `from_env`."""
+    return None if path is None else path_text(path), list(os.environ.items())
+
+
 def client_options(options: Mapping[str, Any]) -> str:
     """Returns the options of `connect` as JSON."""
     given = {name: value for name, value in options.items() if value is not None}

@@ -20,7 +20,7 @@ from ._admin import Explanation
 from ._callbacks import finished
 from ._pending import Opening, end
 from ._ringkeep import Context, Entry, Pending, Receipt, frozen_key
-from ._settings import client_options, node_settings, uris
+from ._settings import client_options, environment, node_settings, uris
 from ._strong import Lock, Transaction, begin, commit, is_left, mark_repeated
 from ._types import (
     Config,
@@ -37,18 +37,8 @@ from ._types import (
 from .errors import Error
 
 __all__ = [
-    "Bucket",
-    "Client",
-    "ClusterAdmin",
-    "Job",
-    "Lock",
-    "Node",
-    "Opening",
-    "Scan",
-    "Store",
-    "Transaction",
-    "connect",
-    "open",
+    "Bucket", "Client", "ClusterAdmin", "Job", "Lock", "Node", "Opening", "Scan", "Store", "Transaction",
+    "connect", "from_env", "open",
 ]
 
 T = TypeVar("T")
@@ -497,3 +487,11 @@ def connect(
 ) -> Opening[Client]:
     """Connects a client like `ringkeep.connect`. Await the result, or use it with `async with`."""
     return Opening(Client, lambda: _ringkeep.start_connect(uris(uri), client_options(options)))
+
+
+def from_env(path: PathLike | None = None) -> Opening[Node | Client]:
+    """Opens a store like `ringkeep.from_env`. Await the result, or use it with `async with`."""
+    return Opening(
+        lambda store: Client(store) if store.is_client else Node(store),
+        lambda: _ringkeep.start_from_env(*environment(path)),
+    )

@@ -230,6 +230,7 @@ void wrong_arguments_are_refused(void) {
   rk_job *job = NULL;
   rk_iter *it = NULL;
   rk_bytes key = rk_str("k"), hollow = rk_buf(NULL, 5), vast = rk_buf("x", SIZE_MAX);
+  REFUSED(rk_from_env(NULL, NULL, &err));
   REFUSED(rk_get(b, hollow, NULL, &e, &err));
   REFUSED(rk_get(b, vast, NULL, &e, &err));
   REFUSED(rk_get(b, NONE, NULL, &e, &err));

@@ -117,6 +117,13 @@ static bool retries(ringkeep::Cluster &cluster) {
   return false;
 }
 
+static bool from_env() {
+  auto first = ringkeep::Store::from_env("shared-cpp"), second = ringkeep::Store::from_env("shared-cpp");
+  bool shared = first.incr("visits") == 1 && second.incr("visits") == 2 && ringkeep::Store::from_env().incr("visits") == 1;
+  setenv("RINGKEEP_SEED", "app.internal:7400", 1);
+  return shared && fails<ringkeep::InvalidArgument>([] { ringkeep::Store::from_env(); });
+}
+
 int main() {
   auto db = ringkeep::Store::open("data-cpp");
   db.put("user:1", "Ada");
@@ -145,7 +152,8 @@ int main() {
     thrown = true;
   }
   bool good = updated == "Ada Lovelace" && merged == "0 siblings" && names == "Ada Lovelace;Grace;" && !db.get("nope") && refused && thrown &&
-              db.count() == 2 && db.get_many({"user:2", "nope"})[0] == "Grace" && !db.erase("user:2").context().bytes().empty();
+              db.count() == 2 && db.get_many({"user:2", "nope"})[0] == "Grace" && !db.erase("user:2").context().bytes().empty() &&
+              from_env();
   db.close();
   auto strong = ringkeep::Store::memory();
   if (!conditions_and_counters(strong) || !transactions(strong) || !locks(strong) || !kinds(strong)) {

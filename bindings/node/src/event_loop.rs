@@ -12,7 +12,9 @@ use napi::bindgen_prelude::{Buffer, Env, Function};
 use napi::threadsafe_function::ThreadsafeFunctionCallMode;
 use napi_derive::napi;
 use parking_lot::Mutex;
-use ringkeep_surface::{ClusterHandle, Op, Queue, Result, Started, StoreHandle, Ticket, Wake, fork};
+use ringkeep_surface::{
+    ClusterHandle, Op, Queue, Result, Started, StoreHandle, Ticket, Variables, Wake, fork,
+};
 
 use crate::arguments;
 use crate::cluster::Cluster;
@@ -133,7 +135,7 @@ impl Local {
 
     /// Keeps a node open until it is closed explicitly.
     pub(crate) fn keep(&self, store: &StoreHandle) {
-        if store.node_id().is_some() {
+        if !store.is_client() {
             let nodes = &mut self.shared.state.lock().nodes;
             nodes.retain(|node| !node.is_closed());
             nodes.push(store.clone());
@@ -217,6 +219,13 @@ impl EventLoop {
     pub fn connect(&self, id: u32, uris: Vec<String>, json: Option<String>) -> i64 {
         let connect = || Ok(StoreHandle::connect(&uris, arguments::connect(json.as_deref())?));
         self.0.start_elsewhere(id, connect)
+    }
+
+    /// Opens the node or the client that the variables describe. JavaScript passes them, because a worker thread
+    /// has its own.
+    #[napi]
+    pub fn open_from_env(&self, id: u32, path: Option<String>, variables: BTreeMap<String, String>) -> i64 {
+        self.0.start_elsewhere(id, || Ok(StoreHandle::from_env(path.as_deref(), &Variables::new(variables))))
     }
 
     /// Starts a testing cluster in this process.

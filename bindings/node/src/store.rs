@@ -29,6 +29,12 @@ impl Store {
 
 #[napi]
 impl Store {
+    /// Whether the store is a client.
+    #[napi(getter)]
+    pub fn is_client(&self) -> bool {
+        self.store.is_client()
+    }
+
     /// The node's stable id.
     #[napi(getter)]
     pub fn node_id(&self) -> Option<String> {

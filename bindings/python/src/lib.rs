@@ -60,7 +60,8 @@ mod _ringkeep {
     use crate::scan::{AsyncScan, Scan};
     #[pymodule_export]
     use crate::store::{
-        AsyncStore, Client, Node, Store, connect_client, open_node, start_connect, start_open,
+        AsyncStore, Client, Node, Store, connect_client, open_from_env, open_node, start_connect,
+        start_from_env, start_open,
     };
     #[pymodule_export]
     use crate::strong::{AsyncLock, AsyncTransaction, Lock, Transaction};

@@ -1,12 +1,13 @@
 //! Stores (nodes and clients) for the sync and the asyncio API.
 
 use std::collections::BTreeMap;
+use std::ffi::OsString;
 use std::sync::Arc;
 
 use parking_lot::Mutex;
 use pyo3::prelude::*;
 use pyo3::sync::PyOnceLock;
-use ringkeep_surface::{JobHandle, Op, StoreHandle, options};
+use ringkeep_surface::{JobHandle, Op, StoreHandle, Variables, options};
 
 use crate::async_bucket::AsyncBucket;
 use crate::bucket::Bucket;
@@ -178,6 +179,11 @@ impl AsyncStore {
 #[pymethods]
 impl AsyncStore {
     #[getter]
+    fn is_client(&self) -> bool {
+        self.handle.is_client()
+    }
+
+    #[getter]
     fn id(&self) -> Option<String> {
         self.handle.node_id()
     }
@@ -278,6 +284,33 @@ pub(crate) fn open_node(py: Python<'_>, path: Option<&str>, settings: &str) -> P
 pub(crate) fn connect_client(py: Python<'_>, uris: Vec<String>, options: &str) -> PyResult<Py<Client>> {
     let handle = wait(py, connected(py, &uris, options)?)?;
     Client::object(py, handle)
+}
+
+/// Opens the node or the client that the variables describe.
+#[pyfunction]
+#[pyo3(signature = (path, variables, /))]
+pub(crate) fn open_from_env(
+    py: Python<'_>,
+    path: Option<&str>,
+    variables: Vec<(OsString, OsString)>,
+) -> PyResult<Py<PyAny>> {
+    let handle = wait_away(py, StoreHandle::from_env(path, &Variables::new(variables)))?;
+    Ok(if handle.is_client() {
+        Client::object(py, handle)?.into_any()
+    } else {
+        Node::object(py, handle)?.into_any()
+    })
+}
+
+/// The same from a coroutine.
+#[pyfunction]
+#[pyo3(signature = (path, variables, /))]
+pub(crate) fn start_from_env(
+    py: Python<'_>,
+    path: Option<&str>,
+    variables: Vec<(OsString, OsString)>,
+) -> PyResult<Py<PyAny>> {
+    start(py, StoreHandle::from_env(path, &Variables::new(variables)))
 }
 
 /// Opens a node from a coroutine.

@@ -1,7 +1,5 @@
-//! Connects a client: merges connection strings, addresses and options into the options of the core.
+//! Merges the connection strings, addresses and options of a client into the options of the core.
 
-use ringkeep::Client;
-use ringkeep_base::env::Env;
 use ringkeep_base::error::{Error, Result};
 use ringkeep_store::remote;
 use ringkeep_wire::Token;
@@ -13,13 +11,8 @@ const URI_DEFAULT: &str = "ringkeep://127.0.0.1:7400";
 
 const SCHEME: &str = "ringkeep://";
 
-pub(crate) async fn connect(uris: &[String], given: ConnectOptions, env: Env) -> Result<Client> {
-    let options = merge(uris, given).map_err(|error| error.during("connect"))?;
-    Client::connect_by(options, env).await.map_err(|error| error.during("connect"))
-}
-
 /// Merges all connection strings: collects their addresses, and rejects options with different values.
-fn merge(uris: &[String], given: ConnectOptions) -> Result<remote::ConnectOptions> {
+pub(crate) fn merge(uris: &[String], given: ConnectOptions) -> Result<remote::ConnectOptions> {
     let mut merged = remote::ConnectOptions::default();
     for uri in uris {
         // In a list, an address may omit the scheme.

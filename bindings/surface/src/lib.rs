@@ -37,6 +37,7 @@ pub use job::JobHandle;
 pub use op::{Op, Started, Ticket};
 pub use options::{CallOptions, ConnectOptions};
 pub use queue::{Queue, Wake};
+pub use ringkeep_base::Variables;
 pub use ringkeep_base::error::{Detail, Error, ErrorKind, Result};
 pub use ringkeep_base::secrets::redact;
 pub use ringkeep_base::settings::{Durability, Settings, TlsSettings};

@@ -1,18 +1,19 @@
 //! The store handle of all language bindings: a node or a client, opened, used and closed through [`Op`]s.
 
 use std::collections::BTreeMap;
+use std::path::Path;
 use std::sync::Arc;
 use std::time::Duration;
 
 use parking_lot::Mutex;
-use ringkeep::{Attached, Client, Node};
+use ringkeep::{Attached, Client, Node, StoreSettings, Variables};
 use ringkeep_admin::Page;
 use ringkeep_base::env::Env;
 use ringkeep_base::error::{Error, ErrorKind, Result};
 use ringkeep_base::settings::Settings;
 use ringkeep_node::attached::OpenNode;
 use ringkeep_ring::bucket::BUCKET_DEFAULT;
-use ringkeep_store::Store;
+use ringkeep_store::{Store, remote};
 
 use crate::admin;
 use crate::bucket::BucketHandle;
@@ -124,15 +125,30 @@ impl StoreHandle {
 
     /// Connects a client by connection strings or addresses.
     pub fn connect(uris: &[String], options: ConnectOptions) -> Op<Self> {
+        match crate::connect::merge(uris, options) {
+            Ok(options) => Self::connect_by(options),
+            Err(error) => Op::ready(Err(error.during("connect"))),
+        }
+    }
+
+    /// Opens the node or connects the client that the variables describe.
+    pub fn from_env(path: Option<&str>, variables: &Variables) -> Op<Self> {
+        match StoreSettings::new(path.map(Path::new), variables) {
+            Ok(StoreSettings::Node(settings)) => Self::open(*settings),
+            Ok(StoreSettings::Client(options)) => Self::connect_by(*options),
+            Err(error) => Op::ready(Err(error.during("open"))),
+        }
+    }
+
+    fn connect_by(options: remote::ConnectOptions) -> Op<Self> {
         let scope = match Scope::new(0) {
             Ok(scope) => scope,
             Err(error) => return Op::ready(Err(error.during("connect"))),
         };
         let store_scope = Arc::clone(&scope);
-        let uris = uris.to_vec();
         Op::new(&scope, Kind::Life, async move {
             let env = Env::system(store_scope.handle().clone())?;
-            let client = crate::connect::connect(&uris, options, env).await?;
+            let client = Client::connect_by(options, env).await.map_err(|error| error.during("connect"))?;
             Ok(Self::over(store_scope, Opened::Client(client)))
         })
     }
@@ -150,6 +166,12 @@ impl StoreHandle {
     /// Refuses new operations of all handles, for a node that was killed.
     pub(crate) fn mark_closed(&self) {
         self.0.scope.begin_close();
+    }
+
+    /// Whether the store is a client of other nodes.
+    #[must_use]
+    pub fn is_client(&self) -> bool {
+        matches!(self.0.opened, Some(Opened::Client(_)))
     }
 
     /// The node's stable id; `None` for a client.

@@ -45,6 +45,13 @@ impl Draft {
         }
     }
 
+    /// Sets a setting outside the groups, unless a source has set it.
+    pub fn set_default(&mut self, name: &str, text: &str) {
+        if !self.values.contains_key(name) {
+            self.set_text("", name, text);
+        }
+    }
+
     /// Sets a value. The value of a group, such as `tls`, is an object. Its other members stay unchanged.
     pub fn set(&mut self, place: &str, name: &str, value: Value) {
         let Some(field) = self.field(name) else { return self.fault(place, unknown_name(name)) };
@@ -115,6 +122,12 @@ impl Draft {
         self.faults.push(format!("{place}{colon}{}", what.as_ref()));
     }
 
+    /// Returns the settings so far, without the values that had a fault.
+    #[must_use]
+    pub fn unchecked(&self) -> Settings {
+        serde_json::from_value(Value::Object(self.values.clone())).unwrap_or_default()
+    }
+
     /// Returns the settings for a caller who adds to them, such as the path, and checks them afterwards.
     ///
     /// # Errors
@@ -124,7 +137,7 @@ impl Draft {
             let settings = serde_json::from_value(Value::Object(self.values));
             return settings.map_err(|error| Error::invalid(error.to_string()));
         }
-        let mut settings = serde_json::from_value::<Settings>(Value::Object(self.values)).unwrap_or_default();
+        let mut settings = self.unchecked();
         // The caller may still add the path, so its absence is no fault yet.
         settings.path.get_or_insert_default();
         self.faults.extend(settings.faults());
@@ -136,7 +149,7 @@ impl Draft {
     /// # Errors
     /// All faults: unknown names, wrong types, values out of range, and settings that contradict each other.
     pub fn checked(mut self) -> Result<Settings, Vec<String>> {
-        let settings = serde_json::from_value::<Settings>(Value::Object(self.values)).unwrap_or_default();
+        let settings = self.unchecked();
         self.faults.extend(settings.faults());
         if self.faults.is_empty() {
             return Ok(settings);

@@ -19,6 +19,7 @@ pub mod secrets;
 pub mod settings;
 pub mod throttle;
 pub mod trusted;
+pub mod variables;
 pub mod versions;
 pub mod watched;
 
@@ -32,5 +33,6 @@ pub use refusals::Refusals;
 pub use settings::Settings;
 pub use throttle::Throttle;
 pub use trusted::TrustedClock;
+pub use variables::Variables;
 pub use versions::VersionRange;
 pub use watched::Watched;

@@ -176,6 +176,9 @@ pub const TIMEOUT_MS_MAX: u64 = 86_400_000;
 const VERSIONS: VersionRange = VersionRange::SUPPORTED;
 
 impl Settings {
+    /// The default of `listen` for `from_env` and the program, if there are seeds.
+    pub const LISTEN_WITH_SEEDS: &str = "0.0.0.0:7400";
+
     /// Describes all settings with their values. The first group has no name.
     #[must_use]
     pub fn groups(&self) -> Vec<Group> {

@@ -2,11 +2,14 @@
 //!
 #![doc = include_str!("sample.md")]
 
+mod from_env;
+
+pub use from_env::{StoreSettings, from_env};
 pub use ringkeep_base::error::Detail;
 pub use ringkeep_base::settings::{
     Durability, LimitSettings, RepairSettings, Secret, StorageSettings, TimeoutSettings, TlsSettings,
 };
-pub use ringkeep_base::{Env, Error, ErrorKind, Result, Settings};
+pub use ringkeep_base::{Env, Error, ErrorKind, Result, Settings, Variables};
 pub use ringkeep_node::{Node, attached::Attached};
 pub use ringkeep_ring::{
     BucketChanges, BucketSettings, Consistency, Kind, Level, Location, Replicas, Resolver,

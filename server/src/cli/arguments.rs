@@ -190,7 +190,7 @@ pub(super) struct Serve {
     /// Data directory. Without it, all data is kept in memory.
     #[arg(long, value_name = "DIR")]
     pub(super) path: Option<String>,
-    /// Listen address for members and clients [default: 127.0.0.1:7400].
+    /// Listen address for members and clients [default: 127.0.0.1:7400; with seeds and a secret, 0.0.0.0:7400].
     #[arg(long, value_name = "ADDRESS")]
     pub(super) listen: Option<String>,
     /// Addresses of members to join, separated by commas.

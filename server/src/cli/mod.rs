@@ -31,10 +31,9 @@ mod watchdog;
 use std::ffi::OsString;
 
 use clap::{CommandFactory, Parser};
-use ringkeep::{Client, Env, Error};
+use ringkeep::{Client, Env, Error, Variables};
 use ringkeep_base::settings::pem_text;
 use ringkeep_store::{Replacement, remote};
-use ringkeep_wire::Token;
 use tokio::runtime::Builder;
 
 use arguments::{Arguments, ClientOptions, Command, Leave, RingCommand};
@@ -169,9 +168,6 @@ async fn connect(options: &ClientOptions) -> Result<Client, Error> {
         )));
     }
     connect_options.defaults.timeout = options.timeout.or(connect_options.defaults.timeout);
-    // Not an option, because other users of this machine can see the command line.
-    if let Ok(token) = std::env::var("RINGKEEP_TOKEN") {
-        connect_options.token = Some(Token::new(token)?);
-    }
+    let connect_options = connect_options.with_variables(&Variables::new(std::env::vars_os()))?;
     Client::connect_by(connect_options, env).await.map_err(|error| error.during("connect"))
 }

@@ -5,7 +5,7 @@ use std::sync::atomic::{AtomicU64, AtomicUsize, Ordering};
 use std::sync::mpsc::{Receiver, RecvTimeoutError, Sender, channel};
 use std::time::Duration;
 
-use ringkeep::{Env, Error, ErrorKind, Node};
+use ringkeep::{Env, Error, ErrorKind, Node, Variables};
 use ringkeep_admin::Page;
 use ringkeep_store::ClusterEvent;
 use ringkeep_surface::log::{self, LogLevel, LogRecord};
@@ -36,7 +36,7 @@ const LINES_MAX: usize = 4_096;
 const LAST_LINES: Duration = Duration::from_secs(1);
 
 pub(super) fn run(serve: &Serve) -> Outcome {
-    let served = gather(serve, |name| std::env::var(name).ok())?;
+    let served = gather(serve, &Variables::new(std::env::vars_os()))?;
     raise_descriptor_limit();
     let mut runtime = Builder::new_multi_thread();
     if let Some(threads) = usize::try_from(served.node.threads).ok().filter(|threads| *threads > 0) {

@@ -3,7 +3,7 @@
 
 use std::path::Path;
 
-use ringkeep::Settings;
+use ringkeep::{Settings, Variables};
 use ringkeep_base::Draft;
 use ringkeep_base::settings::pem_text;
 use serde_json::{Map, Value};
@@ -12,10 +12,8 @@ use super::arguments::Serve;
 use super::outcome::Failure;
 use crate::redis::GatewaySettings;
 
-/// Default listen address.
+/// Default listen address, unless the node has seeds and may accept other machines.
 const LISTEN_DEFAULT: &str = "127.0.0.1:7400";
-/// Prefix of environment variables, followed by the setting's name in capitals.
-const PREFIX: &str = "RINGKEEP_";
 /// Settings of the Redis gateway, which the core does not know: listen address, bucket, TLS.
 const OWN: [&str; 3] = ["redis.listen", "redis.bucket", "redis.tls"];
 
@@ -70,11 +68,11 @@ impl Gathered {
         }
     }
 
-    fn environment(&mut self, variable: impl Fn(&str) -> Option<String>) {
-        for name in self.node.names().into_iter().chain(OWN.map(str::to_owned)) {
-            let place = format!("{PREFIX}{}", name.replace('.', "_").to_uppercase());
-            if let Some(text) = variable(&place) {
-                self.set_text(&place, &name, &text);
+    fn environment(&mut self, variables: &Variables) {
+        variables.apply(&mut self.node);
+        for name in OWN {
+            if let Some(text) = variables.get(name) {
+                self.set_text(&Variables::name(name), name, text);
             }
         }
     }
@@ -112,7 +110,7 @@ impl Gathered {
     }
 
     fn refuse_visible(&mut self, name: &str) {
-        let variable = format!("{PREFIX}{}", name.replace('.', "_").to_uppercase());
+        let variable = Variables::name(name);
         self.node
             .fault("--set", format!("other users of this machine can read {name}: set {variable} instead"));
     }
@@ -120,7 +118,7 @@ impl Gathered {
     fn served(self) -> Result<Served, Failure> {
         let text_of = |name: &str| self.own.get(name).and_then(Value::as_str).filter(|text| !text.is_empty());
         // Needed even if other settings of the node are invalid.
-        let tls = self.node.clone().settings().map(|node| node.tls).unwrap_or_default();
+        let tls = self.node.unchecked().tls;
         let (node, mut faults) = match self.node.checked() {
             Ok(node) => (node, Vec::new()),
             Err(faults) => (Settings::default(), faults),
@@ -163,27 +161,47 @@ pub(super) fn fault(text: &str, error: &toml::de::Error) -> String {
 ///
 /// # Errors
 /// `Usage` with all mistakes and their sources.
-pub(super) fn gather(serve: &Serve, variable: impl Fn(&str) -> Option<String>) -> Result<Served, Failure> {
+pub(super) fn gather(serve: &Serve, variables: &Variables) -> Result<Served, Failure> {
     let mut gathered = Gathered::default();
-    gathered.set_text("", "listen", LISTEN_DEFAULT);
     if let Some(path) = &serve.config {
         gathered.file(path);
     }
-    gathered.environment(variable);
+    gathered.environment(variables);
     gathered.command_line(serve);
+    let given = gathered.node.unchecked();
+    let is_public = !given.seeds.is_empty() && (given.has_tls() || given.insecure);
+    gathered.node.set_default("listen", if is_public { Settings::LISTEN_WITH_SEEDS } else { LISTEN_DEFAULT });
     gathered.served()
 }
 
 #[cfg(test)]
 mod tests {
+    use clap::Parser;
+
+    use super::super::arguments::{Arguments, Command};
     use super::*;
+
+    #[test]
+    fn a_node_listens_for_other_machines_only_with_seeds_and_a_secret() {
+        let Command::Serve(serve) = Arguments::parse_from(["ringkeep", "serve"]).command else {
+            panic!("serve")
+        };
+        let (seeds, secret) =
+            (("RINGKEEP_SEEDS", "a:1"), ("RINGKEEP_SECRET", "0123456789abcdef0123456789abcdef"));
+        let listen = |variables: &[(&str, &str)]| {
+            let variables = Variables::new(variables.iter().copied());
+            gather(&serve, &variables).unwrap().node.listen.unwrap()
+        };
+        assert_eq!([listen(&[seeds]), listen(&[secret])], ["127.0.0.1:7400"; 2]);
+        assert_eq!(listen(&[seeds, secret]), "0.0.0.0:7400");
+    }
 
     #[test]
     fn the_redis_gateway_has_its_own_group_of_settings() {
         let mut gathered = Gathered::default();
         let group = serde_json::json!({ "listen": "127.0.0.1:6379", "bucket": "carts", "tls": false });
         gathered.set("ringkeep.toml", "redis", group);
-        gathered.environment(|name| (name == "RINGKEEP_REDIS_BUCKET").then(|| "orders".to_owned()));
+        gathered.environment(&Variables::new([("RINGKEEP_REDIS_BUCKET", "orders")]));
         let redis = gathered.served().unwrap().redis.unwrap();
         assert_eq!((redis.listen.as_str(), redis.bucket.as_str()), ("127.0.0.1:6379", "orders"));
 

@@ -23,3 +23,4 @@ mod redis;
 mod serving;
 mod terminal;
 mod tmux;
+mod variables;

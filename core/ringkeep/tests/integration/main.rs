@@ -16,6 +16,7 @@ mod cluster;
 mod corruption;
 mod ephemeral;
 mod formats;
+mod from_env;
 mod gossip;
 mod handoff;
 mod hostile_gossip;

@@ -5,6 +5,7 @@ use std::time::Duration;
 use crate::Defaults;
 use ringkeep_base::error::{Error, Result};
 use ringkeep_base::settings::{Secret, TlsSettings, parse_address, parse_pairs};
+use ringkeep_base::{Draft, Variables};
 use ringkeep_wire::Token;
 
 const SCHEME: &str = "ringkeep://";
@@ -85,6 +86,31 @@ impl ConnectOptions {
         }
         Ok(options)
     }
+
+    /// Adds the options that the connection string lacks from environment variables. `RINGKEEP_TOKEN` replaces
+    /// its token.
+    ///
+    /// # Errors
+    /// `InvalidArgument` for an unknown variable or an invalid value.
+    pub fn with_variables(mut self, variables: &Variables) -> Result<Self> {
+        let mut draft = Draft::default();
+        variables.apply(&mut draft);
+        let settings = draft.settings()?;
+        if self.defaults.timeout.is_none() && variables.get("timeout_ms").is_some() {
+            self.defaults.timeout = Some(crate::check_timeout(settings.timeout())?);
+        }
+        if self.location.is_empty() {
+            self.location = settings.location;
+        }
+        if self.cluster_name.is_empty() {
+            self.cluster_name = settings.cluster_name.unwrap_or_default();
+        }
+        if self.secret.is_none() && !self.tls.is_set() {
+            (self.secret, self.tls) = (settings.secret, TlsSettings { tokens: None, ..settings.tls });
+        }
+        self.token = variables.get("token").map(Token::new).transpose()?.or(self.token);
+        Ok(self)
+    }
 }
 
 /// Returns the part that is safe to show: no parameters, and only the scheme if credentials may be in it.
@@ -147,6 +173,23 @@ mod tests {
         assert_eq!((options.defaults.sloppy, options.location.as_str()), (Some(true), "x/y"));
         let options = ConnectOptions::parse("ringkeep://a?tls.ca=%2Fx%2Fca.pem").unwrap();
         assert_eq!(options.tls.ca.as_deref(), Some(std::path::Path::new("/x/ca.pem")));
+    }
+
+    #[test]
+    fn variables_give_the_options_that_the_string_lacks() {
+        let variables = Variables::new([
+            ("RINGKEEP_SECRET", "s"),
+            ("RINGKEEP_CLUSTER_NAME", "shop"),
+            ("RINGKEEP_TIMEOUT_MS", "3000"),
+            ("RINGKEEP_SEEDS", "a:1"),
+        ]);
+        let options = |uri| ConnectOptions::parse(uri).unwrap().with_variables(&variables).unwrap();
+        let plain = options("ringkeep://a");
+        assert_eq!((plain.secret, plain.cluster_name.as_str()), (Some(Secret::new("s")), "shop"));
+        assert_eq!(plain.defaults.timeout, Some(Duration::from_secs(3)));
+        let own = options("ringkeep://a?tls.ca=ca.pem&cluster_name=own&timeout=1s");
+        assert_eq!((own.secret, own.cluster_name.as_str()), (None, "own"));
+        assert_eq!(own.defaults.timeout, Some(Duration::from_secs(1)));
     }
 
     #[test]

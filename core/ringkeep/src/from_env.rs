@@ -1,0 +1,52 @@
+//! Opens the store that the environment variables describe, so that one program runs on a laptop and in production.
+
+use std::path::Path;
+
+use ringkeep_store::remote::ConnectOptions;
+
+use crate::{Attached, Client, Env, Node, Result, Settings, Store, Variables};
+
+/// The node or the client that the variables `RINGKEEP_*` describe.
+#[derive(Clone, Debug)]
+pub enum StoreSettings {
+    /// A single node, or a member if there are seeds.
+    Node(Box<Settings>),
+    /// A client, because `RINGKEEP_CONNECT` is set.
+    Client(Box<ConnectOptions>),
+}
+
+impl StoreSettings {
+    /// Reads the variables. `path` is the data directory of a node, unless `RINGKEEP_PATH` names another one.
+    ///
+    /// # Errors
+    /// `InvalidArgument` for unknown variables and invalid values.
+    pub fn new(path: Option<&Path>, variables: &Variables) -> Result<Self> {
+        Ok(match variables.get("connect") {
+            Some(uri) => Self::Client(Box::new(ConnectOptions::parse(uri)?.with_variables(variables)?)),
+            None => Self::Node(Box::new(variables.node_settings(path)?)),
+        })
+    }
+
+    /// Opens the node, or connects the client.
+    ///
+    /// # Errors
+    /// The same as for [`Node::open`], [`Attached::open`] and [`Client::connect`].
+    pub async fn open(self, env: Env) -> Result<Store> {
+        Ok(match self {
+            Self::Node(settings) if settings.attach => Attached::open(*settings, env).await?.store().clone(),
+            Self::Node(settings) => Node::open(*settings, env).await?.store().clone(),
+            Self::Client(options) => Client::connect_by(*options, env).await?.store().clone(),
+        })
+    }
+}
+
+/// Opens the store that the variables `RINGKEEP_*` describe. Without any, it is a single node. With
+/// `RINGKEEP_SEEDS` it is a member that listens on port 7400, and with `RINGKEEP_CONNECT` a client. All processes
+/// that give the same `path` share one node.
+///
+/// # Errors
+/// The same as for [`StoreSettings::new`] and [`StoreSettings::open`].
+pub async fn from_env(path: Option<&Path>, env: Env) -> Result<Store> {
+    let settings = StoreSettings::new(path, &Variables::new(std::env::vars_os()));
+    settings.map_err(|error| error.during("open"))?.open(env).await
+}
