@@ -7,7 +7,7 @@ use ringkeep_surface::{ClusterHandle, Error, Result, errors};
 
 use crate::guard::{Out, free, guard, quiet};
 use crate::input;
-use crate::store::{rk_store, wait, watch_forks};
+use crate::store::{install_hooks, rk_store, wait};
 use crate::types::{rk_error, rk_status};
 
 /// Maximum number of nodes or groups in one call. No cluster is larger, so a higher number is a mistake.
@@ -33,7 +33,7 @@ pub unsafe extern "C" fn rk_cluster_start(
     let out = unsafe { Out::clear(out) };
     let body = || {
         let out = out.required()?;
-        watch_forks();
+        install_hooks();
         // SAFETY: as above.
         let path = unsafe { input::text(path, "path")? };
         let cluster = wait(ClusterHandle::start(size, n, path))?;

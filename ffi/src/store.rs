@@ -68,14 +68,19 @@ impl rk_store {
 }
 
 /// Installs a fork hook. It closes inherited sockets in child processes. Also, operations need not ask the
-/// system for the process id.
-pub(crate) fn watch_forks() {
+/// system for the process id. Installs an exit hook, too, which closes ephemeral nodes.
+pub(crate) fn install_hooks() {
     static WATCH: std::sync::Once = std::sync::Once::new();
     extern "C" fn in_child() {
         // SAFETY: the child has its own copy of each number. Nothing else in the child uses these files.
         fork::in_child(|number| unsafe { OwnedFd::from_raw_fd(number) });
     }
+    extern "C" fn at_exit() {
+        quiet((), ringkeep_surface::exit::close_ephemeral);
+    }
     WATCH.call_once(|| {
+        // SAFETY: the handler does not unwind. If it cannot be installed, the cluster removes the node later.
+        unsafe { libc::atexit(at_exit) };
         // SAFETY: the handler does only what is allowed in a forked child.
         if unsafe { libc::pthread_atfork(None, None, Some(in_child)) } == 0 {
             fork::watched();
@@ -97,7 +102,7 @@ pub unsafe extern "C" fn rk_open(
     let out = unsafe { Out::clear(out) };
     let body = || {
         let out = out.required()?;
-        watch_forks();
+        install_hooks();
         // SAFETY: as above.
         let path = unsafe { input::text(path, "path")? };
         // SAFETY: as above.
@@ -123,7 +128,7 @@ pub unsafe extern "C" fn rk_connect(
     let out = unsafe { Out::clear(out) };
     let body = || {
         let out = out.required()?;
-        watch_forks();
+        install_hooks();
         // SAFETY: as above.
         let uri = unsafe { input::text(uri, "uri")? };
         let uris: Vec<String> = uri.map(str::to_owned).into_iter().collect();
@@ -146,7 +151,7 @@ pub unsafe extern "C" fn rk_from_env(
     let out = unsafe { Out::clear(out) };
     let body = || {
         let out = out.required()?;
-        watch_forks();
+        install_hooks();
         // SAFETY: as above.
         let path = unsafe { input::text(path, "path")? };
         out.give(rk_store::new(wait(StoreHandle::from_env(path, &Variables::new(std::env::vars_os())))?));

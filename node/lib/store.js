@@ -3,6 +3,7 @@
 // the same operations.
 
 const fs = require('node:fs/promises')
+const { isMainThread } = require('node:worker_threads')
 const { ClusterAdmin, metrics } = require('./admin.js')
 const { Bucket, INTERNAL } = require('./bucket.js')
 const { bytes, codecNamed, typeName } = require('./codec.js')
@@ -59,6 +60,13 @@ function bucketOf(native, name, resolves) {
   return native.takeBucket()
 }
 
+/** The addon closes the nodes of a thread that ends, but `process.exit` skips this on the main thread. */
+function closeAtExit() {
+  if (isMainThread && !process.listeners('exit').includes(closeEphemeral)) process.on('exit', closeEphemeral)
+}
+
+const closeEphemeral = () => addon.closeEphemeral()
+
 class Node extends Store {
   #held = false
 
@@ -67,6 +75,7 @@ class Node extends Store {
     Object.defineProperty(this, 'id', { value: native.nodeId, enumerable: true })
     Object.defineProperty(this, 'address', { value: native.address ?? undefined, enumerable: true })
     if (this.address !== undefined) this.ref()
+    if (native.isEphemeral) closeAtExit()
   }
 
   /** Keeps the process alive until the node is closed. This is the default for listening nodes. */

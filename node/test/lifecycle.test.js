@@ -78,6 +78,14 @@ describe('the end of a process', () => {
     for (let i = 0; i < TIMES; i++) assert.equal(await run(script, { dir }), '')
   })
 
+  test('exit_closes_an_ephemeral_node', async (t) => {
+    // Only `close` releases the lock before its ttl, so that the next process gets it.
+    const script = `const db = await open(dir, { config: { ephemeral: true, timeout_ms: 60000, timeouts: { close_ms: 60000 } } })
+      await db.ready(); globalThis.held = await db.lock('k', { ttl: 3600000, wait: 0 })`
+    const dir = temporary(t)
+    for (const end of ['process.exit(0)', '', '']) await run(`${script}; ${end}`, { dir })
+  })
+
   test('acknowledged_writes_survive_exit', async (t) => {
     const dir = temporary(t)
     await run(`const db = await open(dir); await db.put('k', 'v'); process.exit(0)`, { dir })

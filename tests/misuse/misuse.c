@@ -441,9 +441,10 @@ static void a_close_waits_for_the_callbacks_of_accepted_operations(void) {
     HOLDS(calls_of(&t) == called);
   }
 }
-
 int main(void) {
   static const struct { const char *name; void (*run)(void); } tests[] = {
+    /* First, so that its children inherit no threads' state. */
+    { "exit_closes_the_ephemeral_nodes_of_its_own_process", exit_closes_the_ephemeral_nodes_of_its_own_process },
     { "nulls_are_refused", nulls_are_refused },
     { "nulls_in_jobs_and_clears_are_refused",
       nulls_in_jobs_and_clears_are_refused },

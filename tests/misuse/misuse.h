@@ -54,4 +54,5 @@ void every_item_has_its_own_status(void);
 void nulls_in_transactions_and_locks_are_refused(void);
 void wrong_conditions_and_lock_times_are_refused(void);
 void a_failed_condition_gives_the_present_value(void);
+void exit_closes_the_ephemeral_nodes_of_its_own_process(void);
 #endif

@@ -26,6 +26,7 @@ use crate::store::Store;
 use crate::strong::{Lock, Transaction};
 
 /// How long an ending thread waits for each node to close. Acknowledged data is safe even if this expires.
+/// Ephemeral nodes have their configured time.
 const LAST_CLOSE: Duration = Duration::from_secs(2);
 
 /// State shared by all objects of a thread.
@@ -66,8 +67,9 @@ impl Shared {
         self.queue.close();
         let nodes = std::mem::take(&mut self.state.lock().nodes);
         for node in nodes.into_iter().filter(|node| !node.is_closed()) {
+            let timeout = (!node.is_ephemeral()).then_some(LAST_CLOSE);
             // No caller is left to receive an error.
-            let _unheard = node.close(Some(LAST_CLOSE)).wait(|| Ok(()));
+            let _unheard = node.close(timeout).wait(|| Ok(()));
         }
     }
 }

@@ -35,6 +35,12 @@ impl Store {
         self.store.is_client()
     }
 
+    /// Whether the store is an ephemeral node.
+    #[napi(getter)]
+    pub fn is_ephemeral(&self) -> bool {
+        self.store.is_ephemeral()
+    }
+
     /// The node's stable id.
     #[napi(getter)]
     pub fn node_id(&self) -> Option<String> {
@@ -104,4 +110,10 @@ impl Store {
         });
         self.local.reply(0, metrics)
     }
+}
+
+/// Closes all ephemeral nodes of the process, and blocks until they have closed.
+#[napi]
+pub(crate) fn close_ephemeral() {
+    ringkeep_surface::exit::close_ephemeral();
 }

@@ -9,7 +9,7 @@ use parking_lot::Mutex;
 use pyo3::prelude::*;
 use ringkeep_surface::{Error, ErrorKind, Result, StoreHandle};
 
-/// How long running operations may take at exit.
+/// How long running operations may take at exit. Ephemeral nodes have their configured time.
 const CLOSE_TIMEOUT: Duration = Duration::from_secs(1);
 /// How many milliseconds to wait for threads that need the GIL back. They notice the exit within 50 ms; the
 /// rest is reserve for a loaded machine.
@@ -77,6 +77,7 @@ pub(crate) fn end(py: Python<'_>) {
     ENDING.store(true, Ordering::Release);
     let open = std::mem::take(&mut *OPEN.lock());
     py.detach(|| {
+        ringkeep_surface::exit::close_ephemeral();
         // Close all stores together, so that they share the time limit. Stores inherited through a fork only
         // return an error.
         let closing: Vec<_> = open.values().map(|store| store.close(Some(CLOSE_TIMEOUT))).collect();

@@ -13,6 +13,7 @@ mod cluster;
 mod connect;
 mod delivery;
 pub mod errors;
+pub mod exit;
 mod flights;
 pub mod fork;
 mod generations;

@@ -18,6 +18,7 @@ use ringkeep_store::{Store, remote};
 use crate::admin;
 use crate::bucket::BucketHandle;
 use crate::cluster::Running;
+use crate::exit;
 use crate::job::JobHandle;
 use crate::op::{Kind, Op, leak_if_forked};
 use crate::options::ConnectOptions;
@@ -83,6 +84,7 @@ impl Drop for Inner {
         self.scope.handle().spawn(async move {
             // The caller dropped the store without closing it, so nobody can receive the error.
             let _unheard = opened.store().close(None).await;
+            exit::forget(&scope);
             scope.end().await;
         });
     }
@@ -154,6 +156,7 @@ impl StoreHandle {
     }
 
     fn over(scope: Arc<Scope>, opened: Opened) -> Self {
+        exit::remember(&scope, opened.store());
         Self(Arc::new(Inner { scope, opened: Some(opened), queue: Mutex::new(None), cluster: None }))
     }
 
@@ -172,6 +175,12 @@ impl StoreHandle {
     #[must_use]
     pub fn is_client(&self) -> bool {
         matches!(self.0.opened, Some(Opened::Client(_)))
+    }
+
+    /// Whether the store is an ephemeral node, which hands over its data when it closes.
+    #[must_use]
+    pub fn is_ephemeral(&self) -> bool {
+        self.0.store().is_ok_and(|store| store.backend().settings().ephemeral)
     }
 
     /// The node's stable id; `None` for a client.
@@ -236,6 +245,7 @@ impl StoreHandle {
         let inner = Arc::clone(&self.0);
         Op::new(&self.0.scope, Kind::Life, async move {
             let closed = inner.store()?.close(timeout).await;
+            exit::forget(&inner.scope);
             inner.scope.end().await;
             closed
         })
