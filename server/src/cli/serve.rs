@@ -11,7 +11,8 @@ use ringkeep_store::ClusterEvent;
 use ringkeep_surface::log::{self, LogLevel, LogRecord};
 use rustix::process::{Resource, Rlimit, getrlimit, setrlimit};
 use serde_json::json;
-use tokio::runtime::{Builder, Handle};
+use time::OffsetDateTime;
+use tokio::runtime::Builder;
 use tokio::signal::unix::{Signal, SignalKind, signal};
 
 use super::arguments::Serve;
@@ -43,7 +44,8 @@ pub(super) fn run(serve: &Serve) -> Outcome {
         runtime.worker_threads(threads);
     }
     let runtime = runtime.on_thread_start(log::hear_this_thread).enable_all().build()?;
-    let (output, written) = Log::begin(serve.json)?;
+    let env = Env::system(runtime.handle().clone())?;
+    let (output, written) = Log::begin(serve.json, env.clone())?;
     let log_output = output.clone();
     log::tell(LogLevel::Info, move |LogRecord { level, target, message, .. }| {
         if log_output.has_room() {
@@ -51,7 +53,7 @@ pub(super) fn run(serve: &Serve) -> Outcome {
             log_output.say("log", &text, json!({ "level": level.name(), "target": target }));
         }
     })?;
-    let outcome = runtime.block_on(host(served, &output));
+    let outcome = runtime.block_on(host(served, env, &output));
     log::end_telling();
     let waiting = Arc::clone(&output.waiting);
     drop(output);
@@ -98,6 +100,7 @@ fn tell(failure: Failure, json: bool) -> Failure {
 #[derive(Clone)]
 struct Log {
     json: bool,
+    env: Env,
     lines: Sender<String>,
     waiting: Arc<AtomicUsize>,
     lost: Arc<AtomicU64>,
@@ -105,17 +108,20 @@ struct Log {
 
 impl Log {
     /// Starts the thread. The receiver disconnects once all lines are written.
-    fn begin(json: bool) -> std::io::Result<(Self, Receiver<()>)> {
+    fn begin(json: bool, env: Env) -> std::io::Result<(Self, Receiver<()>)> {
         let (lines, receiver) = channel::<String>();
         let (writes, written) = channel::<()>();
-        let log = Self { json, lines, waiting: Arc::default(), lost: Arc::default() };
-        let (waiting, lost) = (Arc::clone(&log.waiting), Arc::clone(&log.lost));
+        let log = Self { json, env, lines, waiting: Arc::default(), lost: Arc::default() };
+        let (waiting, lost, env) = (Arc::clone(&log.waiting), Arc::clone(&log.lost), log.env.clone());
         std::thread::Builder::new().name("ringkeep-lines".to_owned()).spawn(move || {
             let _until_it_ends = writes;
             for text in receiver {
                 let lost = lost.swap(0, Ordering::Relaxed);
                 if lost > 0 {
-                    complain(&format!("ringkeep: {lost} log lines are missing: they were read too slowly"));
+                    let time = timestamp(env.unix_ms());
+                    complain(&format!(
+                        "{time} ringkeep: {lost} log lines are missing: they were read too slowly"
+                    ));
                 }
                 if json {
                     // The node keeps running even if nobody reads its log.
@@ -139,10 +145,11 @@ impl Log {
     }
 
     fn say(&self, kind: &str, text: &str, details: serde_json::Value) {
+        let time_ms = self.env.unix_ms();
         if !self.json {
-            return self.write(format!("ringkeep: {text}"));
+            return self.write(format!("{} ringkeep: {text}", timestamp(time_ms)));
         }
-        let mut line = json!({ "kind": kind, "detail": text });
+        let mut line = json!({ "time_ms": time_ms, "kind": kind, "detail": text });
         if let (Some(line), serde_json::Value::Object(details)) = (line.as_object_mut(), details) {
             line.extend(details);
         }
@@ -151,7 +158,8 @@ impl Log {
 
     fn event(&self, event: &ClusterEvent) {
         if self.has_room() {
-            self.write(if self.json { json!(event).to_string() } else { super::cluster::event_line(event) });
+            let text = || format!("{} {}", timestamp(event.time_ms), super::cluster::event_line(event));
+            self.write(if self.json { json!(event).to_string() } else { text() });
         }
     }
 
@@ -160,6 +168,14 @@ impl Log {
         // The thread outlives all senders, so this cannot fail.
         let _waits = self.lines.send(line);
     }
+}
+
+/// Formats Unix milliseconds in UTC, as in RFC 3339.
+fn timestamp(unix_ms: u64) -> String {
+    let time = OffsetDateTime::from_unix_timestamp_nanos(i128::from(unix_ms) * 1_000_000);
+    let time = time.unwrap_or(OffsetDateTime::UNIX_EPOCH);
+    let (hour, minute, second, ms) = time.to_hms_milli();
+    format!("{}T{hour:02}:{minute:02}:{second:02}.{ms:03}Z", time.date())
 }
 
 /// The signals that stop a service.
@@ -182,11 +198,11 @@ impl Ends {
     }
 }
 
-async fn host(served: Served, log: &Log) -> Outcome {
+async fn host(served: Served, env: Env, log: &Log) -> Outcome {
     let mut ends = Ends::new()?;
     let path = served.node.path.clone();
     let patience = Duration::from_millis(served.node.timeouts.close_ms);
-    let (node, page) = ringkeep_admin::open(served.node, Env::system(Handle::current())?).await?;
+    let (node, page) = ringkeep_admin::open(served.node, env).await?;
     let gateway = match served.redis {
         Some(redis) => match Gateway::open(&node, redis).await {
             Ok(gateway) => Some(gateway),
@@ -297,5 +313,13 @@ async fn serve(node: &Node, gateway: Option<&Gateway>, page: Option<&Page>, log:
             Ok(event) => log.event(&event),
             Err(error) => return node.status().await.err().unwrap_or(error),
         }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    #[test]
+    fn times_are_in_utc_with_milliseconds() {
+        assert_eq!(super::timestamp(1_709_168_523_004), "2024-02-29T01:02:03.004Z");
     }
 }
