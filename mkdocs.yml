@@ -32,6 +32,7 @@ nav:
       - Shopping carts: docs/guides/carts.md
       - Caches: docs/guides/caches.md
       - Load many keys: docs/guides/loading.md
+      - Deploying your application: docs/guides/deploying.md
       - Running a cluster: docs/guides/cluster.md
       - Backup and restore: docs/guides/backup.md
   - Concepts:

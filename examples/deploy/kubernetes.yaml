@@ -1,0 +1,120 @@
+# Three replicas of the example that share their data. docs/guides/deploying.md explains this file.
+#
+#     ringkeep secret | kubectl create secret generic app --from-file=ringkeep=/dev/stdin
+#     kubectl apply --filename kubernetes.yaml
+apiVersion: v1
+kind: Service
+metadata:
+  name: app-peers
+spec:
+  # One name for the addresses of all pods, also of those that are starting or stopping.
+  clusterIP: None
+  publishNotReadyAddresses: true
+  selector:
+    app: app
+  ports:
+    - name: ringkeep
+      port: 7400
+---
+apiVersion: v1
+kind: Service
+metadata:
+  name: app
+spec:
+  selector:
+    app: app
+  ports:
+    - name: http
+      port: 80
+      targetPort: 8000
+---
+apiVersion: policy/v1
+kind: PodDisruptionBudget
+metadata:
+  name: app
+spec:
+  maxUnavailable: 1
+  selector:
+    matchLabels:
+      app: app
+---
+apiVersion: apps/v1
+kind: Deployment
+metadata:
+  name: app
+spec:
+  replicas: 3
+  # One pod at a time. The new one starts before an old one stops.
+  strategy:
+    rollingUpdate:
+      maxSurge: 1
+      maxUnavailable: 0
+  selector:
+    matchLabels:
+      app: app
+  template:
+    metadata:
+      labels:
+        app: app
+    spec:
+      terminationGracePeriodSeconds: 60
+      securityContext:
+        runAsNonRoot: true
+        fsGroup: 7400
+      # The loss of one machine must not take two replicas.
+      affinity:
+        podAntiAffinity:
+          preferredDuringSchedulingIgnoredDuringExecution:
+            - weight: 100
+              podAffinityTerm:
+                topologyKey: kubernetes.io/hostname
+                labelSelector:
+                  matchLabels:
+                    app: app
+      containers:
+        - name: app
+          image: app:1
+          env:
+            - name: RINGKEEP_SEEDS
+              value: app-peers:7400
+            - name: RINGKEEP_SECRET
+              valueFrom:
+                secretKeyRef:
+                  name: app
+                  key: ringkeep
+            - name: RINGKEEP_EPHEMERAL
+              value: "true"
+            - name: RINGKEEP_TIMEOUTS_CLOSE_MS
+              value: "45000"
+            # For the probes. It has no TLS, so it stays on loopback.
+            - name: RINGKEEP_ADMIN
+              value: 127.0.0.1:7480
+          # Passes once this pod has its data and any one other pod may stop. It may take an hour.
+          startupProbe:
+            exec:
+              command: [python, -c, "import urllib.request as r; r.urlopen('http://127.0.0.1:7480/started')"]
+            periodSeconds: 2
+            timeoutSeconds: 10
+            failureThreshold: 1800
+          # Passes while requests work, also if another pod has died.
+          readinessProbe:
+            exec:
+              command: [python, -c, "import urllib.request as r; r.urlopen('http://127.0.0.1:7480/ready')"]
+            timeoutSeconds: 10
+          # The pause lets the service stop sending requests. Then the node hands over its data.
+          lifecycle:
+            preStop:
+              exec:
+                command: [sh, -c, 'sleep 5; ringkeep leave --path "$RINGKEEP_PATH"']
+          resources:
+            requests:
+              memory: 1Gi
+            limits:
+              memory: 1Gi
+          volumeMounts:
+            - name: data
+              mountPath: /data
+      # Outlives a restart of the container, but not the pod.
+      volumes:
+        - name: data
+          emptyDir: {}
