@@ -9,7 +9,7 @@ export CARGO_TARGET_DIR ?= $(CURDIR)/target
 .PHONY: help demo test lint docs build install dist bench soak fmt clean
 
 help:
-	@echo 'make demo [DATA=dir]  store real files in a ring of three processes in three languages, and lose one process'
+	@echo 'make demo [DATA=dir]  store real files in a ring of three processes in three languages, and replace each one'
 	@echo 'make test             run every test; scripts/test NAME runs one suite'
 	@echo 'make lint             check formatting, lints and licences'
 	@echo 'make docs             build the website with all documents'

@@ -1,7 +1,7 @@
-"""Demonstration: a cluster in three languages stores real files while one member is killed.
+"""Demonstration: a cluster in three languages stores real files while each of its processes is replaced.
 
-The files are in an eventual bucket, so each member can answer from its own copy. A counter in a strong bucket
-counts them.
+Each new member has a new address and an empty directory. Two old ones stop gracefully, and one is killed. The files
+are in an eventual bucket, so each member can answer from its own copy. A counter in a strong bucket counts them.
 
 Usage: `demo.py [DATA...]`. Stores all files in these directories under their paths. The default is the Python
 standard library and this repository. `make demo` builds the required programs.
@@ -12,9 +12,9 @@ from __future__ import annotations
 import hashlib
 import os
 import random
+import secrets
 import selectors
 import shutil
-import signal
 import socket
 import subprocess
 import sys
@@ -22,9 +22,10 @@ import sysconfig
 import tempfile
 import time
 from collections import Counter
-from dataclasses import dataclass
+from concurrent.futures import ThreadPoolExecutor, wait
 from itertools import islice
 from pathlib import Path
+from typing import IO
 
 import ringkeep
 
@@ -32,6 +33,23 @@ ROOT = Path(__file__).resolve().parent.parent
 VALUE_BYTES_MAX = 8 << 20
 SKIPPED_FOLDERS = {".git", "target", "build", "dist", "node_modules", "__pycache__", ".venv", "site-packages"}
 BAR_WIDTH = 40
+COMMANDS = {
+    "Rust": [str(ROOT / "build/demo/node")],
+    "Python": [sys.executable, str(ROOT / "demo/node.py")],
+    "Node.js": ["node", str(ROOT / "build/demo/node.mjs")],
+}
+SECRET = secrets.token_hex(32)
+VARIABLES = {
+    "RINGKEEP_SECRET": SECRET,
+    "RINGKEEP_EPHEMERAL": "true",
+    # Sooner than the default, so that the demonstration is short.
+    "RINGKEEP_REMOVE_AFTER_MS": "5000",
+    # Enough for a busy machine.
+    "RINGKEEP_TIMEOUT_MS": "60000",
+    "RINGKEEP_TIMEOUTS_CLOSE_MS": "120000",
+}
+#: The writes of a replacement are spread over at most this many seconds, so that they last as long as it does.
+SPREAD = 20.0
 NEXT = """
 Try next:
   build/prefix/bin/ringkeep demo                                    kill nodes and cut links with single keys
@@ -44,56 +62,39 @@ class Failed(Exception):
     """The demonstration found an error."""
 
 
-@dataclass
 class Member:
-    """A cluster member in its own process."""
+    """An ephemeral member in its own process, with an empty directory."""
 
-    name: str
-    command: list[str]
-    directory: Path
-    listen: str
-    seeds: list[str]
-    process: subprocess.Popen[str] | None = None
-    id: str = ""
-
-    def start(self) -> None:
-        arguments = [*self.command, str(self.directory), self.listen, *self.seeds]
-        self.process = subprocess.Popen(arguments, stdin=subprocess.PIPE, stdout=subprocess.PIPE, text=True)
+    def __init__(self, name: str, folder: Path, address: str, seeds: list[str]) -> None:
+        self.name, self.address = name, address
+        own = {"RINGKEEP_LISTEN": address, "RINGKEEP_SEEDS": ",".join(seeds)}
+        others = {key: value for key, value in os.environ.items() if not key.startswith("RINGKEEP_")}
+        arguments = [*COMMANDS[name], tempfile.mkdtemp(dir=folder)]
+        self.process = subprocess.Popen(
+            arguments, env=others | VARIABLES | own, stdin=subprocess.PIPE, stdout=subprocess.PIPE, text=True
+        )
 
     def wait_until_ready(self) -> None:
-        words = self.read_line().split()
-        if words[:1] != ["ready"]:
-            raise Failed(f"the {self.name} member did not start: {' '.join(words)}")
-        self.id = words[1]
+        if (line := self.read_line()) != "ready":
+            raise Failed(f"the {self.name} member did not start: {line}")
 
     def read_line(self) -> str:
-        assert self.process is not None and self.process.stdout is not None
+        assert self.process.stdout is not None
         line = self.process.stdout.readline()
         if not line:
             raise Failed(f"the {self.name} member ended with {self.process.wait()}")
         return line.rstrip("\n")
 
     def ask(self, key: str) -> str:
-        assert self.process is not None and self.process.stdin is not None
+        assert self.process.stdin is not None
         self.process.stdin.write(key + "\n")
         self.process.stdin.flush()
         return self.read_line()
 
-    def kill(self) -> None:
-        assert self.process is not None
-        self.process.send_signal(signal.SIGKILL)
-        self.process.wait()
-
     def stop(self) -> None:
-        if self.process is None or self.process.poll() is not None:
-            return
+        """Asks the member to close, without waiting for it."""
         assert self.process.stdin is not None
         self.process.stdin.close()
-        try:
-            self.process.wait(timeout=20)
-        except subprocess.TimeoutExpired:
-            self.process.kill()
-            self.process.wait()
 
 
 def is_free(port: int) -> bool:
@@ -101,10 +102,10 @@ def is_free(port: int) -> bool:
         return probe.connect_ex(("127.0.0.1", port)) != 0
 
 
-def free_ports(count: int) -> list[int]:
+def free_addresses(count: int) -> list[str]:
     """Returns free ports below 32768. The system may give a higher one to another program at any moment."""
     ports = random.sample(range(10_000, 32_768), 22_768)
-    return list(islice(filter(is_free, ports), count))
+    return [f"127.0.0.1:{port}" for port in islice(filter(is_free, ports), count)]
 
 
 def list_files(roots: list[Path]) -> list[Path]:
@@ -129,41 +130,74 @@ def show_bar(label: str, done: int, total: int) -> None:
         print(f"\r{label:<28}[{bar}] {done}/{total}{end}", end="", file=sys.stderr, flush=True)
 
 
-def store_files(uri: str, files: list[Path], victim: Member) -> tuple[dict[str, str], int]:
-    """Stores all files through the C client and kills a member half-way.
+def uri_of(members: list[Member]) -> str:
+    return f"ringkeep://{','.join(member.address for member in members)}?timeout=60s"
 
-    Returns the skipped files and the number of retries.
-    """
-    listing = tempfile.TemporaryFile("w+")
-    listing.writelines(f"{path}\n" for path in files)
-    listing.seek(0)
-    client = subprocess.Popen([str(ROOT / "build/demo/store"), uri], stdin=listing, stdout=subprocess.PIPE, text=True)
-    assert client.stdout is not None
+
+def say(text: str) -> None:
+    """Prints a line in place of the progress bar."""
+    print(f"\r\x1b[K{text}" if sys.stderr.isatty() else text, file=sys.stderr, flush=True)
+
+
+def replace(old: Member, members: list[Member], folder: Path) -> None:
+    """Starts a new member, and stops the old one once the new one is ready."""
+    new = Member(old.name, folder, free_addresses(1)[0], [member.address for member in members])
+    members.append(new)
+    new.wait_until_ready()
+    if old.name == "Python":
+        old.process.kill()
+        old.process.wait()
+        end = "gets SIGKILL"
+    else:
+        old.stop()
+        if old.process.wait() != 0:
+            raise Failed(f"the {old.name} member did not close")
+        end = "has left"
+    members.remove(old)
+    say(f"A new {new.name} member is ready at {new.address}; the old one {end}")
+
+
+def deploy(members: list[Member], folder: Path, files: list[Path], client: IO[str]) -> None:
+    """Replaces each member, and meanwhile gives a third of the files to the client."""
+    with client, ThreadPoolExecutor(1) as pool:
+        for number, old in enumerate(list(members)):
+            replaced, share = pool.submit(replace, old, members, folder), files[number :: len(COMMANDS)]
+            for path in share:
+                print(path, file=client, flush=True)
+                wait([replaced], SPREAD / len(share))
+            replaced.result()
+
+
+def store_files(members: list[Member], folder: Path, files: list[Path]) -> tuple[dict[str, str], int]:
+    """Stores all files through the C client during a deployment. Returns the skipped files and the number of retries."""
+    command = [str(ROOT / "build/demo/store")]
+    variables = {"RINGKEEP_CONNECT": uri_of(members), "RINGKEEP_SECRET": SECRET}
+    client = subprocess.Popen(command, env=variables, stdin=subprocess.PIPE, stdout=subprocess.PIPE, text=True)
+    assert client.stdin is not None and client.stdout is not None
     skipped: dict[str, str] = {}
-    retries, killed, stored = 0, False, 0
-    for line in client.stdout:
-        word, *rest = line.split(maxsplit=2)
-        if word == "skipped":
-            skipped[rest[1].rstrip("\n")] = rest[0]
-        elif word == "stored":
-            stored = int(rest[0])
-        elif word == "done":
-            stored, retries = int(rest[0]), int(rest[1].split()[1])
-        show_bar("C client stores", min(stored + len(skipped), len(files)), len(files))
-        if not killed and stored * 2 >= len(files):
-            killed = True
-            victim.kill()
-            print(f"\n  SIGKILL to the {victim.name} member ({victim.id}); the client continues", file=sys.stderr)
-    if client.wait() != 0:
-        raise Failed("the C client gave up")
-    if not killed:
-        raise Failed("the files were stored before the member could be killed: give more DATA")
+    retries, stored = 0, 0
+    with ThreadPoolExecutor(1) as pool:
+        deployed = pool.submit(deploy, members, folder, files, client.stdin)
+        for line in client.stdout:
+            word, *rest = line.split(maxsplit=2)
+            if word == "skipped":
+                skipped[rest[1].rstrip("\n")] = rest[0]
+            elif word == "stored":
+                stored = int(rest[0])
+            elif word == "done":
+                stored, retries = int(rest[0]), int(rest[1].split()[1])
+            # The bar ends its line when it is full, so that must wait for the last replacement.
+            show_bar("C client stores", min(stored + len(skipped), len(files) - 1), len(files))
+        if client.wait() != 0:
+            raise Failed("the C client gave up")
+        deployed.result()
+    show_bar("C client stores", stored + len(skipped), len(files))
     return skipped, retries
 
 
 def read_by_python(uri: str, keys: list[str]) -> dict[str, str]:
     seen = {}
-    with ringkeep.connect(uri, timeout=10.0) as client:
+    with ringkeep.connect(uri, secret=SECRET) as client:
         files = client.bucket("files")
         for at in range(0, len(keys), 64):
             batch = keys[at : at + 64]
@@ -174,9 +208,9 @@ def read_by_python(uri: str, keys: list[str]) -> dict[str, str]:
 
 
 def read_by_node(uri: str, keys: list[str]) -> dict[str, str]:
-    reader = subprocess.Popen(
-        ["node", str(ROOT / "build/demo/read.mjs"), uri], stdin=subprocess.PIPE, stdout=subprocess.PIPE, cwd=ROOT / "build/demo"
-    )
+    variables = {"PATH": os.environ["PATH"], "RINGKEEP_CONNECT": uri, "RINGKEEP_SECRET": SECRET}
+    command = ["node", str(ROOT / "build/demo/read.mjs")]
+    reader = subprocess.Popen(command, env=variables, stdin=subprocess.PIPE, stdout=subprocess.PIPE)
     assert reader.stdin is not None and reader.stdout is not None
     text = "".join(f"{key}\n" for key in keys).encode()
     lines: list[str] = []
@@ -206,27 +240,27 @@ def read_by_node(uri: str, keys: list[str]) -> dict[str, str]:
 
 
 def show_owners(uri: str, members: list[Member]) -> None:
-    names = {member.id: member.name for member in members}
-    with ringkeep.connect(uri) as client:
+    names = {member.address: member.name for member in members}
+    with ringkeep.connect(uri, secret=SECRET) as client:
         ring = client.cluster.ring()
         first = Counter(owners[0] for owners in ring)
         every = Counter(owner for owners in ring for owner in owners)
         print(f"Ownership: {len(ring)} partitions, epoch {client.cluster.status().epoch}")
         for member in client.cluster.status().members:
             owns, leads = every[member.id], first[member.id]
-            print(f"  n{member.number} {names[member.id]:<8} {member.address:<22} owner of {owns}, first of {leads}")
+            print(f"  n{member.number} {names[member.address]:<8} {member.address:<22} owner of {owns}, first of {leads}")
 
 
 def create_bucket(uri: str) -> None:
-    with ringkeep.connect(uri) as client:
+    with ringkeep.connect(uri, secret=SECRET) as client:
         client.cluster.create_bucket("files", kind="eventual")
 
 
 def check_counter(uri: str, stored: int) -> int:
     """Returns how far the counter in the strong bucket is off."""
-    with ringkeep.connect(uri) as client:
+    with ringkeep.connect(uri, secret=SECRET) as client:
         counted = int(client["files"])
-    print(f"Strong bucket: {counted} of {stored} files were counted, although a member was killed")
+    print(f"Strong bucket: {counted} of {stored} files were counted, although every member was replaced")
     return abs(counted - stored)
 
 
@@ -234,8 +268,8 @@ def count_mismatches(expected: dict[str, str], seen: dict[str, str]) -> int:
     return sum(seen.get(key) != digest for key, digest in expected.items())
 
 
-def wait_until_it_serves(victim: Member, expected: dict[str, str]) -> int:
-    """Waits until the restarted member has caught up.
+def wait_until_it_serves(member: Member, expected: dict[str, str]) -> int:
+    """Waits until a member has the latest writes.
 
     Returns the number of keys that it serves from its own copy.
     """
@@ -243,53 +277,34 @@ def wait_until_it_serves(victim: Member, expected: dict[str, str]) -> int:
     while True:
         good = 0
         for key, digest in expected.items():
-            if victim.ask(key) != digest:
+            if member.ask(key) != digest:
                 break
             good += 1
-            show_bar(f"{victim.name} member, own copy", good, len(expected))
+            show_bar(f"{member.name} member, own copy", good, len(expected))
         if good == len(expected) or time.monotonic() > deadline:
             return good
         time.sleep(0.2)
 
 
-def members_in(folder: Path) -> list[Member]:
-    addresses = [f"127.0.0.1:{port}" for port in free_ports(3)]
-    commands = {
-        "Rust": [str(ROOT / "build/demo/node")],
-        "Python": [sys.executable, str(ROOT / "demo/node.py")],
-        "Node.js": ["node", str(ROOT / "build/demo/node.mjs")],
-    }
-    return [
-        Member(name, command, folder / name.lower(), address, addresses)
-        for (name, command), address in zip(commands.items(), addresses, strict=True)
-    ]
-
-
 def run(files: list[Path], folder: Path) -> int:
-    members = members_in(folder)
-    victim = members[1]
-    started = time.monotonic()
+    started, seeds = time.monotonic(), free_addresses(len(COMMANDS))
+    # The members create the cluster once a majority of them runs.
+    members = [Member(name, folder, address, seeds) for name, address in zip(COMMANDS, seeds, strict=True)]
     try:
-        # The members create the cluster once a majority of them runs.
-        for member in members:
-            member.start()
         for member in members:
             member.wait_until_ready()
-            print(f"{member.name} member {member.id} serves at {member.listen}")
-        uri = "ringkeep://" + ",".join(member.listen for member in members) + "?timeout=10s"
-        show_owners(uri, members)
-        create_bucket(uri)
-        skipped, retries = store_files(uri, files, victim)
+            print(f"{member.name} member serves at {member.address}")
+        show_owners(uri_of(members), members)
+        create_bucket(uri_of(members))
+        skipped, retries = store_files(members, folder, files)
+        uri = uri_of(members)
         stored = [path for path in files if str(path) not in skipped]
         expected = {str(path): sha256(path) for path in stored}
         mismatches = check_counter(uri, len(stored))
         mismatches += count_mismatches(expected, read_by_python(uri, list(expected)))
         mismatches += count_mismatches(expected, read_by_node(uri, list(expected)))
-        print(f"Restarting the {victim.name} member")
-        victim.start()
-        victim.wait_until_ready()
-        served = wait_until_it_serves(victim, expected)
-        print(f"Eventual bucket: the {victim.name} member serves {served} files from its own copy again")
+        served = wait_until_it_serves(members[1], expected)
+        print(f"Eventual bucket: the new {members[1].name} member serves {served} files from its own copy")
         mismatches += len(expected) - served
         seconds = time.monotonic() - started
         for path, reason in skipped.items():
@@ -298,12 +313,14 @@ def run(files: list[Path], folder: Path) -> int:
         print(NEXT)
         print(
             f"Summary: files {len(stored)}, bytes {size}, skipped {len(skipped)}, seconds {seconds:.1f}, "
-            f"retries {retries}, served again by the restarted member {served}, mismatches {mismatches}"
+            f"retries {retries}, served by a new member {served}, mismatches {mismatches}"
         )
         return 0 if mismatches == 0 else 1
     finally:
+        # The data is deleted anyway.
         for member in members:
-            member.stop()
+            member.process.kill()
+            member.process.wait()
 
 
 def main(roots: list[str]) -> int:

@@ -1,8 +1,7 @@
-"""Cluster member in Python: `node.py DIRECTORY LISTEN SEED...`.
+"""Cluster member in Python, which the variables `RINGKEEP_*` configure: `node.py DIRECTORY`.
 
-All members get the same seeds, including their own address, and create the cluster together. Prints one
-line when it is ready. For each key on standard input, it reads the node's own copy (`r=1`) and prints the
-SHA-256 of the value, or a dash. Shuts down gracefully when the input ends.
+Prints one line when it is ready. For each key on standard input, it reads the node's own copy (`r=1`) and prints
+the SHA-256 of the value, or a dash. Hands over its data when the input ends.
 """
 
 import hashlib
@@ -10,16 +9,10 @@ import sys
 
 import ringkeep
 
-
-def main(path: str, listen: str, *seeds: str) -> None:
-    with ringkeep.open(path, listen=listen, seeds=list(seeds), cluster_name="demo") as node:
-        node.ready(timeout=30)
-        print("ready", node.id, node.address, flush=True)
-        files = node.bucket("files")
-        for line in sys.stdin:
-            value = files.get(line.rstrip("\n"), r=1)
-            print("-" if value is None else hashlib.sha256(value).hexdigest(), flush=True)
-
-
-if __name__ == "__main__":
-    main(*sys.argv[1:])
+with ringkeep.from_env(sys.argv[1]) as db:
+    db.ready(timeout=180)
+    print("ready", flush=True)
+    files = db.bucket("files")
+    for line in sys.stdin:
+        value = files.get(line.rstrip("\n"), r=1)
+        print("-" if value is None else hashlib.sha256(value).hexdigest(), flush=True)

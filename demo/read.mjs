@@ -1,9 +1,9 @@
-// Reads files through a client: `read.mjs URI < keys`. Prints the SHA-256 of each value, or a dash, in order.
+// Reads files through a client of `RINGKEEP_CONNECT`: `read.mjs < keys`. Prints the SHA-256 of each value, or a dash.
 import { createHash } from 'node:crypto'
 import { createInterface } from 'node:readline'
 import ringkeep from 'ringkeep'
 
-const client = await ringkeep.connect(process.argv[2], { timeout: 10_000 })
+const client = await ringkeep.fromEnv()
 const files = client.bucket('files')
 const show = async (keys) => {
   const values = await files.getMany(keys)

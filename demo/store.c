@@ -1,5 +1,5 @@
-/* Stores files in a cluster: store URI < "path\n...". The eventual bucket "files" gets their bytes under their paths. The
-   counter "files" in the default bucket, which is strong, counts them. Prints "stored N BYTES" as it goes, "skipped REASON PATH"
+/* Stores files in the cluster at RINGKEEP_CONNECT: store < paths. The eventual bucket "files" gets their bytes under their paths.
+   The counter "files" in the default bucket, which is strong, counts them. Prints "stored N BYTES" as it goes, "skipped REASON PATH"
    for a file that it leaves out, and "done FILES BYTES RETRIES" last. */
 #include <errno.h>
 #include <stdio.h>
@@ -63,17 +63,13 @@ static int count(rk_bucket *counters, const char *path, long *retries) {
     }
 }
 
-int main(int argc, char **argv) {
+int main(void) {
     rk_store *store = NULL;
     rk_bucket *files = NULL, *counters = NULL;
     rk_error error = RK_ERROR_INIT;
-    if (argc != 2) {
-        fprintf(stderr, "usage: store URI < paths\n");
-        return 2;
-    }
-    if (rk_connect(argv[1], &store, &error) != RK_OK || rk_bucket_open(store, "files", &files, &error) != RK_OK ||
+    if (rk_from_env(NULL, &store, &error) != RK_OK || rk_bucket_open(store, "files", &files, &error) != RK_OK ||
         rk_bucket_open(store, NULL, &counters, &error) != RK_OK) {
-        fprintf(stderr, "%s: %s\n", argv[1], error.message);
+        fprintf(stderr, "%s\n", error.message);
         return 1;
     }
     long stored = 0, retries = 0;
