@@ -84,7 +84,12 @@ pub(super) fn node_in(directory: &Path) -> Result<Client, Error> {
 
 /// Lets a member hand over its data and leave.
 pub(super) async fn leave(client: Client, out: Output, leave: Leave) -> Outcome {
-    let job = client.start_job(AdminOperation::Leave { node_id: leave.id }).await?;
+    if leave.id.is_none() {
+        // Connects to the socket, whose node then tells its id.
+        client.status().await?;
+    }
+    let node_id = leave.id.or_else(|| client.relay().map(|hello| hello.id));
+    let job = client.start_job(AdminOperation::Leave { node_id }).await?;
     follow(job, out, leave.client.timeout).await
 }
 
