@@ -7,7 +7,7 @@ from pathlib import Path
 
 import pytest
 import ringkeep
-from conftest import PATIENCE
+from conftest import PATIENCE, Run
 from ringkeep import aio, errors
 
 SECRET = "0123456789abcdef0123456789abcdef"
@@ -43,6 +43,19 @@ def test_the_variables_make_a_member_or_a_client(monkeypatch: pytest.MonkeyPatch
                 assert (client.incr("visits"), asyncio.run(visit(aio.Client))) == (3, 4)
             with ringkeep.connect(f"ringkeep://{first.address}", secret=SECRET, timeout=PATIENCE) as client:
                 assert client.incr("visits") == 5
+
+
+@pytest.mark.parametrize("end", ["pass", "del db"])
+def test_an_ephemeral_member_leaves_when_its_process_ends(
+    monkeypatch: pytest.MonkeyPatch, tmp_path: Path, run: Run, end: str
+) -> None:
+    with ringkeep.open(listen="127.0.0.1:0", create=True, remove_after_ms=3_600_000, timeout_ms=60_000) as first:
+        variables = {"SEEDS": first.address, "LISTEN": "127.0.0.1:0", "EPHEMERAL": "true", "TIMEOUTS_CLOSE_MS": "60000"}
+        for name, value in variables.items():
+            monkeypatch.setenv(f"RINGKEEP_{name}", str(value))
+        run(f"import ringkeep, sys; db = ringkeep.from_env(sys.argv[1]); db.ready(); db.incr('n'); {end}", str(tmp_path))
+        # With two members, this needs both.
+        assert first.incr("n") == 2
 
 
 def test_a_misspelt_variable_is_an_error_of_from_env_only(monkeypatch: pytest.MonkeyPatch) -> None:
