@@ -103,7 +103,7 @@ impl Departures {
             staying = reports.keys().copied().find(|node| !closing.contains(node));
             silence = staying.is_none().then(|| silence.unwrap_or_else(|| self.env.deadline(SILENCE_MAX)));
             match silence {
-                _ if others.is_empty() && window.passed() || topology.members.len() == 1 => return Ok(()),
+                _ if others.is_empty() && (window.passed() || topology.members.len() == 1) => return Ok(()),
                 _ if !window.passed() => {}
                 Some(silence) if silence.passed() || others.is_subset(&closing) => return Ok(()),
                 Some(_) => {}

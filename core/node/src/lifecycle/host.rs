@@ -16,7 +16,7 @@ use ringkeep_wire::{Listener, Transport};
 /// Pause between attempts to find this node's own address.
 const ADDRESS_PAUSE: Duration = Duration::from_millis(250);
 
-/// What all incarnations of a node share.
+/// The parts that all incarnations of a node share.
 #[derive(Clone, Debug)]
 pub(crate) struct Host {
     pub(crate) env: Env,

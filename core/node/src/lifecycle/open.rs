@@ -97,7 +97,9 @@ pub(crate) async fn start(
     let started = async {
         let loaded = load(host, env.clone(), &engine, incarnation).await?;
         let tokens = Tokens::of(&settings.tls)?.map(Arc::new);
-        let core = Arc::new_cyclic(|weak| compose(weak, host, settings, engine, loaded, tokens));
+        let core = Arc::new_cyclic(|weak| {
+            compose(weak, host, loaded.context(weak, host, settings, engine), loaded, tokens)
+        });
         core.start(host, listener).await.map(|()| core)
     };
     started.await.inspect_err(|_| env.stop())
@@ -152,44 +154,39 @@ async fn load(host: &Host, env: Env, engine: &Arc<dyn Engine>, incarnation: Inca
     })
 }
 
+impl Loaded {
+    fn context(
+        &self,
+        weak: &Weak<NodeCore>,
+        host: &Host,
+        settings: Settings,
+        engine: Arc<dyn Engine>,
+    ) -> NodeContext {
+        NodeContext {
+            env: self.env.clone(),
+            peers: reach(weak, &settings, &self.env, Arc::clone(&host.transport)),
+            settings: Arc::new(settings),
+            engine,
+            identity: self.identity.clone(),
+            incarnation: self.incarnation.clone(),
+            address: Arc::clone(&host.address),
+            events: Arc::clone(&self.events),
+            rejections: Arc::clone(&self.rejections),
+            clock: Arc::clone(&self.clock),
+            serving: Arc::default(),
+        }
+    }
+}
+
 /// Connects the parts of a node.
 fn compose(
     weak: &Weak<NodeCore>,
     host: &Host,
-    settings: Settings,
-    engine: Arc<dyn Engine>,
+    context: NodeContext,
     loaded: Loaded,
     tokens: Option<Arc<Tokens>>,
 ) -> NodeCore {
-    let Loaded {
-        env,
-        identity,
-        incarnation,
-        hlc,
-        lease,
-        clock,
-        events,
-        rejections,
-        hints,
-        acceptor,
-        topology,
-    } = loaded;
-    let peers = reach(weak, &settings, &env, Arc::clone(&host.transport));
-    let settings = Arc::new(settings);
-    let (address, serving) = (Arc::clone(&host.address), Arc::default());
-    let context = NodeContext {
-        env,
-        settings,
-        engine,
-        identity,
-        incarnation,
-        address,
-        peers,
-        events,
-        rejections,
-        clock,
-        serving,
-    };
+    let Loaded { hlc, lease, hints, acceptor, topology, .. } = loaded;
     let topology = NodeTopology::new(&context, topology);
     topology.on_change(activation(weak.clone()));
     let problems = Arc::new(ProblemMonitor::new(&context, &topology));

@@ -181,13 +181,7 @@ impl Paxos {
                 }
                 Ok(Some((from, Ok(_)))) => reasons.push_str(&format!("; n{from}: unexpected answer")),
                 Ok(Some((from, Err(error)))) if is_unanimous => {
-                    let voter = voters.iter().find(|voter| voter.number() == from);
-                    let who =
-                        if let Some(Voter::Address(_, address)) = voter { address } else { "this node" };
-                    return Err(Error::new(
-                        error.kind(),
-                        format!("{who} does not agree: {}", error.message()),
-                    ));
+                    return Err(disagreement(voters, from, &error));
                 }
                 Ok(Some((from, Err(error)))) => reasons.push_str(&format!("; n{from}: {}", error.message())),
                 Ok(None) | Err(_) if enough => break,
@@ -374,6 +368,12 @@ impl Paxos {
         let lsn = self.engine.apply(batch)?;
         self.engine.synced(lsn).await
     }
+}
+
+fn disagreement(voters: &[Voter], from: NodeNumber, error: &Error) -> Error {
+    let voter = voters.iter().find(|voter| voter.number() == from);
+    let who = if let Some(Voter::Address(_, address)) = voter { address } else { "this node" };
+    Error::new(error.kind(), format!("{who} does not agree: {}", error.message()))
 }
 
 fn too_few(answered: usize, voters: usize, reasons: &str) -> Error {

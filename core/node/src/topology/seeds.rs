@@ -1,4 +1,4 @@
-//! What the names in `seeds` stand for: the addresses of other nodes, this node's own address, and whether these
+//! Draws conclusions from the addresses of the seeds: whom to dial, this node's own address, and whether these
 //! nodes may create a cluster together.
 
 use std::collections::BTreeSet;
@@ -41,7 +41,7 @@ fn is_ipv6(address: &str) -> bool {
 }
 
 impl Lookup {
-    /// What to dial: the addresses of seeds that have several, and the other seeds themselves.
+    /// The addresses of seeds that have several, and the other seeds themselves.
     pub(super) fn targets(&self) -> Vec<String> {
         let mut targets = Vec::new();
         for (seed, found) in &self.0 {

@@ -195,7 +195,7 @@ struct ClientCore {
     source: Arc<FetchedTopology>,
     router: Router,
     closed: AtomicBool,
-    /// What the last wait for `ready` has found missing.
+    /// The obstacle that the last wait for `ready` has found.
     unready: Mutex<Option<String>>,
 }
 
