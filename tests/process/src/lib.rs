@@ -3,7 +3,9 @@
 //! - `talk`: a child process, controlled by lines on its input and output.
 //! - `member`: a cluster member in one of four languages.
 //! - `load`: a client that writes to an eventual bucket continuously and remembers the acknowledged writes.
+//! - `deployment`: an orchestrator for replicas of a web application.
 
+pub mod deployment;
 pub mod load;
 pub mod member;
 pub mod network;

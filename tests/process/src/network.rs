@@ -55,9 +55,9 @@ impl Network {
         }
         run("nft --version")?;
         sweep()?;
-        let network = Self {
+        let mut network = Self {
             tag: format!("{PREFIX}{}-{}", std::process::id(), NETWORKS.fetch_add(1, Ordering::Relaxed)),
-            hosts,
+            hosts: 0,
         };
         let hub = network.hub();
         run(&format!("ip netns add {hub}"))?;
@@ -65,13 +65,19 @@ impl Network {
         run(&format!("ip -n {hub} link add bridge type bridge"))?;
         run(&format!("ip -n {hub} addr add {HUB}/24 dev bridge"))?;
         run(&format!("ip -n {hub} link set bridge up"))?;
-        for host in 0..hosts {
-            network.add_host(host)?;
+        for _ in 0..hosts {
+            network.add_host()?;
         }
         Ok(network)
     }
 
-    fn add_host(&self, host: usize) -> Result<(), Failure> {
+    /// Adds a machine with a new address, and returns its number.
+    ///
+    /// # Errors
+    /// As `new`.
+    pub fn add_host(&mut self) -> Result<usize, Failure> {
+        let host = self.hosts;
+        self.hosts += 1;
         let (hub, space, ip) = (self.hub(), self.space(host), self.ip(host));
         run(&format!("ip netns add {space}"))?;
         run(&format!("ip -n {hub} link add port{host} type veth peer name eth0 netns {space}"))?;
@@ -84,7 +90,15 @@ impl Network {
         run(&format!("ip netns exec {space} nft {chain}"))?;
         // Finds a missing kernel feature now instead of in the middle of a test.
         self.lose(host, host, 1)?;
-        self.heal(host)
+        self.heal(host).map(|()| host)
+    }
+
+    /// Disconnects a machine for good. Nothing answers at its address, not even with a reset.
+    ///
+    /// # Errors
+    /// `ip` fails.
+    pub fn unplug(&self, host: usize) -> Result<(), Failure> {
+        run(&format!("ip -n {} link set port{host} down", self.hub())).map(drop)
     }
 
     fn hub(&self) -> String {

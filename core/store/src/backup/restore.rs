@@ -61,7 +61,7 @@ pub(super) async fn restore(store: Store, path: PathBuf, progress: Progress) -> 
         }
         keys += items.len();
         let done = CHECKED + (1.0 - CHECKED) * share(reader.bytes, bytes);
-        progress.set(done, format!("{keys} keys in {} buckets", contents.buckets.len()));
+        progress.set(done, format!("{keys} keys from {} bytes", reader.bytes));
     }
     if reader.contents.checksum != checksum {
         return Err(changed());

@@ -2,6 +2,7 @@
 
 #![expect(clippy::print_stdout, reason = "`--nocapture` shows how far a test is")]
 
+mod deploy;
 mod ring;
 mod strong;
 mod work;
