@@ -126,6 +126,8 @@ impl Departures {
         let after = Duration::from_millis(self.settings.remove_after_ms);
         while !self.gate.is_closed() {
             self.env.sleep(REMOVAL_INTERVAL).await;
+            // If this fails, the next process only removes later.
+            let _stored = self.topology.store_missed();
             for (node, _) in self.topology.missed().into_iter().filter(|(_, time)| *time >= after) {
                 let Some(topology) = self.topology.current() else { continue };
                 let is_voter = self.topology.number().is_some_and(|me| topology.voters.contains(&me));

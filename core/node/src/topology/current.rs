@@ -48,7 +48,7 @@ pub(crate) struct NodeTopology {
     /// The stable id of this node.
     pub(super) id: String,
     pub(crate) standing: Standing,
-    engine: Arc<dyn Engine>,
+    pub(super) engine: Arc<dyn Engine>,
     pub(super) peers: Arc<Peers>,
     events: Arc<Events>,
     rejections: Arc<Rejections>,
@@ -103,7 +103,7 @@ impl NodeTopology {
         Arc::new(Self {
             env: context.env.clone(),
             id: context.identity.id.clone(),
-            standing: Standing::default(),
+            standing: Standing::load(context.engine.as_ref(), context.env.now()),
             engine: Arc::clone(&context.engine),
             peers: Arc::clone(&context.peers),
             events: Arc::clone(&context.events),

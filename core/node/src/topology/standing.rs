@@ -5,7 +5,7 @@ use std::collections::BTreeMap;
 use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
 use std::time::Duration;
 
-use bytes::Bytes;
+use bytes::{Buf, BufMut, Bytes};
 use parking_lot::Mutex;
 use tokio::time::Instant;
 
@@ -23,6 +23,9 @@ use ringkeep_storage::{Batch, Engine};
 const FORMER: &str = "node/former";
 /// The last value of `Member::skipped` for which this node has marked its copies.
 const SKIPPED: &str = "node/skipped";
+/// The ephemeral members that this node misses, each with the seconds. It outlasts a change of the node's process,
+/// which a web server may make more often than `remove_after_ms`.
+const MISSED: &str = "node/missed";
 
 #[derive(Debug, Default)]
 pub(crate) struct Standing {
@@ -32,8 +35,8 @@ pub(crate) struct Standing {
     is_leaving: AtomicBool,
     /// Whether it has left, but still forwards the operations of its application as a client.
     has_left: AtomicBool,
-    /// The members that are not up, each since when.
-    missed: Mutex<BTreeMap<NodeNumber, Instant>>,
+    /// The members that are not up: each since when, and for how long earlier processes have missed it.
+    missed: Mutex<BTreeMap<NodeNumber, (Instant, Duration)>>,
 }
 
 /// Tells other members that this node is about to leave, until it is dropped.
@@ -46,6 +49,16 @@ impl Drop for Closing<'_> {
 }
 
 impl Standing {
+    /// Continues to miss the members that the previous process missed. If they cannot be read, their time begins again.
+    pub(super) fn load(engine: &dyn Engine, now: Instant) -> Self {
+        let mut stored = engine.get(&meta_key(MISSED)).ok().flatten().unwrap_or_default();
+        let mut missed = BTreeMap::new();
+        while let (Ok(node), Ok(seconds)) = (stored.try_get_u32(), stored.try_get_u64()) {
+            missed.insert(NodeNumber(node), (now, Duration::from_secs(seconds)));
+        }
+        Self { missed: Mutex::new(missed), ..Self::default() }
+    }
+
     pub(crate) fn announce_closing(&self) -> Closing<'_> {
         self.closing.fetch_add(1, Ordering::AcqRel);
         Closing(self)
@@ -109,12 +122,31 @@ impl NodeTopology {
     /// The members that this node suspects or has never heard, each with the duration. It counts from the first
     /// call that found the member so.
     pub(crate) fn missed(&self) -> BTreeMap<NodeNumber, Duration> {
-        let absent = self.with_members(|members| members.absent()).unwrap_or_default();
+        let Some(absent) = self.with_members(|members| members.absent()) else { return BTreeMap::new() };
         let (mut missed, now) = (self.standing.missed.lock(), self.env.now());
         missed.retain(|node, _| absent.contains(node));
-        absent
-            .into_iter()
-            .map(|node| (node, now.saturating_duration_since(*missed.entry(node).or_insert(now))))
-            .collect()
+        let time = |node| {
+            let (since, earlier) = *missed.entry(node).or_insert((now, Duration::ZERO));
+            (node, earlier.saturating_add(now.saturating_duration_since(since)))
+        };
+        absent.into_iter().map(time).collect()
+    }
+
+    /// Stores for the next process how long this node has missed ephemeral members.
+    pub(crate) fn store_missed(&self) -> Result<()> {
+        let Some(topology) = self.current() else { return Ok(()) };
+        let mut bytes = Vec::new();
+        for (node, time) in self.missed() {
+            if time.as_secs() > 0 && topology.members.get(&node).is_some_and(|member| member.ephemeral) {
+                bytes.put_u32(node.0);
+                bytes.put_u64(time.as_secs());
+            }
+        }
+        if self.engine.get(&meta_key(MISSED))?.unwrap_or_default() != bytes {
+            let mut batch = Batch::new();
+            batch.put(meta_key(MISSED), bytes.into());
+            self.engine.apply(batch)?;
+        }
+        Ok(())
     }
 }

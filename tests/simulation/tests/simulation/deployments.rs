@@ -260,6 +260,27 @@ fn a_removed_member_joins_again_behind_the_same_handle() {
     );
 }
 
+/// A web server recycles its workers, and with them the process that runs the node.
+#[test]
+fn a_dead_member_is_removed_although_the_others_restart_more_often() {
+    with_replicas(
+        3,
+        |_| {},
+        async |app| {
+            let id = app.node(2).id();
+            app.kill(2);
+            for replica in [0, 1].repeat(5) {
+                app.kill(replica);
+                app.env.sleep(SECOND / 10).await;
+                app.start(replica).await;
+                app.env.sleep(SECOND * 5).await;
+            }
+            assert!(app.node(0).topology().unwrap().member_with_id(&id).is_none());
+            app.check(0).await;
+        },
+    );
+}
+
 #[test]
 fn a_member_that_has_left_forwards_requests_and_creates_no_cluster() {
     with_replicas(
