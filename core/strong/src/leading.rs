@@ -284,11 +284,21 @@ impl Leading {
 
     /// Whether there are learners, and all of them that are up have caught up.
     pub(crate) fn may_promote(&self, is_up: impl Fn(NodeNumber) -> bool) -> bool {
+        // A follower can be in sync while it still works through the batches of earlier terms.
+        let has_caught_up = |node: &NodeNumber| {
+            self.get(*node).is_none_or(|one| one.is_in_sync() && one.stored >= self.first)
+        };
         self.learners.as_ref().is_some_and(|next| {
-            let is_new = |node: &&NodeNumber| !self.sets.iter().flatten().any(|owner| owner == *node);
-            let is_ready = |node: &NodeNumber| self.is_in_sync(*node) || !is_up(*node);
-            self.has_majority_in_sync(next) && next.iter().filter(is_new).all(is_ready)
+            let is_ready =
+                |node: &NodeNumber| !self.is_learner(*node) || has_caught_up(node) || !is_up(*node);
+            next.iter().filter(|node| has_caught_up(node)).count() >= majority(next.len())
+                && next.iter().all(is_ready)
         })
+    }
+
+    /// Whether no majority includes this follower yet.
+    pub(crate) fn is_learner(&self, node: NodeNumber) -> bool {
+        !self.sets.iter().flatten().any(|owner| *owner == node)
     }
 
     /// Whether no request waits, and all followers that keep up have this version.
@@ -436,8 +446,14 @@ mod tests {
     #[test]
     fn learners_count_only_after_their_promotion() {
         let mut leading = leading_in(1, &[&[1], &[1, 2, 3]]);
+        leading.first = Time(3);
         leading.stored(Time(5));
         assert!(leading.is_settled(Time(5)) && !leading.depends_on(NodeNumber(2)));
+        leading.followed(NodeNumber(2), Position { term: leading.term, version: Time(1) }, 0);
+        assert!(
+            !leading.may_promote(|node| node != NodeNumber(3)),
+            "it has only the first of the old batches"
+        );
         leading.followed(NodeNumber(2), Position { term: leading.term, version: Time(5) }, 0);
         assert!(!leading.may_promote(|_| true), "the other learner is up, and lacks the data");
         assert!(leading.may_promote(|node| node != NodeNumber(3)));

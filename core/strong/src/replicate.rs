@@ -280,6 +280,7 @@ impl Strong {
         let common = if let Updated::Behind { ends } = &answer { guard.common(ends) } else { None };
         let State { backlog, leading, .. } = &mut *guard;
         let current = leading.as_mut().filter(|leading| leading.term == sent.term)?;
+        let is_learner = current.is_learner(node);
         let follower = current.follower(node)?;
         match answer {
             Updated::Done | Updated::Doubted => {
@@ -306,7 +307,8 @@ impl Strong {
             Updated::Diverged { keys } => follower.diverged.extend(keys),
             Updated::Behind { ends } => {
                 // An empty log continues at the first position, which the backlog of a new shard still has.
-                let common = common.or(ends.is_empty().then(Position::default));
+                // But a learner gets pages: a large shard must not delay the updates of the others.
+                let common = common.or((ends.is_empty() && !is_learner).then(Position::default));
                 let common = common.filter(|common| *common != sent.since);
                 follower.mode = if common.is_some() { Mode::Following } else { Mode::Asking };
                 follower.position = common.unwrap_or_default();
