@@ -226,6 +226,16 @@ impl Peers {
         false
     }
 
+    /// Returns the members for which `reaches` is false.
+    #[must_use]
+    pub fn unreached(&self) -> Vec<NodeNumber> {
+        let is_doubted =
+            |(node, member): (&NodeNumber, &Member)| member.circuit.is_doubted().then_some(*node);
+        let mut doubted: Vec<_> = self.members.read().iter().filter_map(is_doubted).collect();
+        doubted.retain(|node| !self.reaches(*node));
+        doubted
+    }
+
     /// Finds out which of these members answer, so that `reaches` is up to date.
     pub(super) async fn check(&self, nodes: impl Iterator<Item = NodeNumber>, deadline: Deadline) {
         let probes: Vec<_> = nodes.map(|node| self.probe(node, PROBE.min(deadline.remaining()))).collect();

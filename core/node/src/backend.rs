@@ -201,7 +201,7 @@ impl Backend for NodeCore {
     }
 
     fn close(self: Arc<Self>, timeout: Duration) -> BoxFuture<'static, Result<()>> {
-        Box::pin(self.shut_down(timeout, false))
+        Box::pin(self.shut_down(timeout, None))
     }
 
     fn abandon(&self) {

@@ -1,6 +1,7 @@
 //! Follows long operations (jobs). They run on a member and continue if nobody follows them.
 
 use std::path::Path;
+use std::sync::Arc;
 use std::time::Duration;
 
 use ringkeep::{Client, Env, Error, ErrorKind, Settings};
@@ -84,12 +85,28 @@ pub(super) fn node_in(directory: &Path) -> Result<Client, Error> {
 
 /// Lets a member hand over its data and leave.
 pub(super) async fn leave(client: Client, out: Output, leave: Leave) -> Outcome {
-    if leave.id.is_none() {
-        // Connects to the socket, whose node then tells its id.
-        client.status().await?;
-    }
-    let node_id = leave.id.or_else(|| client.relay().map(|hello| hello.id));
-    let job = client.start_job(AdminOperation::Leave { node_id }).await?;
+    let node_id = match leave.id {
+        Some(id) => id,
+        None => {
+            // Connects to the socket, whose node then tells its id.
+            let status = client.status().await?;
+            let id = client.relay().map(|hello| hello.id).unwrap_or_default();
+            if !status.members.iter().any(|member| member.id == id) {
+                return done(out, "leave", "this node is not a member");
+            }
+            Arc::clone(client.backend())
+                .refresh(client.env().deadline(Settings::default().timeout()))
+                .await?;
+            if client.topology().is_none_or(|now| now.member_with_id(&id).is_some_and(|one| !one.ephemeral)) {
+                let text = format!(
+                    "this node is not ephemeral, so it could not join again: run `ringkeep leave {id}`"
+                );
+                return Err(Error::invalid(text).into());
+            }
+            id
+        }
+    };
+    let job = client.start_job(AdminOperation::Leave { node_id: Some(node_id) }).await?;
     follow(job, out, leave.client.timeout).await
 }
 

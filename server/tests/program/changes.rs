@@ -96,6 +96,7 @@ fn an_ephemeral_node_leaves_through_its_directory() {
     first.until_healthy(2);
     assert!(first.run(&["leave", "--path", path]).ok().contains("leave done"));
     first.until_healthy(1);
+    assert!(first.run(&["leave", "--path", path]).ok().contains("not a member"));
     assert_eq!(second.terminate(), Some(0));
     assert_eq!(first.run(&["get", "k"]).ok(), "v");
 }

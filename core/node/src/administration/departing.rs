@@ -16,6 +16,8 @@ use ringkeep_ring::Topology;
 
 /// Maximum number of partitions that an error lists.
 const PARTITIONS_NAMED: usize = 16;
+/// How soon the process of an ephemeral node usually ends after it was asked to leave.
+const STOPPED_WITHIN: Duration = Duration::from_secs(10);
 /// Polling interval for progress.
 const LOOK: Duration = Duration::from_millis(50);
 
@@ -48,9 +50,18 @@ impl Administration {
                 admin.moves.left(&look).await?;
             } else if !admin.departures.leave(&look).await? {
                 progress.set(1.0, "no other member stays, so this node keeps its data");
+                admin.env.spawn(Arc::clone(&admin).stay_closing());
+                return Ok(());
             }
+            progress.set(1.0, format!("all {whole} partitions are handed over"));
             Ok(())
         }))
+    }
+
+    /// Keeps the other members from handing their data to this one, which is about to be stopped.
+    async fn stay_closing(self: Arc<Self>) {
+        let _closing = self.topology.standing.announce_closing();
+        self.env.sleep(STOPPED_WITHIN).await;
     }
 
     /// Has the voters agree to remove a dead member. The returned job waits until others hold its partitions.

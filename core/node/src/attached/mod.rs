@@ -92,7 +92,7 @@ impl Attached {
     #[must_use]
     pub fn node_id(&self) -> Option<String> {
         let here = self.node().map(super::Node::id);
-        here.or_else(|| self.core.client.relay().map(|hello| hello.id))
+        here.or_else(|| self.core.client.relay().map(|hello| hello.id).filter(|id| !id.is_empty()))
     }
 
     /// The node's address for other nodes. `None` if it has no port, or while there is no node.
@@ -185,8 +185,7 @@ impl AttachedCore {
     }
 
     async fn become_present(&self, directory: &Path) -> Result<()> {
-        let closing = Duration::from_millis(self.settings.timeouts.close_ms);
-        let deadline = self.env.deadline(self.settings.timeout() + closing);
+        let deadline = self.env.deadline(self.settings.timeout());
         while self.presence.lock().is_none() {
             match Presence::enter(directory)? {
                 None if deadline.passed() => {
@@ -203,10 +202,11 @@ impl AttachedCore {
     }
 
     /// Closes the node if it runs here. The last process of an ephemeral node also lets it leave the cluster. It
-    /// takes the node over for that, if another process has just closed it.
+    /// takes the node over for that, if another process has just closed it. If a new process attaches meanwhile,
+    /// the node stays.
     async fn close_node(&self, timeout: Duration) -> Result<()> {
         let deadline = self.env.deadline(timeout);
-        let last = self.presence.lock().take().and_then(Presence::into_last);
+        let last = self.presence.lock().take().filter(Presence::is_last);
         let mut node = self.node.get().cloned();
         while node.is_none() && last.is_some() && !deadline.passed() {
             match (self.open)(self.settings.clone(), Env::system(self.env.handle().clone())?).await {
@@ -216,7 +216,15 @@ impl AttachedCore {
             }
         }
         let Some(node) = node else { return Ok(()) };
-        Arc::clone(&node.incarnations).shut_down(deadline.remaining(), last.is_some()).await
+        let env = node.env().clone();
+        let leaves = last.map(|last| -> BoxFuture<'static, ()> {
+            Box::pin(async move {
+                while last.is_last() {
+                    env.sleep(PAUSE * 5).await;
+                }
+            })
+        });
+        Arc::clone(&node.incarnations).shut_down(deadline.remaining(), leaves).await
     }
 
     /// Waits for the node, whichever process runs it.
@@ -282,7 +290,7 @@ impl AttachedCore {
         };
         if let Err(error) = served {
             // Return the error that prevented the takeover, not one of closing.
-            let _closed = Arc::clone(&node.incarnations).shut_down(ANSWER, false).await;
+            let _closed = Arc::clone(&node.incarnations).shut_down(ANSWER, None).await;
             return Err(error);
         }
         // Set only once: no takeover follows a successful one.

@@ -14,7 +14,7 @@ const FILE: &str = "attach.lock";
 pub(super) struct Presence(File);
 
 impl Presence {
-    /// Returns `None` while the last process closes the node.
+    /// Returns `None` for the moment in which another process asks whether it is the last.
     pub(super) fn enter(directory: &Path) -> Result<Option<Self>> {
         let path = directory.join(FILE);
         let fault = |error| Error::io(path.display(), error);
@@ -27,10 +27,11 @@ impl Presence {
         }
     }
 
-    /// Ends this presence. If it was the last one, returns a lock that keeps new processes out. Of several
-    /// processes that do this at once, one gets it.
-    pub(super) fn into_last(self) -> Option<Self> {
-        (self.0.unlock().is_ok() && self.0.try_lock().is_ok()).then_some(self)
+    /// Ends this presence, and returns whether no other process has one. If several processes ask at once, it is
+    /// true for at least one.
+    pub(super) fn is_last(&self) -> bool {
+        let is_last = self.0.unlock().is_ok() && self.0.try_lock().is_ok();
+        self.0.unlock().is_ok() && is_last
     }
 }
 

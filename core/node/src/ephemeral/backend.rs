@@ -127,7 +127,7 @@ impl Backend for Incarnations {
     }
 
     fn close(self: Arc<Self>, timeout: Duration) -> BoxFuture<'static, Result<()>> {
-        Box::pin(self.shut_down(timeout, true))
+        Box::pin(self.shut_down(timeout, Some(Box::pin(std::future::pending()))))
     }
 
     fn abandon(&self) {

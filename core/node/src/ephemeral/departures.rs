@@ -16,7 +16,7 @@ use ringkeep_ring::moves::{Report, Reports};
 use ringkeep_ring::{Member, Topology, majority};
 
 /// Members that begin to close within this time of each other know of it before any of them leaves.
-const CLOSING_WINDOW: Duration = Duration::from_millis(250);
+const CLOSING_WINDOW: Duration = Duration::from_secs(1);
 /// How often a closing node asks whether another member stays.
 const CLOSING_INTERVAL: Duration = Duration::from_millis(50);
 /// How long a closing node waits if no member that might stay answers. One may only change its process.
@@ -168,6 +168,9 @@ impl Departures {
     pub(crate) async fn check_redundancy(&self) -> Result<()> {
         let _turn = self.checking.lock().await;
         let topology = self.topology.current().ok_or_else(no_cluster)?;
+        if topology.member_with_id(&self.id).is_none() {
+            return Err(unavailable("this node is no longer a member"));
+        }
         let name = |node: NodeNumber| {
             format!("{} (n{node})", topology.members.get(&node).map_or("", |member| member.id.as_str()))
         };

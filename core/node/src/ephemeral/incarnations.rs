@@ -9,7 +9,7 @@ use std::time::Duration;
 use parking_lot::Mutex;
 
 use crate::NodeCore;
-use crate::lifecycle::{Host, start};
+use crate::lifecycle::{Host, LeaveUntil, start};
 use crate::topology::is_former_member;
 use ringkeep_base::env::Deadline;
 use ringkeep_base::error::{Error, Result};
@@ -152,9 +152,9 @@ impl Incarnations {
     }
 
     /// Closes the node. If it is ephemeral and `leaves` is set, it hands over its data first.
-    pub(crate) async fn shut_down(self: Arc<Self>, timeout: Duration, leaves: bool) -> Result<()> {
+    pub(crate) async fn shut_down(self: Arc<Self>, timeout: Duration, leaves: LeaveUntil) -> Result<()> {
         if !self.host.settings.ephemeral {
-            return self.current().shut_down(timeout, false).await;
+            return self.current().shut_down(timeout, None).await;
         }
         self.mark_closed();
         let handle = self.host.env.handle().clone();

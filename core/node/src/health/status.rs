@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
 
-use super::causes::absence_notes;
+use super::causes::{absence_notes, unreachable_notes};
 use super::problems::{ProblemKind, refuses_writes, shared_problems};
 use crate::NodeCore;
 use crate::lifecycle::Serving;
@@ -72,6 +72,7 @@ impl NodeCore {
         let available = partitions_available == topology.partitions;
         let all_up = members.iter().all(|member| matches!(member.state.as_str(), "up" | "leaving"));
         let mut notes = self.problem_notes(&members);
+        notes.extend(unreachable_notes(&members, &self.topology.missed()));
         let moving = topology.moving();
         let health = match (all_up && notes.is_empty() && moving == 0, available) {
             (true, true) => "healthy",
@@ -142,7 +143,8 @@ impl NodeCore {
                 (n{number}) is back"
             )
         };
-        waits_for.into_iter().map(note).collect()
+        let stays = |(node, _): &(NodeNumber, u32)| !topology.is_removed(*node) && !topology.is_former(*node);
+        waits_for.into_iter().filter(stays).map(note).collect()
     }
 
     /// The known problems of all members, each prefixed with the member's id.

@@ -6,16 +6,19 @@ use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 use crate::NodeCore;
-use ringkeep_base::env::poll_once;
+use ringkeep_base::env::{BoxFuture, poll_once};
 use ringkeep_base::error::Result;
 use ringkeep_wire::Serving;
 
 /// How long a closing node waits for peers to read its responses.
 const ANSWERS_TAKEN: Duration = Duration::from_secs(1);
 
+/// Set if a closing node hands over its data and leaves. It gives that up if the future ends first.
+pub(crate) type LeaveUntil = Option<BoxFuture<'static, ()>>;
+
 impl NodeCore {
     /// Shuts down once, and returns the result to every caller. If it `leaves`, it hands over its data first.
-    pub(crate) async fn shut_down(self: Arc<Self>, timeout: Duration, leaves: bool) -> Result<()> {
+    pub(crate) async fn shut_down(self: Arc<Self>, timeout: Duration, leaves: LeaveUntil) -> Result<()> {
         // A fenced node is closed already, but not shut down.
         if !self.gate.ending.swap(true, Ordering::AcqRel) {
             let mut end = Box::pin(Arc::clone(&self).end(timeout, leaves));
@@ -34,12 +37,16 @@ impl NodeCore {
     }
 
     /// Shuts down. Operations in progress have until `timeout`. Then their connections close and they fail.
-    async fn end(self: Arc<Self>, timeout: Duration, leaves: bool) -> Result<()> {
+    async fn end(self: Arc<Self>, timeout: Duration, leaves: LeaveUntil) -> Result<()> {
         let deadline = self.env.deadline(timeout);
         // Until the end, so that no other member takes this one for one that stays.
-        let _closing = leaves.then(|| self.topology.standing.announce_closing());
-        if leaves && !self.gate.is_closed() {
-            self.leave_within(timeout.saturating_sub(ANSWERS_TAKEN.min(timeout / 4))).await;
+        let _closing = leaves.is_some().then(|| self.topology.standing.announce_closing());
+        if let Some(until) = leaves.filter(|_| !self.gate.is_closed()) {
+            tokio::select! {
+                biased;
+                () = until => {}
+                () = self.leave_within(timeout.saturating_sub(ANSWERS_TAKEN.min(timeout / 4))) => {}
+            }
         }
         self.gate.close();
         self.events.end();

@@ -37,6 +37,10 @@ impl Host {
         env: Env,
         transport: Arc<dyn Transport>,
     ) -> Result<(Self, Option<Box<dyn Listener>>)> {
+        if settings.ephemeral && settings.listen.is_none() {
+            tracing::warn!("ephemeral has no effect without seeds: this node is a cluster of its own");
+            settings.ephemeral = false;
+        }
         let clock = TrustedClock::new(&env);
         // Without a port there are never peers to compare the clock with.
         let env = if settings.listen.is_some() { env.with_wall(Arc::clone(&clock) as _) } else { env };

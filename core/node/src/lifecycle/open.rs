@@ -336,6 +336,7 @@ impl NodeCore {
                 ));
             }
         }
+        self.joining.check_origin()?;
         self.handshakes.load()?;
         self.joining.check_seeds().await?;
         self.activate().await?;

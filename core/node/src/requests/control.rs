@@ -105,6 +105,16 @@ impl NodeCore {
             return Err(Error::new(ErrorKind::QuorumUnavailable, "this member is closing"));
         }
         let deadline = self.env.deadline(self.settings.timeout());
+        if member.ephemeral && self.topology.current().is_some_and(|now| now.member_with_id(&id).is_none()) {
+            // It would be removed again and again, and keep other replicas from getting ready.
+            let dialed = self.peers.pool().connection(&join.address, deadline).await;
+            let reason = |error: Error| {
+                let text = format!("members cannot reach this node: {}", error.message());
+                Error::new(ErrorKind::QuorumUnavailable, text)
+            };
+            // The next connection has the node's number.
+            dialed.map_err(reason)?.close();
+        }
         self.agreement.release_joiner(&id, deadline).await?;
         self.topology.expect_joiner(&id, join.address);
         let (change, action) = if join.replace.is_empty() {

@@ -285,6 +285,7 @@ impl Gossip {
             }
         })?;
         check_lists(&[gossip.digests.len()], gossip.self_.iter())?;
+        self.handshakes.note_twin(hello);
         let own = self.own_state(gossip.self_, hello)?;
         self.take_own_state(&own, None);
         let syn = Syn { own, digests: gossip.digests.iter().map(|digest| (*digest).into()).collect() };

@@ -163,6 +163,7 @@ impl Handshakes {
             }
             return Err(Error::new(ErrorKind::InvalidArgument, reason));
         }
+        self.note_twin(theirs);
         let Some(number) = theirs.number else { return Ok(()) };
         if theirs.role == Role::Client {
             // Otherwise, anyone with read access could lock a member out.
@@ -180,6 +181,16 @@ impl Handshakes {
         let later = self.topology.number() == Some(number) && theirs.start > self.identity.start;
         let kind = if later { ErrorKind::InvalidArgument } else { ErrorKind::Locked };
         Err(Error::new(kind, reason))
+    }
+
+    /// Reports a copy of this node, if each is a cluster of one. No third member could reject one of them.
+    pub(crate) fn note_twin(&self, theirs: &Hello) {
+        let is_twin = theirs.role != Role::Client
+            && theirs.id == self.identity.id
+            && theirs.nonce != self.identity.nonce;
+        if is_twin && self.topology.current().is_some_and(|topology| topology.members.len() == 1) {
+            self.problems.meet_foreign(theirs.address.clone());
+        }
     }
 
     /// Rejects a former member that was let in as a joining node, because it gave no number.

@@ -179,6 +179,24 @@ impl Joining {
         founded.map_err(|error| format!("all addresses must agree to create one, but {}", error.message()))
     }
 
+    /// Refuses to start a replica on the directory of a single node. It may be part of an image, so that each
+    /// replica would continue as a cluster of its own.
+    ///
+    /// # Errors
+    /// `InvalidArgument`.
+    pub(crate) fn check_origin(&self) -> Result<()> {
+        let was_alone = self.topology.current().is_some_and(|topology| {
+            topology.members.len() == 1 && topology.members.values().all(|member| !member.ephemeral)
+        });
+        if was_alone && self.settings.ephemeral && !self.settings.seeds.is_empty() {
+            return Err(Error::invalid(
+                "this directory contains a cluster of one node that was not ephemeral: delete it, also from the \
+                image. To keep its data, use `ringkeep backup` and `restore`",
+            ));
+        }
+        Ok(())
+    }
+
     /// Refuses to start as a cluster of one if its seeds belong to another cluster. The directory was then
     /// opened alone before. Seeds that do not answer in time are skipped.
     ///

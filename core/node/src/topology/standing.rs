@@ -119,10 +119,14 @@ impl NodeTopology {
         }
     }
 
-    /// The members that this node suspects or has never heard, each with the duration. It counts from the first
+    /// The members that this node suspects, cannot reach or has never heard, each with the duration. It counts from the first
     /// call that found the member so.
     pub(crate) fn missed(&self) -> BTreeMap<NodeNumber, Duration> {
-        let Some(absent) = self.with_members(|members| members.absent()) else { return BTreeMap::new() };
+        let Some(mut absent) = self.with_members(|members| members.absent()) else { return BTreeMap::new() };
+        let topology = self.current();
+        let is_member =
+            |node: &NodeNumber| topology.as_ref().is_some_and(|now| now.members.contains_key(node));
+        absent.extend(self.peers.unreached().into_iter().filter(is_member));
         let (mut missed, now) = (self.standing.missed.lock(), self.env.now());
         missed.retain(|node, _| absent.contains(node));
         let time = |node| {

@@ -2,7 +2,7 @@
 
 use std::path::Path;
 
-use ringkeep::{Attached, Env, Node, Settings};
+use ringkeep::{Attached, Client, Env, Node, Settings};
 
 use crate::{PATIENCE, patient, until};
 
@@ -79,4 +79,50 @@ async fn a_node_on_all_addresses_takes_the_one_from_which_it_reaches_its_seeds()
     let second = Node::open(settings, env()).await.unwrap();
     second.ready(Some(PATIENCE)).await.unwrap();
     assert!(second.address().unwrap().starts_with("127.0.0.1:"));
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_replica_refuses_the_directory_of_a_single_node() {
+    let (first, folder) = first_node().await;
+    let path = folder.path().join("image");
+    let alone = Node::open(Settings { path: Some(path.clone()), ..patient() }, env()).await.unwrap();
+    alone.close(None).await.unwrap();
+    let seeds = vec!["127.0.0.1:1".to_owned()];
+    let refused = Node::open(Settings { seeds, ..settings(&path, Some(&first)) }, env()).await.unwrap_err();
+    assert!(refused.message().contains("also from the image"), "{refused}");
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_process_that_attaches_while_the_last_one_closes_keeps_the_node_in_the_cluster() {
+    let (first, folder) = first_node().await;
+    let path = folder.path().join("shared");
+    let attach = async || Attached::open(settings(&path, Some(&first)), env()).await.unwrap();
+    let old = attach().await;
+    old.ready(Some(PATIENCE)).await.unwrap();
+    let id = old.node_id();
+    // Each future takes or drops its lock when it is first polled.
+    let (closed, new) = tokio::join!(biased; old.close(Some(PATIENCE)), attach());
+    closed.unwrap();
+    new.ready(Some(PATIENCE)).await.unwrap();
+    assert_eq!(new.node_id(), id);
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_client_does_not_take_another_cluster_at_its_address_for_its_own() {
+    let (first, folder) = first_node().await;
+    let listen = first.address().map(str::to_owned);
+    let uri = format!("ringkeep://{}?timeout=60s", first.address().unwrap());
+    let client = Client::connect(&uri, env()).await.unwrap();
+    first.close(None).await.unwrap();
+    let other = Settings { listen, ..settings(&folder.path().join("other"), None) };
+    let deadline = client.env().deadline(PATIENCE);
+    let _other = loop {
+        match Node::open(other.clone(), env()).await {
+            Ok(node) => break node,
+            Err(error) => assert!(!deadline.passed(), "{error}"),
+        }
+        client.env().sleep(std::time::Duration::from_millis(10)).await;
+    };
+    let refused = client.ready(Some(PATIENCE)).await.unwrap_err();
+    assert!(refused.message().contains("now lead to another one"), "{refused}");
 }

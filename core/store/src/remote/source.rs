@@ -292,8 +292,19 @@ impl FetchedTopology {
 
     pub(super) async fn status(&self, deadline: Deadline) -> Result<Status> {
         match self.ask(&Kind::Status(control::proto::Status::default()), deadline).await? {
-            Kind::StatusReply(reply) => Ok(status_of(reply)),
+            Kind::StatusReply(reply) => self.check_cluster(&reply).map(|()| status_of(reply)),
             _ => Err(control::unexpected_reply("a request for status")),
+        }
+    }
+
+    /// Rejects the status of another cluster, to which a seed may lead by now.
+    fn check_cluster(&self, reply: &StatusReply) -> Result<()> {
+        match self.current().filter(|ours| !reply.cluster.is_empty() && *reply.cluster != ours.cluster.0) {
+            None => Ok(()),
+            Some(ours) => Err(Error::invalid(format!(
+                "this client belongs to cluster {}, but its addresses now lead to another one: connect again",
+                ours.cluster
+            ))),
         }
     }
 

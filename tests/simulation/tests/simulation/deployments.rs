@@ -111,7 +111,7 @@ async fn random_step(app: &Deployment) {
             with_cuts(app, app.grow_by(1)).await;
         }
         4 => {
-            let apart = Duration::from_millis(app.env.random_below(400));
+            let apart = Duration::from_millis(app.env.random_below(1_500));
             let stop = async |(replica, turn): (&u32, u32)| {
                 app.env.sleep(apart * turn).await;
                 app.stop(&[*replica]).await;
@@ -369,6 +369,63 @@ fn a_dead_member_with_a_kept_disk_blocks_neither_joins_nor_leaves() {
             app.kill(1);
             app.env.sleep(SECOND * 10).await;
             app.check(0).await;
+        },
+    );
+}
+
+#[test]
+fn a_member_that_was_removed_during_a_pause_is_not_ready() {
+    for pause in 0..10 {
+        with_replicas(
+            3,
+            |_| {},
+            async |app| {
+                app.pause_switch(2).begin();
+                app.env.sleep(SECOND * 45 + Duration::from_millis(pause * 10)).await;
+                app.pause_switch(2).end();
+                app.ready(2).await;
+                assert_eq!(app.node(0).topology().unwrap().members.len(), 3);
+            },
+        );
+    }
+}
+
+#[test]
+fn a_member_that_accepts_no_connections_is_named_removed_and_not_admitted_again() {
+    with_replicas(
+        4,
+        |_| {},
+        async |app| {
+            [0, 1, 2, 4].iter().for_each(|other| app.network.block_dials(&format!("m{other}"), "m3"));
+            app.env.sleep(SECOND * 15).await;
+            let status = app.node(0).status().await.unwrap();
+            assert!(
+                status.notes.iter().any(|note| note.contains("cannot be reached at m3:7400")),
+                "{status:?}"
+            );
+            app.ready(app.add().await).await;
+            let refused = app.node(3).ready(Some(SECOND * 20)).await.unwrap_err();
+            assert!(refused.message().contains("members cannot reach this node"), "{refused}");
+            app.network.heal_all();
+            app.all_ready().await;
+            app.check(3).await;
+        },
+    );
+}
+
+#[test]
+fn members_that_are_all_told_to_leave_at_once_stay() {
+    with_replicas(
+        3,
+        |_| {},
+        async |app| {
+            let leave = async |replica: u32| {
+                app.env.sleep(Duration::from_millis(300) * replica).await;
+                let job = app.node(replica).start_job(AdminOperation::Leave { node_id: None }).await.unwrap();
+                job.wait(None).await.unwrap();
+            };
+            futures_util::future::join_all([0, 1, 2].map(leave)).await;
+            assert_eq!(app.node(0).topology().unwrap().staying_members().len(), 3);
         },
     );
 }
