@@ -47,7 +47,11 @@ impl Draft {
 
     /// Sets a setting outside the groups, unless a source has set it.
     pub fn set_default(&mut self, name: &str, text: &str) {
-        if !self.values.contains_key(name) {
+        let is_set = match name.split_once('.') {
+            Some((group, member)) => self.values.get(group).is_some_and(|group| group.get(member).is_some()),
+            None => self.values.contains_key(name),
+        };
+        if !is_set {
             self.set_text("", name, text);
         }
     }

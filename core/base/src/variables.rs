@@ -61,6 +61,7 @@ impl Variables {
 
     /// Returns the settings of a node. The variables override the file `RINGKEEP_CONFIG`, and both override
     /// `path`. By default, a node with a directory shares it, and a node with seeds listens for other machines.
+    /// An ephemeral node has 25 seconds to close.
     ///
     /// # Errors
     /// `InvalidArgument` with all faults and their sources.
@@ -88,6 +89,10 @@ impl Variables {
         }
         if !given.seeds.is_empty() {
             draft.set_default("listen", Settings::LISTEN_WITH_SEEDS);
+        }
+        if given.ephemeral {
+            // Kubernetes, ECS and gunicorn all wait 30 seconds by default.
+            draft.set_default("timeouts.close_ms", "25000");
         }
         draft.checked().map_err(|faults| Error::invalid(faults.join("; ")))
     }
@@ -141,6 +146,14 @@ mod tests {
         assert_eq!(settings(None, &variables).unwrap().listen.unwrap(), "0.0.0.0:7400");
         variables.push(("RINGKEEP_LISTEN", "[::]:7400"));
         assert_eq!(settings(None, &variables).unwrap().listen.unwrap(), "[::]:7400");
+    }
+
+    #[test]
+    fn an_ephemeral_node_has_more_time_to_close_unless_that_is_set() {
+        let mut variables = vec![("RINGKEEP_EPHEMERAL", "true"), ("RINGKEEP_TIMEOUTS_PEER_MS", "900")];
+        assert_eq!(settings(None, &variables).unwrap().timeouts.close_ms, 25_000);
+        variables.push(("RINGKEEP_TIMEOUTS_CLOSE_MS", "5000"));
+        assert_eq!(settings(None, &variables).unwrap().timeouts.close_ms, 5_000);
     }
 
     #[test]

@@ -218,7 +218,7 @@ fn compose(
         identity: context.identity,
         incarnation: context.incarnation,
         departures,
-        unready: Mutex::default(),
+        unready: Mutex::new("this node has not heard from all other members yet".to_owned()),
         hlc,
         lease,
         topology,

@@ -163,6 +163,12 @@ impl Joining {
             }
             return Ok(());
         }
+        let knows_one =
+            |seed: &String| self.peers.pool().hello(seed).is_some_and(|hello| hello.cluster.is_some());
+        if self.others(lookup).iter().any(knows_one) {
+            self.paxos.see_addresses(0);
+            return Err("it has found one".to_owned());
+        }
         let own = self.address.get().map(String::as_str);
         let founders = lookup.founders(own, &self.settings);
         self.paxos.see_addresses(founders.as_deref().map_or(0, seeds::hash));

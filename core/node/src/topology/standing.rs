@@ -26,6 +26,8 @@ const SKIPPED: &str = "node/skipped";
 /// The ephemeral members that this node misses, each with the seconds. It outlasts a change of the node's process,
 /// which a web server may make more often than `remove_after_ms`.
 const MISSED: &str = "node/missed";
+/// For this long after its start, a node may take a dead member for up, because others pass on its last heartbeat.
+const SETTLING: Duration = Duration::from_secs(5);
 
 #[derive(Debug, Default)]
 pub(crate) struct Standing {
@@ -128,7 +130,9 @@ impl NodeTopology {
             |node: &NodeNumber| topology.as_ref().is_some_and(|now| now.members.contains_key(node));
         absent.extend(self.peers.unreached().into_iter().filter(is_member));
         let (mut missed, now) = (self.standing.missed.lock(), self.env.now());
-        missed.retain(|node, _| absent.contains(node));
+        let is_inherited =
+            |(since, earlier): &(Instant, Duration)| !earlier.is_zero() && now < *since + SETTLING;
+        missed.retain(|node, entry| absent.contains(node) || is_inherited(entry));
         let time = |node| {
             let (since, earlier) = *missed.entry(node).or_insert((now, Duration::ZERO));
             (node, earlier.saturating_add(now.saturating_duration_since(since)))
