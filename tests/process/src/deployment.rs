@@ -37,7 +37,7 @@ const POLL_INTERVAL: Duration = Duration::from_millis(100);
 /// A web application.
 #[derive(Clone, Copy, Debug)]
 pub enum App {
-    /// Python, with two workers of gunicorn, which are recycled every few hundred requests.
+    /// Python, with two workers of gunicorn, which are recycled about every 1,000 requests.
     Gunicorn,
     /// Node.js.
     Node,
@@ -197,7 +197,7 @@ impl Deployment {
                 .arg(repository().join("build/.venv/bin/python"))
                 .args(["-B", "-m", "gunicorn", "--workers=2", "--threads=4", "--timeout=0"])
                 .args(["--graceful-timeout=180", "--no-control-socket"])
-                .args(["--max-requests=300", "--max-requests-jitter=300"])
+                .args(["--max-requests=900", "--max-requests-jitter=600"])
                 .args([format!("--bind=unix:{socket}"), format!("--pythonpath={}", text(&apps))])
                 .arg("app:app"),
         };
