@@ -14,10 +14,18 @@ from pathlib import Path
 import ringkeep
 from ringkeep.errors import Error
 
-DEMO = Path(__file__).resolve().parents[2] / "demo"
-sys.path.append(str(DEMO))
+sys.path.append(str(Path(__file__).resolve().parents[2] / "demo"))
 
-from demo import Member, free_ports
+from demo import free_addresses
+
+#: A member that keeps its disk: `DIRECTORY SEED...`. The directory is named after its address.
+MEMBER = """
+import sys, ringkeep
+with ringkeep.open(sys.argv[1], listen=sys.argv[1], seeds=sys.argv[2:]) as node:
+    node.ready(timeout=180)
+    print(node.id, flush=True)
+    sys.stdin.read()
+"""
 
 #: The bucket of each program, a key that exists for at least a second before the program ends, and the role of
 #: the member to kill. Eventual buckets have no leader.
@@ -31,6 +39,28 @@ KEYS = {
     "locks": ("locks", "daily-report", "leader"),
     "sessions": ("sessions", "attempts:ada", "leader"),
 }
+
+
+class Member:
+    """A cluster member in its own process."""
+
+    def __init__(self, listen: str, seeds: list[str]) -> None:
+        self.listen, self.seeds, self.id = listen, seeds, ""
+        self.start()
+
+    def start(self) -> None:
+        command = [sys.executable, "-c", MEMBER, self.listen, *self.seeds]
+        self.process = subprocess.Popen(command, stdin=subprocess.PIPE, stdout=subprocess.PIPE, text=True)
+
+    def wait_until_ready(self) -> None:
+        assert self.process.stdout is not None
+        self.id = self.process.stdout.readline().strip()
+        if not self.id:
+            raise SystemExit(f"a member ended with {self.process.wait()}")
+
+    def kill(self) -> None:
+        self.process.kill()
+        self.process.wait()
 
 
 def wait_for_member(program: subprocess.Popen[bytes], bucket: ringkeep.Bucket[bytes], key: str, role: str) -> str:
@@ -63,18 +93,15 @@ def run(path: Path, members: list[Member]) -> int:
 
 
 def main(path: Path) -> int:
-    addresses = [f"127.0.0.1:{port}" for port in free_ports(3)]
-    command = [sys.executable, str(DEMO / "node.py")]
-    members = [Member(address, command, Path(address), address, addresses) for address in addresses]
+    addresses = free_addresses(3)
+    members = [Member(address, addresses) for address in addresses]
     try:
-        for member in members:
-            member.start()
         for member in members:
             member.wait_until_ready()
         return run(path, members)
     finally:
         for member in members:
-            member.stop()
+            member.kill()
 
 
 if __name__ == "__main__":

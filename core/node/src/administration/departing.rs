@@ -131,6 +131,7 @@ impl Administration {
         while !self.gate.is_closed() {
             let topology = self.topology.current().ok_or_else(no_cluster)?;
             if !topology.members.contains_key(&number) {
+                progress.set(1.0, format!("all {whole} partitions are taken over"));
                 return Ok(());
             }
             tell(progress, &topology, number, whole, "taken over");

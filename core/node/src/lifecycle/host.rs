@@ -38,8 +38,7 @@ impl Host {
         transport: Arc<dyn Transport>,
     ) -> Result<(Self, Option<Box<dyn Listener>>)> {
         if settings.ephemeral && settings.listen.is_none() {
-            tracing::warn!("ephemeral has no effect without seeds: this node is a cluster of its own");
-            settings.ephemeral = false;
+            tracing::warn!("this ephemeral node has no seeds, so it is a cluster of its own");
         }
         let clock = TrustedClock::new(&env);
         // Without a port there are never peers to compare the clock with.

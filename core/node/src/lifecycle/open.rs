@@ -17,7 +17,7 @@ use crate::health::{Latencies, NodeClock, ProblemMonitor, Rejections};
 use crate::requests::{ReplicaService, RequestChecks, Service};
 use crate::topology::{
     AcceptorState, Activate, Agreement, DEPARTED, FOREIGN, Gossip, Handshakes, Joining, Moves, NodeTopology,
-    Paxos, Routing, first_topology, founders, member,
+    Paxos, Routing, first_topology, founders, is_ephemeral, member,
 };
 use crate::{Node, NodeCore, NodeParts};
 use ringkeep_base::env::Env;
@@ -369,7 +369,7 @@ impl NodeCore {
         // Set only once: activations run one at a time.
         let _first = self.serving.set(serving);
         self.gate.open();
-        let (id, ephemeral) = (&member.id, self.settings.ephemeral);
+        let (id, ephemeral) = (&member.id, is_ephemeral(&self.settings));
         if member.versions != self.settings.versions() {
             self.env
                 .spawn(Arc::clone(&self.joining).tell(Change::Upgrade(id.clone(), self.settings.versions())));

@@ -30,6 +30,11 @@ fn default_bucket(settings: &Settings) -> BucketSettings {
     BucketSettings { kind: settings.kind, ..BucketSettings::named(BUCKET_DEFAULT, Replicas::Count(n)) }
 }
 
+/// Whether this node is an ephemeral member. One without a port is not, so that no replica accepts its directory.
+pub(crate) fn is_ephemeral(settings: &Settings) -> bool {
+    settings.ephemeral && settings.listen.is_some()
+}
+
 /// Describes this node as a member. The topology assigns its number.
 pub(crate) fn member(settings: &Settings, id: &str) -> Result<Member> {
     Ok(Member {
@@ -39,7 +44,7 @@ pub(crate) fn member(settings: &Settings, id: &str) -> Result<Member> {
         capacity: settings.capacity,
         durable: settings.path.is_some(),
         versions: settings.versions(),
-        ephemeral: settings.ephemeral,
+        ephemeral: is_ephemeral(settings),
         skipped: Epoch::default(),
     })
 }

@@ -22,7 +22,7 @@ mod standing;
 
 pub(crate) use agreement::Agreement;
 pub(crate) use current::{Activate, NodeTopology};
-pub(crate) use founding::{first_topology, founders, member};
+pub(crate) use founding::{first_topology, founders, is_ephemeral, member};
 pub(crate) use gossip::Gossip;
 pub(crate) use handshakes::{DEPARTED, FOREIGN, Handshakes};
 pub(crate) use joining::Joining;

@@ -46,7 +46,7 @@ fn the_documents_contain_only_valid_commands() {
     let mut parsed = 0;
     for (path, text) in documents() {
         let code = text.lines().filter_map(|line| line.strip_prefix("    "));
-        let lines = code.map(|line| line.trim_start_matches("$ "));
+        let lines = code.map(|line| line.trim_start_matches("$ ")).flat_map(|line| line.split(" | "));
         for line in lines.filter(|line| line.starts_with("ringkeep ")) {
             // The placeholder of a number.
             let words = shlex::split(&line.replace("VERSION", "1")).unwrap();

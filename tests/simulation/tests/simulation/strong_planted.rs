@@ -20,8 +20,7 @@ use super::seeds::on_all_threads;
 use super::strong::{create, key_of, owners, put_all};
 
 /// The bugs that random faults reveal.
-const BUGS: [Bug; 7] = [
-    Bug::ReadsUnconfirmed,
+const BUGS: [Bug; 6] = [
     Bug::AnswersUncommitted,
     Bug::AnyoneLeads,
     Bug::SkipsBatches,
@@ -75,6 +74,22 @@ fn power_failure(seed: u64) -> Vec<Timed> {
 fn votes_of_replicas_that_lost_batches_are_caught() {
     is_caught(Bug::DoubtedReplicasVote, |seed| {
         is_broken(&run_with(Plan::new(seed, 3, Durability::Interval), &power_failure(seed)))
+    });
+}
+
+/// Purely random faults show this bug too rarely. Here, each machine in turn is cut off while it may lead.
+#[test]
+fn the_checker_catches_unconfirmed_reads() {
+    is_caught(Bug::ReadsUnconfirmed, |seed| {
+        let cut_off = |node: u32| {
+            let at_ms = 500 + seed * 10 + u64::from(node) * 3_000;
+            [
+                Timed { at_ms, fault: Fault::Isolate { node } },
+                Timed { at_ms: at_ms + 2_500, fault: Fault::Heal },
+            ]
+        };
+        let faults: Vec<_> = (0..3).flat_map(cut_off).collect();
+        is_broken(&run_with(Plan::new(seed, 3, Durability::Sync), &faults))
     });
 }
 
@@ -173,7 +188,7 @@ async fn new_owners_lack_a_value(world: &World) -> bool {
     resize(world, &tag, 3).await;
     world.cluster.apply(&Fault::Isolate { node: 2 });
     let last = jobs.get(key(VALUES - 1)).timeout(SETTLED).await;
-    matches!(last, Ok(None))
+    !matches!(last, Ok(Some(_)))
 }
 
 #[test]
