@@ -140,6 +140,10 @@ impl Builder<'_> {
     ) -> Result<Option<Bytes>> {
         let Source { id, state, engine, .. } = *self.source;
         let (mut listed, mut stop, mut enough) = (Vec::new(), None, self.bytes_max);
+        // An empty replica gains nothing from getting everything at once, unless requests wait for it.
+        if since == Position::default() && self.page_bytes == PAGE_BYTES {
+            enough = self.bytes + self.page_bytes;
+        }
         if state.backlog.since(since).is_none() {
             let prefix = keys::changed(id, state.notes.generation, &[]);
             (listed, stop) = scan(&prefix, range, self.page_bytes, engine)?;

@@ -182,8 +182,9 @@ async fn new_owners_lack_a_value(world: &World) -> bool {
         // Each value is sent in a message of its own.
         jobs.put(key(number), vec![0_u8; 300_000]).await.expect("no fault is active");
     }
-    for to in [0, 1] {
-        world.cluster.apply(&Fault::Link { from: 2, to, delay_ms: 150, lost_per_million: 0 });
+    let slow = LinkQuality { delay_per_mb: Duration::from_secs(2), ..LinkQuality::default() };
+    for to in ["m0", "m1"] {
+        world.cluster.network().set_link("m2", to, slow);
     }
     resize(world, &tag, 3).await;
     world.cluster.apply(&Fault::Isolate { node: 2 });
