@@ -265,10 +265,10 @@ def test_aio_has_transactions_and_locks() -> None:
 
 def test_operations_of_a_transaction_may_overlap() -> None:
     async def steps(transaction: aio.Transaction[bytes]) -> aio.Transaction[bytes]:
-        while True:
-            canceled = asyncio.create_task(transaction.get("{o}1"))
+        for number in range(1, 1000):
+            canceled = asyncio.create_task(transaction.get(f"{{o}}{number}"))
             await asyncio.sleep(0)
-            # On a slow machine, the answer may already be there.
+            # On a slow machine, the answer may already be there. The transaction then knows this key.
             if canceled.cancel():
                 break
         reads = [asyncio.create_task(transaction.get(key)) for key in ("{o}1", "{o}2")]
