@@ -32,7 +32,7 @@ def test_the_demo_loses_no_file_and_prints_commands_that_work() -> None:
     with subprocess.Popen(command, cwd=TOP, env=environment, stderr=subprocess.PIPE, text=True) as node:
         try:
             assert node.stderr is not None
-            log = "".join(takewhile(lambda line: not line.endswith("Z ringkeep: ready\n"), node.stderr))
+            log = "".join(takewhile(lambda line: line != "ringkeep: ready\n", node.stderr))
             listening = re.search(r"listens on (\S+), dashboard on (\S+)", log)
             assert listening, log
             with urlopen(listening[2], timeout=PATIENCE) as page:

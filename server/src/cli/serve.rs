@@ -147,7 +147,9 @@ impl Log {
     fn say(&self, kind: &str, text: &str, details: serde_json::Value) {
         let time_ms = self.env.unix_ms();
         if !self.json {
-            return self.write(format!("{} ringkeep: {text}", timestamp(time_ms)));
+            // Scripts wait for exactly the line `ringkeep: ready`.
+            let time = if kind == "ready" { String::new() } else { timestamp(time_ms) + " " };
+            return self.write(format!("{time}ringkeep: {text}"));
         }
         let mut line = json!({ "time_ms": time_ms, "kind": kind, "detail": text });
         if let (Some(line), serde_json::Value::Object(details)) = (line.as_object_mut(), details) {
