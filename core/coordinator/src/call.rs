@@ -18,7 +18,7 @@ use ringkeep_base::Env;
 use ringkeep_base::env::Deadline;
 use ringkeep_base::error::{Error, Result};
 use ringkeep_base::ids::{Epoch, NodeNumber};
-use ringkeep_client::Peers;
+use ringkeep_peers::Peers;
 use ringkeep_replica::Hints;
 use ringkeep_ring::preference::Nodes;
 use ringkeep_wire::{Request, Response};

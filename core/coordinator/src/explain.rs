@@ -11,7 +11,7 @@ use super::tally::Coverage;
 use ringkeep_base::error::{Error, ErrorKind, Result};
 use ringkeep_base::ids::{BucketId, NodeNumber, PartitionId, TraceId};
 use ringkeep_causality::{Payload, Record, encoding};
-use ringkeep_client::ExplainRequest;
+use ringkeep_peers::ExplainRequest;
 use ringkeep_replica::CopyRole;
 use ringkeep_ring::preference::Nodes;
 use ringkeep_ring::{Kind as BucketKind, Resolver, Topology, scaled};

@@ -17,7 +17,7 @@ use ringkeep_base::error::{Error, ErrorKind, Result};
 use ringkeep_base::ids::{Epoch, NodeNumber, Time};
 use ringkeep_base::planted::{self, Bug};
 use ringkeep_causality::{Record, RecordHash, encoding};
-use ringkeep_client::ReadRequest;
+use ringkeep_peers::ReadRequest;
 use ringkeep_replica::CopyRole;
 use ringkeep_storage::Lsn;
 use ringkeep_wire::{Request, Response};

@@ -9,7 +9,7 @@ use super::{Coordinator, KeyReplicas};
 use ringkeep_base::env::Deadline;
 use ringkeep_base::error::{Error, ErrorKind, Result};
 use ringkeep_base::settings::Settings;
-use ringkeep_client::WriteRequest;
+use ringkeep_peers::WriteRequest;
 use ringkeep_wire::Change;
 
 /// A request takes one permit, and one more for this many bytes that it sends to each member, or holds until

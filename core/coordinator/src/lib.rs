@@ -23,7 +23,7 @@ use ringkeep_base::Env;
 use ringkeep_base::env::Deadline;
 use ringkeep_base::error::{Error, ErrorKind, Result};
 use ringkeep_base::ids::{BucketId, Epoch, NodeNumber, PartitionId, Time, TraceId};
-use ringkeep_client::{Caller, Peers, TopologySource, WriteRequest};
+use ringkeep_peers::{Caller, Peers, TopologySource, WriteRequest};
 use ringkeep_replica::{CopyId, CopyRole, Hints, Lease, Minted, Replica};
 use ringkeep_ring::preference::Nodes;
 use ringkeep_ring::{BucketSettings, Level, Topology};
@@ -152,7 +152,7 @@ impl Coordinator {
     /// # Errors
     /// `NoSuchBucket`, or `QuorumUnavailable` before there is a topology.
     pub fn holds(&self, bucket: BucketId, key: &[u8], sloppy: bool) -> Result<Option<CopyRole>> {
-        let topology = ringkeep_client::current(self.source.as_ref())?;
+        let topology = ringkeep_peers::current(self.source.as_ref())?;
         let settings = topology.buckets.get(&bucket).ok_or_else(|| no_such_bucket(bucket))?;
         Ok(CopyRole::of(self.me(), &topology, topology.partition_of(bucket, key), settings, sloppy))
     }
@@ -161,7 +161,7 @@ impl Coordinator {
     /// can be used: the present owners list what is missing.
     #[must_use]
     pub fn may_lack_writes(&self, bucket: BucketId) -> bool {
-        let Ok(topology) = ringkeep_client::current(self.source.as_ref()) else { return true };
+        let Ok(topology) = ringkeep_peers::current(self.source.as_ref()) else { return true };
         let Some(settings) = topology.buckets.get(&bucket) else { return true };
         let newcomer = |partition| topology.is_newcomer(self.me(), partition, settings);
         let copies = self.replica.copies().all();
@@ -216,7 +216,7 @@ impl Coordinator {
 
     /// Whether a partition's owners changed since the request began. Replies counted so far may be void then.
     fn owners_changed(&self, replicas: &KeyReplicas) -> bool {
-        let now = ringkeep_client::current(self.source.as_ref());
+        let now = ringkeep_peers::current(self.source.as_ref());
         now.is_ok_and(|topology| topology.changed_at(replicas.partition) > replicas.topology.epoch)
     }
 
@@ -241,7 +241,7 @@ impl Coordinator {
         sloppy: bool,
         trace: TraceId,
     ) -> Result<KeyReplicas> {
-        let topology = ringkeep_client::current(self.source.as_ref())?;
+        let topology = ringkeep_peers::current(self.source.as_ref())?;
         let settings = topology.buckets.get(&bucket).ok_or_else(|| no_such_bucket(bucket))?;
         let partition = topology.partition_of(bucket, key);
         let owners = topology.owners(partition, settings);

@@ -17,7 +17,7 @@ use ringkeep_base::ids::Epoch;
 use ringkeep_base::planted::{self, Bug};
 use ringkeep_base::settings::Durability;
 use ringkeep_causality::Payload;
-use ringkeep_client::{Caller, WriteRequest, Written};
+use ringkeep_peers::{Caller, WriteRequest, Written};
 use ringkeep_replica::{Basis, CopyId, CopyRole, Mint, Minted, PendingFetch, Refusal};
 use ringkeep_ring::Resolver;
 use ringkeep_storage::Lsn;

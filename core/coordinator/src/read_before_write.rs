@@ -6,7 +6,7 @@ use super::{Coordinator, KeyReplicas};
 use ringkeep_base::error::Result;
 use ringkeep_base::planted::{self, Bug};
 use ringkeep_causality::encoding;
-use ringkeep_client::{ReadRequest, WriteRequest};
+use ringkeep_peers::{ReadRequest, WriteRequest};
 use ringkeep_ring::{Consistency, Level, Resolver};
 use ringkeep_wire::{Change, RequestedLevel};
 

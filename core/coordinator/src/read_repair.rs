@@ -11,7 +11,7 @@ use super::tally::{Count, Tally};
 use super::{Coordinator, KeyReplicas};
 use ringkeep_base::error::{Detail, Error, Result, reasons};
 use ringkeep_base::ids::{Epoch, NodeNumber, Time};
-use ringkeep_client::ReadRequest;
+use ringkeep_peers::ReadRequest;
 use ringkeep_replica::{CopyRole, PendingFetch};
 use ringkeep_ring::preference::Nodes;
 use ringkeep_storage::Lsn;

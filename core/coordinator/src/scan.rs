@@ -18,7 +18,7 @@ use ringkeep_base::error::{Error, ErrorKind, Result};
 use ringkeep_base::ids::{BucketId, Epoch, NodeNumber};
 use ringkeep_base::planted::{self, Bug};
 use ringkeep_causality::{Record, encoding};
-use ringkeep_client::{Caller, ReadRequest, ScanRequest, ScannedPage, current};
+use ringkeep_peers::{Caller, ReadRequest, ScanRequest, ScannedPage, current};
 use ringkeep_replica::{CopySet, PageQuery};
 use ringkeep_ring::Topology;
 use ringkeep_ring::preference::Nodes;

@@ -15,7 +15,7 @@ use ringkeep_base::ids::{Epoch, Time};
 use ringkeep_base::planted::{self, Bug};
 use ringkeep_base::settings::Settings;
 use ringkeep_causality::Payload;
-use ringkeep_client::{
+use ringkeep_peers::{
     AdminOperation, EventsPage, EventsRequest, ExplainRequest, Explanation, JobId, JobWatch, ReadRequest,
     ScanRequest, ScannedPage, TopologySource, TransactRequest, Transacted, WriteRequest, Written, cancel_job,
     find_job,

@@ -3,7 +3,7 @@
 
 use super::Node;
 use ringkeep_base::ids::NodeNumber;
-use ringkeep_client::TopologySource;
+use ringkeep_peers::TopologySource;
 
 /// A member with a Redis gateway.
 #[derive(Clone, PartialEq, Eq, Debug)]

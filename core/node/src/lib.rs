@@ -39,7 +39,7 @@ use ringkeep_base::events::Events;
 use ringkeep_base::hlc::Hlc;
 use ringkeep_base::settings::Settings;
 use ringkeep_base::throttle::Throttle;
-use ringkeep_client::{Peers, Router, TopologySource};
+use ringkeep_peers::{Peers, Router, TopologySource};
 use ringkeep_replica::{Hints, Lease};
 use ringkeep_storage::Engine;
 use ringkeep_store::Store;
@@ -165,7 +165,7 @@ impl Node {
     pub fn leftover_copies(&self) -> Result<Option<usize>> {
         let core = self.core();
         let replica = &core.serving()?.replica;
-        let topology = core.topology.current().ok_or_else(ringkeep_client::no_cluster)?;
+        let topology = core.topology.current().ok_or_else(ringkeep_peers::no_cluster)?;
         let leftovers = replica.copies().all().into_iter().map(|(partition, _)| {
             let leftovers = replica.leftover_buckets(&topology, partition)?;
             Some(usize::from(!leftovers.is_empty()))
@@ -270,6 +270,6 @@ impl NodeCore {
     }
 
     fn serving(&self) -> Result<&Serving> {
-        self.serving.get().ok_or_else(ringkeep_client::no_cluster)
+        self.serving.get().ok_or_else(ringkeep_peers::no_cluster)
     }
 }

@@ -14,7 +14,7 @@ use super::exchange::{Exchange, Exchanged};
 use super::handoff_scheduler::HandoffScheduler;
 use ringkeep_base::error::Result;
 use ringkeep_base::ids::{NodeNumber, PartitionId};
-use ringkeep_client::current;
+use ringkeep_peers::current;
 
 /// Partitions whose roots are compared in one request.
 const ROOTS: usize = 256;

@@ -16,7 +16,7 @@ use ringkeep_base::ids::{BucketId, NodeNumber, PartitionId, Time};
 use ringkeep_base::planted::{self, Bug};
 use ringkeep_base::settings::Settings;
 use ringkeep_causality::{Collect, collectable, decode};
-use ringkeep_client::current;
+use ringkeep_peers::current;
 use ringkeep_replica::{PageQuery, ReplicaItem};
 use ringkeep_ring::preference::Nodes;
 use ringkeep_ring::{BucketSettings, HolderSet, Resolver, Topology};

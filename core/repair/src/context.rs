@@ -5,7 +5,7 @@ use std::sync::Arc;
 use ringkeep_base::Env;
 use ringkeep_base::events::Events;
 use ringkeep_base::throttle::Throttle;
-use ringkeep_client::{Peers, TopologySource};
+use ringkeep_peers::{Peers, TopologySource};
 use ringkeep_replica::{Hints, Lease, Replica};
 
 /// The parts of a node that repair works with. Clones share the same parts.

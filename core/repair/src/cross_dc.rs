@@ -18,7 +18,7 @@ use super::pace::Pace;
 use ringkeep_base::error::{Error, ErrorKind, Result};
 use ringkeep_base::ids::{BucketId, Epoch, NodeNumber, PartitionId, Time};
 use ringkeep_base::settings::Settings;
-use ringkeep_client::current;
+use ringkeep_peers::current;
 use ringkeep_replica::{Hint, Noted};
 use ringkeep_wire::{Request, Response, SHIPMENT_OWNERS_MAX, Shipment, ShippedRecord};
 

@@ -9,7 +9,7 @@ use super::exchange::{Exchange, Memory};
 use ringkeep_base::error::Result;
 use ringkeep_base::events::EventKind;
 use ringkeep_base::ids::{CopyNumber, NodeNumber, PartitionId};
-use ringkeep_client::current;
+use ringkeep_peers::current;
 use ringkeep_replica::{CopyId, FallbackMark};
 
 /// Pause between rounds while copies are left, usually because owners are down.

@@ -17,7 +17,7 @@ use ringkeep_base::error::{Error, ErrorKind, Result};
 use ringkeep_base::ids::{BucketId, NodeNumber, PartitionId};
 use ringkeep_base::settings::Settings;
 use ringkeep_base::versions::VersionRange;
-use ringkeep_client::current;
+use ringkeep_peers::current;
 use ringkeep_ring::Topology;
 use ringkeep_wire::control::{self, Kind, proto};
 use ringkeep_wire::{HEADER_BYTES, Request, Response};

@@ -5,7 +5,7 @@ use super::context::RepairContext;
 use ringkeep_base::error::{Error, ErrorKind, Result};
 use ringkeep_base::ids::{BucketId, Epoch, PartitionId, Time};
 use ringkeep_causality::{Collect, RecordHash};
-use ringkeep_client::current;
+use ringkeep_peers::current;
 use ringkeep_replica::{CopyRole, Settled};
 use ringkeep_ring::{Resolver, Topology};
 use ringkeep_storage::Batch;

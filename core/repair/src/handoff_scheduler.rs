@@ -14,7 +14,7 @@ use super::exchange::{Exchange, Exchanged};
 use super::handoff::{Handoff, Round};
 use ringkeep_base::error::Result;
 use ringkeep_base::ids::{BucketId, CopyNumber, NodeNumber, PartitionId};
-use ringkeep_client::current;
+use ringkeep_peers::current;
 use ringkeep_replica::Noted;
 use ringkeep_ring::{BucketSettings, Consistency, Kind, Level, Topology, majority};
 

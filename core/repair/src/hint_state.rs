@@ -5,7 +5,7 @@ use bytes::Bytes;
 use super::context::RepairContext;
 use ringkeep_base::error::Result;
 use ringkeep_base::ids::{Time, TraceId};
-use ringkeep_client::current;
+use ringkeep_peers::current;
 use ringkeep_replica::{Hint, Noted};
 use ringkeep_wire::Route;
 

@@ -6,7 +6,7 @@ use bytes::Bytes;
 use super::exchange::{Exchange, Exchanged, Position};
 use ringkeep_base::error::{Error, Result};
 use ringkeep_base::ids::{BucketId, NodeNumber, PartitionId, Time, TraceId};
-use ringkeep_client::current;
+use ringkeep_peers::current;
 use ringkeep_replica::{CopyId, PageQuery};
 use ringkeep_storage::{Batch, Engine};
 use ringkeep_wire::{Request, Response, position};

@@ -11,7 +11,7 @@ use super::handoff_scheduler::HandoffScheduler;
 use ringkeep_base::error::{ErrorKind, Result};
 use ringkeep_base::events::EventKind;
 use ringkeep_base::ids::{NodeNumber, PartitionId};
-use ringkeep_client::current;
+use ringkeep_peers::current;
 use ringkeep_ring::{BucketSettings, Topology};
 use ringkeep_storage::Batch;
 use ringkeep_storage::engine::{Lost, Older};

@@ -14,7 +14,7 @@ use super::exchange::{Exchange, Exchanged};
 use ringkeep_base::error::{Error, Result};
 use ringkeep_base::ids::{BucketId, Epoch, NodeNumber, PartitionId};
 use ringkeep_base::watched::Watched;
-use ringkeep_client::current;
+use ringkeep_peers::current;
 use ringkeep_ring::Topology;
 use ringkeep_ring::moves::{Report, Stage};
 use ringkeep_storage::{Batch, Engine};

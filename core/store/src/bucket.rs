@@ -16,7 +16,7 @@ use ringkeep_base::env::{Deadline, Env};
 use ringkeep_base::error::{Error, ErrorKind, Result};
 use ringkeep_base::ids::BucketId;
 use ringkeep_causality::{ContextKey, Payload, Record, Sibling};
-use ringkeep_client::{Caller, need_of, no_cluster};
+use ringkeep_peers::{Caller, need_of, no_cluster};
 use ringkeep_ring::{BucketSettings, Consistency, Kind, Level, Resolver};
 use ringkeep_wire::RequestedLevel;
 

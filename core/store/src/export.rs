@@ -12,7 +12,7 @@ use super::entry::{Entry, Value};
 use super::options::ScanOptions;
 use super::options::{Ttl, WriteOptions};
 use ringkeep_base::error::{Error, Result};
-use ringkeep_client::EventsRequest;
+use ringkeep_peers::EventsRequest;
 use ringkeep_ring::Resolver;
 
 /// Maximum line length in bytes: a record of maximum size with every byte escaped.

@@ -14,7 +14,7 @@ use super::options::check_timeout;
 use ringkeep_base::env::{BoxFuture, Env};
 use ringkeep_base::error::{Error, ErrorKind, Result};
 use ringkeep_base::ids::Time;
-use ringkeep_client::{AdminOperation, no_cluster};
+use ringkeep_peers::{AdminOperation, no_cluster};
 use ringkeep_ring::bucket::BUCKET_DEFAULT;
 use ringkeep_ring::{BucketSettings, Consistency};
 

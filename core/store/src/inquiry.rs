@@ -12,7 +12,7 @@ use super::handle::{Store, StoreInner};
 use ringkeep_base::env::BoxFuture;
 use ringkeep_base::error::{ErrorKind, Result};
 use ringkeep_base::ids::NodeNumber;
-use ringkeep_client::{
+use ringkeep_peers::{
     ClusterEvent, EventsPage, EventsRequest, ExplainRequest, Explanation, TransactRequest, gone, no_cluster,
 };
 use ringkeep_ring::Kind;

@@ -10,7 +10,7 @@ use ringkeep_base::error::{Error, ErrorKind, Result};
 use ringkeep_base::ids::NodeNumber;
 use ringkeep_base::latch::Latch;
 use ringkeep_base::watched::Watched;
-use ringkeep_client::{AdminOperation, JobId, JobReport, JobWatch};
+use ringkeep_peers::{AdminOperation, JobId, JobReport, JobWatch};
 use ringkeep_ring::BucketChanges;
 
 /// A long-running operation. Clones refer to the same job.

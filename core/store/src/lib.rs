@@ -45,7 +45,7 @@ pub use operations::{Delete, Get, GetMany, Merge, Put, PutMany, Read, ReadMany};
 pub(crate) use options::check_timeout;
 pub use options::{ReadOptions, ScanOptions, TimeLimit, Ttl, WriteOptions, after_retry};
 pub use replacement::Replacement;
-pub use ringkeep_client::{
+pub use ringkeep_peers::{
     AdminOperation, ClusterEvent, EventsPage, EventsRequest, Explanation, HeldRecord, JobId, JobReport,
     ReadAnswer, ReplicaInfo,
 };

@@ -14,7 +14,7 @@ use super::strong;
 use ringkeep_base::env::BoxFuture;
 use ringkeep_base::error::{ErrorKind, Result};
 use ringkeep_base::ids::BucketId;
-use ringkeep_client::TransactRequest;
+use ringkeep_peers::TransactRequest;
 use ringkeep_ring::{Kind, Topology};
 use ringkeep_wire::strong::Step;
 

@@ -6,7 +6,7 @@ use std::time::Duration;
 use super::handle::Store;
 use ringkeep_base::env::BoxFuture;
 use ringkeep_base::error::{Error, ErrorKind, Result};
-use ringkeep_client::{AdminOperation, no_cluster};
+use ringkeep_peers::{AdminOperation, no_cluster};
 use ringkeep_ring::Location;
 
 /// Poll interval of `moved`.

@@ -19,7 +19,7 @@ use super::version::{Condition, Version};
 use ringkeep_base::env::BoxFuture;
 use ringkeep_base::error::{ErrorKind, Result};
 use ringkeep_causality::{CausalContext, Record, encoding};
-use ringkeep_client::{ReadRequest, TransactRequest, WriteRequest, Written, record_of};
+use ringkeep_peers::{ReadRequest, TransactRequest, WriteRequest, Written, record_of};
 use ringkeep_ring::{Consistency, Kind};
 use ringkeep_wire::Change;
 use ringkeep_wire::strong::Step;

@@ -18,7 +18,7 @@ use ringkeep_base::account::Scope;
 use ringkeep_base::env::Deadline;
 use ringkeep_base::error::{Error, ErrorKind, Result};
 use ringkeep_causality::Record;
-use ringkeep_client::{Caller, ScanRequest, ScannedPage};
+use ringkeep_peers::{Caller, ScanRequest, ScannedPage};
 use ringkeep_ring::Kind;
 use ringkeep_wire::KEY_BYTES_MAX;
 

@@ -17,7 +17,7 @@ use super::version::{Condition, Version};
 use ringkeep_base::env::{BoxFuture, Deadline};
 use ringkeep_base::error::{Detail, Error, ErrorKind, Result};
 use ringkeep_causality::CausalContext;
-use ringkeep_client::{TransactRequest, Transacted};
+use ringkeep_peers::{TransactRequest, Transacted};
 use ringkeep_ring::{Consistency, Kind, majority};
 use ringkeep_wire::strong::{FoundValue, Outcome, Step};
 

@@ -17,7 +17,7 @@ use ringkeep_base::env::Deadline;
 use ringkeep_base::error::{Error, ErrorKind, Result};
 use ringkeep_base::ids::Time;
 use ringkeep_base::planted::{self, Bug};
-use ringkeep_client::{Caller, TransactRequest, no_cluster, record_of};
+use ringkeep_peers::{Caller, TransactRequest, no_cluster, record_of};
 use ringkeep_ring::hash::tag;
 use ringkeep_wire::strong::{Expected, FoundValue, Step};
 

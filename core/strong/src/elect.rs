@@ -25,7 +25,7 @@ use ringkeep_base::env::Deadline;
 use ringkeep_base::error::{Error, ErrorKind, Result};
 use ringkeep_base::ids::{Epoch, NodeNumber, Time};
 use ringkeep_base::planted::{self, Bug};
-use ringkeep_client::{current, gone};
+use ringkeep_peers::{current, gone};
 use ringkeep_ring::{BucketSettings, Topology, majority};
 use ringkeep_storage::Batch;
 use ringkeep_wire::strong::{Ballot, Position, ReplicaState, ShardId, Term, Vote};

@@ -9,7 +9,7 @@ use parking_lot::MutexGuard;
 use super::Strong;
 use super::shard::{Answer, Shard, State};
 use ringkeep_base::error::{Error, ErrorKind, Result};
-use ringkeep_client::current;
+use ringkeep_peers::current;
 use ringkeep_ring::Topology;
 use ringkeep_storage::Engine;
 use ringkeep_storage::engine::{Batch, Lsn};

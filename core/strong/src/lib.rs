@@ -61,7 +61,7 @@ use ringkeep_base::hlc::Hlc;
 use ringkeep_base::ids::{BucketId, Epoch, NodeNumber, PartitionId};
 use ringkeep_base::settings::Settings;
 use ringkeep_base::throttle::Throttle;
-use ringkeep_client::{Peers, TopologySource};
+use ringkeep_peers::{Peers, TopologySource};
 use ringkeep_replica::Lease;
 use ringkeep_ring::Topology;
 use ringkeep_storage::Engine;

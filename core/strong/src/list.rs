@@ -16,7 +16,7 @@ use ringkeep_base::account::{self, CURSOR_BYTES, ITEM_BYTES};
 use ringkeep_base::env::Deadline;
 use ringkeep_base::error::{Error, ErrorKind, Result};
 use ringkeep_base::ids::{PartitionId, Time};
-use ringkeep_client::{current, gone};
+use ringkeep_peers::{current, gone};
 use ringkeep_ring::Topology;
 use ringkeep_storage::key::{after, prefix_bounds};
 use ringkeep_storage::{NextKeys, refill};

@@ -21,7 +21,7 @@ use ringkeep_base::error::{Error, ErrorKind, Result};
 use ringkeep_base::ids::{Epoch, NodeNumber, PartitionId, Time, TraceId};
 use ringkeep_base::planted::{self, Bug};
 use ringkeep_base::watched::Watched;
-use ringkeep_client::current;
+use ringkeep_peers::current;
 use ringkeep_ring::{BucketSettings, Departure, Kind, Stage, Topology};
 use ringkeep_wire::strong::{Ballot, Position, RequestId, ShardId, Term, Vote};
 use ringkeep_wire::{Request, Response, Route};

@@ -11,7 +11,7 @@ use ringkeep_base::error::ErrorKind;
 use ringkeep_base::ids::{ClusterId, Time, TraceId};
 use ringkeep_base::settings::Durability;
 use ringkeep_base::throttle::Throttle;
-use ringkeep_client::{Check, Introduce, Pool};
+use ringkeep_peers::{Check, Introduce, Pool};
 use ringkeep_ring::{BucketSettings, Member, Replicas};
 use ringkeep_storage::{MemoryDisk, MemoryEngine};
 use ringkeep_wire::listing::Listing;

@@ -21,7 +21,7 @@ use ringkeep_base::hlc::{LeaseNeeded, Reading};
 use ringkeep_base::ids::{NodeNumber, Time};
 use ringkeep_base::planted::{self, Bug};
 use ringkeep_base::settings::Durability;
-use ringkeep_client::{current, gone};
+use ringkeep_peers::{current, gone};
 use ringkeep_ring::{BucketSettings, Topology};
 use ringkeep_storage::engine::Lsn;
 use ringkeep_wire::strong::{BatchInfo, Outcome, Position, RequestId, ShardId, Step};

@@ -12,7 +12,7 @@ use super::poll::{Electorate, Poll};
 use super::shard::{Shard, State};
 use ringkeep_base::error::Result;
 use ringkeep_base::ids::NodeNumber;
-use ringkeep_client::{current, gone};
+use ringkeep_peers::{current, gone};
 use ringkeep_ring::Topology;
 use ringkeep_wire::strong::Position;
 

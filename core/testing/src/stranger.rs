@@ -10,8 +10,8 @@ use ringkeep_base::error::Result;
 use ringkeep_base::ids::{Actor, CopyNumber, Dot, NodeNumber, Time};
 use ringkeep_base::versions::VersionRange;
 use ringkeep_causality::{Payload, Record, Sibling, encode};
-use ringkeep_client::no_cluster;
 use ringkeep_node::Node;
+use ringkeep_peers::no_cluster;
 use ringkeep_wire::{Connection, Hello, Limits, Role, Transport};
 
 /// Time limit for a node to accept a connection.

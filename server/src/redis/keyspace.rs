@@ -5,7 +5,7 @@ use std::sync::Arc;
 
 use ringkeep::{Bucket, BucketSettings, Error, ErrorKind, Result, Settings, Store};
 use ringkeep_base::account::{self, Account};
-use ringkeep_client::TransactRequest;
+use ringkeep_peers::TransactRequest;
 use ringkeep_wire::strong::{Outcome, STEPS_MAX, Step};
 
 use super::cursors::Cursors;

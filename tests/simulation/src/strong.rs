@@ -13,7 +13,7 @@ use rand::{RngCore, SeedableRng};
 use ringkeep::{BucketSettings, Kind, Replicas, Result, Settings};
 use ringkeep_base::env::Env;
 use ringkeep_base::settings::Durability;
-use ringkeep_client::TransactRequest;
+use ringkeep_peers::TransactRequest;
 use ringkeep_wire::Expiry;
 use ringkeep_wire::strong::{Expected, Outcome, Step as Sent};
 
@@ -342,8 +342,8 @@ async fn act(
 
 async fn transact(host: &ClientHost, steps: Vec<Sent>) -> Result<Outcome> {
     let backend = Arc::clone(host.store.backend());
-    let topology = backend.topology().ok_or_else(ringkeep_client::no_cluster)?;
-    let bucket = topology.bucket_named(BUCKET).ok_or_else(ringkeep_client::no_cluster)?.id;
+    let topology = backend.topology().ok_or_else(ringkeep_peers::no_cluster)?;
+    let bucket = topology.bucket_named(BUCKET).ok_or_else(ringkeep_peers::no_cluster)?.id;
     let (deadline, trace) = (backend.env().deadline(TIMEOUT), backend.env().trace());
     let request = TransactRequest::new(bucket, steps, deadline, trace);
     Ok(backend.transact(request).await?.outcome)

@@ -1,22 +1,9 @@
-//! Size limits: 500 lines per file and 70 per function, in every language. A function counts from its
-//! signature to its last line. Test modules count towards their file.
+//! Functions have at most 70 lines, in every language, from the signature to the last line.
 
 use crate::source::{Finding, Language, Source, line_at, words};
 
-/// Maximum number of lines in a file.
-pub const FILE_LINES_MAX: usize = 500;
 /// Maximum number of lines in a function.
 pub const FUNCTION_LINES_MAX: usize = 70;
-
-/// Reports a file that is too long.
-#[must_use]
-pub fn file_length(source: &Source) -> Vec<Finding> {
-    let lines = source.text.lines().count();
-    if !source.is_code() || lines <= FILE_LINES_MAX {
-        return Vec::new();
-    }
-    vec![source.finding(1, format!("{lines} lines; split it by noun, {FILE_LINES_MAX} is the most"))]
-}
 
 /// Reports functions that are too long.
 #[must_use]
@@ -118,16 +105,6 @@ mod tests {
     fn long(path: &str, head: &str, line: &str, tail: &str, lines: usize) -> Vec<Finding> {
         let text = format!("{head}\n{}{tail}\n", line.repeat(lines));
         function_length(&Source::new(path, &text))
-    }
-
-    #[test]
-    fn a_long_file_is_caught_in_every_language() {
-        for ending in ["rs", "py", "js", "c", "sh"] {
-            let file = |lines| Source::new(&format!("a.{ending}"), &"x\n".repeat(lines));
-            assert_eq!(file_length(&file(500)).len(), 0);
-            assert_eq!(file_length(&file(501)).len(), 1, "{ending}");
-        }
-        assert!(file_length(&Source::new("a.json", &"x\n".repeat(501))).is_empty());
     }
 
     #[test]

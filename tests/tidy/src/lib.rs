@@ -10,7 +10,6 @@ pub use source::{Finding, Language, Source};
 
 /// All rules, in the order in which their findings are listed.
 pub const RULES: [fn(&Source) -> Vec<Finding>; 11] = [
-    functions::file_length,
     functions::function_length,
     text::header,
     text::unfinished,

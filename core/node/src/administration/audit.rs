@@ -8,7 +8,7 @@ use std::sync::Arc;
 use parking_lot::Mutex;
 
 use ringkeep_base::error::{Error, ErrorKind, Result};
-use ringkeep_client::AdminOperation;
+use ringkeep_peers::AdminOperation;
 
 /// The caller's name for actions that come from the node's own process.
 pub(crate) const THIS_PROCESS: &str = "this process";

@@ -13,7 +13,7 @@ use crate::Node;
 use ringkeep_base::error::{Error, ErrorKind, Result};
 use ringkeep_base::settings::check_path;
 use ringkeep_base::watched::Watched;
-use ringkeep_client::{TopologySource, no_cluster};
+use ringkeep_peers::{TopologySource, no_cluster};
 use ringkeep_storage::backup::{Manifest, Summing, check, check_tables, data_of, discard, list, prepare};
 use ringkeep_wire::control::encode_topology;
 

@@ -11,8 +11,8 @@ use super::repairing::{no_bucket_named, share};
 use ringkeep_base::env::Deadline;
 use ringkeep_base::error::Result;
 use ringkeep_base::ids::{Epoch, NodeNumber};
-use ringkeep_client::{TopologySource, ask_member, no_cluster};
 use ringkeep_membership::chain::Change;
+use ringkeep_peers::{TopologySource, ask_member, no_cluster};
 use ringkeep_ring::BucketSettings;
 use ringkeep_wire::control::{self, Kind, proto};
 

@@ -10,8 +10,8 @@ use super::repairing::share;
 use ringkeep_base::env::Deadline;
 use ringkeep_base::error::{Error, ErrorKind, Result};
 use ringkeep_base::ids::NodeNumber;
-use ringkeep_client::{TopologySource, no_cluster};
 use ringkeep_membership::chain::Change;
+use ringkeep_peers::{TopologySource, no_cluster};
 use ringkeep_ring::Topology;
 
 /// Maximum number of partitions that an error lists.

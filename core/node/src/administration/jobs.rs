@@ -12,7 +12,7 @@ use tokio_util::sync::CancellationToken;
 use ringkeep_base::env::{BoxFuture, Deadline, Env};
 use ringkeep_base::error::{Error, ErrorKind, Result};
 use ringkeep_base::watched::Watched;
-use ringkeep_client::{JobId, JobReport, JobWatch};
+use ringkeep_peers::{JobId, JobReport, JobWatch};
 
 /// Maximum number of running jobs. More would only wait for each other.
 const RUNNING_MAX: usize = 64;

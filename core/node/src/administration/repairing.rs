@@ -10,8 +10,8 @@ use super::jobs::{Body, Progress, body};
 use ringkeep_base::env::Deadline;
 use ringkeep_base::error::{Error, ErrorKind, Result};
 use ringkeep_base::ids::{BucketId, NodeNumber, PartitionId};
-use ringkeep_client::{AdminOperation, JobReport, TopologySource, ask_about_job};
 use ringkeep_membership::chain::Change;
+use ringkeep_peers::{AdminOperation, JobReport, TopologySource, ask_about_job};
 use ringkeep_ring::{Kind as BucketKind, Topology};
 use ringkeep_wire::control::{Kind, proto};
 
@@ -70,7 +70,7 @@ impl Administration {
             let mut repairs = MemberRepairs { admin: Arc::clone(&admin), by_member: BTreeMap::new() };
             let mut pause = PAUSE;
             loop {
-                let topology = admin.topology.current().ok_or_else(ringkeep_client::no_cluster)?;
+                let topology = admin.topology.current().ok_or_else(ringkeep_peers::no_cluster)?;
                 // Members may have left or joined since the last check.
                 repairs.by_member.retain(|node, _| topology.members.contains_key(node));
                 for node in topology.members.keys() {

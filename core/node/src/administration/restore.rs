@@ -18,8 +18,8 @@ use crate::lifecycle::Serving;
 use ringkeep_base::error::{Error, ErrorKind, Result};
 use ringkeep_base::ids::{BucketId, PartitionId, Time, TraceId};
 use ringkeep_causality::encoding;
-use ringkeep_client::{Caller, ScanRequest, TopologySource, current};
 use ringkeep_membership::chain::Change;
+use ringkeep_peers::{Caller, ScanRequest, TopologySource, current};
 use ringkeep_repair::{Batcher, Delivery};
 use ringkeep_ring::{BucketChanges, Consistency, Kind, Level, Topology};
 use ringkeep_storage::backup::{RESTORING, data_of, unpack};
@@ -57,7 +57,7 @@ pub(super) async fn restore(
     let Some(newest) = backups.iter().max_by_key(|backup| backup.topology.epoch) else {
         return Err(Error::invalid("no backup was given"));
     };
-    let here = core.topology.current().ok_or_else(ringkeep_client::no_cluster)?;
+    let here = core.topology.current().ok_or_else(ringkeep_peers::no_cluster)?;
     check_set(&backups, &newest.topology, &here)?;
     check_buckets(newest.topology.buckets.values(), &here)?;
     check_clock_of(core, &backups)?;
@@ -170,7 +170,7 @@ async fn make_buckets(
     restored: &mut Restored,
 ) -> Result<BTreeMap<BucketId, BucketId>> {
     for bucket_settings in there.buckets.values() {
-        let here = core.topology.current().ok_or_else(ringkeep_client::no_cluster)?;
+        let here = core.topology.current().ok_or_else(ringkeep_peers::no_cluster)?;
         let deadline = core.env.deadline(core.settings.timeout());
         if here.bucket_named(&bucket_settings.name).is_none() {
             core.agreement.propose(&Change::CreateBucket(bucket_settings.clone()), deadline).await?;
@@ -183,7 +183,7 @@ async fn make_buckets(
             .propose(&Change::AlterBucket { name: bucket_settings.name.clone(), changes }, deadline)
             .await?;
     }
-    let here = core.topology.current().ok_or_else(ringkeep_client::no_cluster)?;
+    let here = core.topology.current().ok_or_else(ringkeep_peers::no_cluster)?;
     let pair = |bucket_settings: &ringkeep_ring::BucketSettings| {
         Some((bucket_settings.id, here.bucket_named(&bucket_settings.name)?.id))
     };

@@ -11,7 +11,7 @@ use super::backup::{OnProgress, Restored};
 use crate::NodeCore;
 use ringkeep_base::error::Result;
 use ringkeep_base::ids::BucketId;
-use ringkeep_client::{TransactRequest, current};
+use ringkeep_peers::{TransactRequest, current};
 use ringkeep_ring::{Topology, majority};
 use ringkeep_storage::Engine;
 use ringkeep_store::group_steps;

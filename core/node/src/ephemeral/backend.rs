@@ -12,7 +12,7 @@ use ringkeep_base::env::{BoxFuture, Deadline, Env};
 use ringkeep_base::error::Result;
 use ringkeep_base::ids::Time;
 use ringkeep_base::settings::Settings;
-use ringkeep_client::{
+use ringkeep_peers::{
     AdminOperation, EventsPage, EventsRequest, ExplainRequest, Explanation, JobId, JobWatch, ReadRequest,
     ScanRequest, ScannedPage, TransactRequest, Transacted, WriteRequest, Written,
 };

@@ -10,8 +10,8 @@ use ringkeep_base::env::Env;
 use ringkeep_base::error::{Error, ErrorKind, Result};
 use ringkeep_base::ids::NodeNumber;
 use ringkeep_base::settings::Settings;
-use ringkeep_client::{Peers, TopologySource, no_cluster};
 use ringkeep_membership::chain::Change;
+use ringkeep_peers::{Peers, TopologySource, no_cluster};
 use ringkeep_ring::moves::{Report, Reports};
 use ringkeep_ring::{Member, Topology, majority};
 

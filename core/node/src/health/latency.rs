@@ -9,7 +9,7 @@ use ringkeep_base::error::Result;
 use ringkeep_base::histogram::{Distribution, Histogram};
 use ringkeep_base::ids::{BucketId, TraceId};
 use ringkeep_base::throttle::Throttle;
-use ringkeep_client::{TopologySource, WriteRequest};
+use ringkeep_peers::{TopologySource, WriteRequest};
 use ringkeep_wire::Change;
 
 /// A kind of operation of applications and clients.

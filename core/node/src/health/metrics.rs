@@ -5,8 +5,8 @@ use super::{Operation, OperationLatency};
 use crate::{Node, NodeCore};
 use ringkeep_base::error::Result;
 use ringkeep_base::ids::NodeNumber;
-use ringkeep_client::{JobReport, TopologySource};
 use ringkeep_membership::Members;
+use ringkeep_peers::{JobReport, TopologySource};
 use ringkeep_repair::CrossDcReplicator;
 
 /// A member's load and clock, as known to this node.

@@ -14,7 +14,7 @@ use crate::topology::NodeTopology;
 use ringkeep_base::PartitionId;
 use ringkeep_base::env::Env;
 use ringkeep_base::events::{EventKind, Events};
-use ringkeep_client::{Peers, TopologySource};
+use ringkeep_peers::{Peers, TopologySource};
 use ringkeep_ring::Topology;
 use ringkeep_storage::Engine;
 use ringkeep_strong::Lag;

@@ -10,9 +10,9 @@ use crate::NodeCore;
 use crate::lifecycle::Serving;
 use ringkeep_base::versions::RELEASE;
 use ringkeep_base::{Error, ErrorKind, NodeNumber, Result};
-use ringkeep_client::TopologySource;
 use ringkeep_coordinator::available::partitions_available;
 use ringkeep_membership::Members;
+use ringkeep_peers::TopologySource;
 use ringkeep_ring::{BucketSettings, Departure, Kind, Topology, majority};
 use ringkeep_store::{MemberInfo, Status};
 

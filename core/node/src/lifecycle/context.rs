@@ -9,7 +9,7 @@ use crate::health::{NodeClock, Rejections};
 use ringkeep_base::env::Env;
 use ringkeep_base::events::Events;
 use ringkeep_base::settings::Settings;
-use ringkeep_client::Peers;
+use ringkeep_peers::Peers;
 use ringkeep_storage::Engine;
 
 /// The dependencies from which a node's parts are built. Each part keeps those that it needs.

@@ -10,7 +10,7 @@ use crate::health::Rejections;
 use crate::topology::NodeTopology;
 use ringkeep_base::error::{Error, ErrorKind, Result};
 use ringkeep_base::watched::Watched;
-use ringkeep_client::Peers;
+use ringkeep_peers::Peers;
 
 /// The state of a node between its start and its end.
 pub(crate) struct ShutdownGate {

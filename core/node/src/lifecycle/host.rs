@@ -10,7 +10,7 @@ use ringkeep_base::env::Env;
 use ringkeep_base::error::Result;
 use ringkeep_base::settings::{Settings, check_bound};
 use ringkeep_base::trusted::TrustedClock;
-use ringkeep_client::Peers;
+use ringkeep_peers::Peers;
 use ringkeep_wire::{Listener, Transport};
 
 /// Pause between attempts to find this node's own address.

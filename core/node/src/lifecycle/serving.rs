@@ -9,9 +9,9 @@ use crate::NodeCore;
 use crate::topology::renew_if_skipped;
 use ringkeep_base::error::Result;
 use ringkeep_base::ids::{NodeNumber, PartitionId};
-use ringkeep_client::TopologySource;
 use ringkeep_coordinator::in_flight::InFlightLimit;
 use ringkeep_coordinator::{Coordinator, CoordinatorDeps};
+use ringkeep_peers::TopologySource;
 use ringkeep_repair::{
     AntiEntropy, Collector, CrossDcReplicator, Drain, Exchange, GcParticipant, Handoff, HandoffScheduler,
     Quarantine, Rebalance, RepairContext, StrongDamageHandler, Sweep,

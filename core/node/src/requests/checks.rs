@@ -10,7 +10,7 @@ use ringkeep_base::error::{Error, Result};
 use ringkeep_base::ids::{Epoch, PartitionId, TraceId};
 use ringkeep_base::settings::Settings;
 use ringkeep_base::throttle::Throttle;
-use ringkeep_client::{TopologySource, no_cluster};
+use ringkeep_peers::{TopologySource, no_cluster};
 use ringkeep_replica::CopyRole;
 use ringkeep_ring::{BucketSettings, Kind, Topology};
 use ringkeep_wire::{Response, Route};

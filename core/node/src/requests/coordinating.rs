@@ -17,11 +17,11 @@ use ringkeep_base::env::{BoxFuture, Deadline};
 use ringkeep_base::error::{Error, ErrorKind, Result};
 use ringkeep_base::ids::{BucketId, NodeNumber, Time};
 use ringkeep_causality::{CausalContext, Record, encoding};
-use ringkeep_client::{
+use ringkeep_membership::chain::Change;
+use ringkeep_peers::{
     Caller, ReadRequest, ScanRequest, ScannedPage, TopologySource, TransactRequest, WriteRequest, Written,
     level_of, record_of,
 };
-use ringkeep_membership::chain::Change;
 use ringkeep_replica::CopyRole;
 use ringkeep_ring::Kind;
 use ringkeep_wire::strong::{Outcome, Step};
@@ -284,7 +284,7 @@ impl NodeCore {
         if let Some(stale) = self.checks.stale(epoch, None) {
             return Ok(stale);
         }
-        let topology = self.topology.current().ok_or_else(ringkeep_client::no_cluster)?;
+        let topology = self.topology.current().ok_or_else(ringkeep_peers::no_cluster)?;
         let level = match topology.buckets.get(&bucket) {
             Some(settings) if epoch < settings.changed => {
                 return Ok(Response::StaleEpoch { epoch: topology.epoch });

@@ -11,11 +11,11 @@ use ringkeep_base::error::{Error, ErrorKind, Result};
 use ringkeep_base::events::Event;
 use ringkeep_base::ids::{Actor, BucketId, CopyNumber, Dot, NodeNumber, TraceId};
 use ringkeep_causality::{Payload, Record, Sibling};
-use ringkeep_client::{
+use ringkeep_coordinator::explain::{KeyState, ReadOutcome, ReplicaReply, inspect_reply};
+use ringkeep_peers::{
     ClusterEvent, EVENTS_PAGE_MAX, EventsPage, EventsRequest, ExplainRequest, Explanation, HeldRecord,
     ReadAnswer, ReplicaInfo, TopologySource, TransactRequest, no_cluster, role,
 };
-use ringkeep_coordinator::explain::{KeyState, ReadOutcome, ReplicaReply, inspect_reply};
 use ringkeep_ring::majority;
 use ringkeep_wire::control::{self, Kind};
 use ringkeep_wire::strong::{FoundValue, Outcome, ShardId, Step};

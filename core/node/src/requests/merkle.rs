@@ -9,7 +9,7 @@ use bytes::Bytes;
 use super::replicas::ReplicaService;
 use ringkeep_base::error::{Error, ErrorKind, Result};
 use ringkeep_base::ids::{BucketId, NodeNumber, PartitionId};
-use ringkeep_client::{TopologySource, no_cluster};
+use ringkeep_peers::{TopologySource, no_cluster};
 use ringkeep_replica::Replica;
 use ringkeep_replica::merkle::{BITS_MAX, Region};
 use ringkeep_ring::Topology;

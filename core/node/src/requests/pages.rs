@@ -7,7 +7,7 @@ use super::replicas::ReplicaService;
 use ringkeep_base::error::{Error, ErrorKind, Result};
 use ringkeep_base::ids::{BucketId, NodeNumber};
 use ringkeep_causality::encoding;
-use ringkeep_client::TopologySource;
+use ringkeep_peers::TopologySource;
 use ringkeep_replica::{CopySet, PageQuery, ReplicaItem};
 use ringkeep_wire::{PageItem, Request, Response};
 

@@ -15,7 +15,7 @@ use ringkeep_base::ids::{Dot, NodeNumber, Time, TraceId};
 use ringkeep_base::settings::{Durability, Settings};
 use ringkeep_base::throttle::Throttle;
 use ringkeep_causality::encoding;
-use ringkeep_client::{Peers, TopologySource, no_cluster};
+use ringkeep_peers::{Peers, TopologySource, no_cluster};
 use ringkeep_repair::{Delivery, GcRequest};
 use ringkeep_replica::{CopyId, CopyRole, Lease, Merged, Refusal, Replica};
 use ringkeep_ring::{Kind, Topology};

@@ -12,7 +12,7 @@ use ringkeep_base::env::{BoxFuture, Deadline};
 use ringkeep_base::error::{Error, ErrorKind, Result};
 use ringkeep_base::ids::{BucketId, TraceId};
 use ringkeep_causality::encoding;
-use ringkeep_client::TopologySource;
+use ringkeep_peers::TopologySource;
 use ringkeep_ring::Topology;
 use ringkeep_wire::{Connection, Grant, Handler, Hello, PageItem, Request, Response, Role, Token};
 
@@ -197,7 +197,7 @@ impl NodeCore {
 pub(super) fn scan_response(
     topology: &Topology,
     bucket: BucketId,
-    page: ringkeep_client::ScannedPage,
+    page: ringkeep_peers::ScannedPage,
 ) -> Result<Response> {
     let (mut bytes, mut more) = (0, page.more);
     let mut items = Vec::with_capacity(page.items.len());

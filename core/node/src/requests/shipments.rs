@@ -9,7 +9,7 @@ use tokio::sync::oneshot;
 use super::replicas::ReplicaService;
 use ringkeep_base::error::Result;
 use ringkeep_base::ids::{NodeNumber, Time};
-use ringkeep_client::{TopologySource, no_cluster};
+use ringkeep_peers::{TopologySource, no_cluster};
 use ringkeep_replica::is_left_out;
 use ringkeep_ring::Topology;
 use ringkeep_wire::{Request, Response, Shipment, ShippedRecord};

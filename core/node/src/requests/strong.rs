@@ -18,12 +18,12 @@ use ringkeep_base::error::{Error, ErrorKind, Result};
 use ringkeep_base::ids::{NodeNumber, PartitionId, Time};
 use ringkeep_base::settings::Durability;
 use ringkeep_causality::Record;
-use ringkeep_client::{
+use ringkeep_coordinator::tally::Coverage;
+use ringkeep_membership::chain::Change;
+use ringkeep_peers::{
     Caller, LocalReplica, Origin, ScanRequest, ScannedPage, TopologySource, TransactRequest, Transacted,
     record_of,
 };
-use ringkeep_coordinator::tally::Coverage;
-use ringkeep_membership::chain::Change;
 use ringkeep_ring::{Kind, Topology, majority};
 use ringkeep_strong::{Answer, Strong, Transaction};
 use ringkeep_wire::listing::{Listed, Listing, share};
@@ -320,7 +320,7 @@ impl NodeCore {
             Box::pin(self.agreement.propose(&Change::Seal, request.deadline)).await?;
         }
         loop {
-            let topology = self.topology.current().ok_or_else(ringkeep_client::no_cluster)?;
+            let topology = self.topology.current().ok_or_else(ringkeep_peers::no_cluster)?;
             let lists = self.ask_lists(request, &topology).await?;
             let missing = unlisted(&lists, request, &topology);
             if missing.is_empty() {

@@ -21,10 +21,10 @@ use ringkeep_base::events::{EventKind, Events};
 use ringkeep_base::ids::{NodeNumber, Time};
 use ringkeep_base::settings::Settings;
 use ringkeep_base::versions::RELEASE;
-use ringkeep_client::{HealthObservation, Peers, TopologySource};
 use ringkeep_membership::gossip::{Ack, Syn};
 use ringkeep_membership::messages::check_lists;
 use ringkeep_membership::{Evidence, GossipState, MemberStateChange, Members, Refused, Timing};
+use ringkeep_peers::{HealthObservation, Peers, TopologySource};
 use ringkeep_ring::{Topology, majority};
 use ringkeep_wire::control::{self, Kind, proto};
 use ringkeep_wire::{Hello, Request, Response, Role};
@@ -293,7 +293,7 @@ impl Gossip {
         let ack = self
             .topology
             .with_members(|members| members.ack(syn, now, random, &mut |node, why| self.refuse(node, why)))
-            .ok_or_else(ringkeep_client::no_cluster)?;
+            .ok_or_else(ringkeep_peers::no_cluster)?;
         self.locate_members();
         self.judge();
         Ok(Kind::GossipReply(proto::GossipReply {
@@ -416,7 +416,7 @@ impl Gossip {
     }
 
     fn check_cluster(&self, cluster: &[u8]) -> Result<()> {
-        let topology = self.topology.current().ok_or_else(ringkeep_client::no_cluster)?;
+        let topology = self.topology.current().ok_or_else(ringkeep_peers::no_cluster)?;
         if cluster != topology.cluster.0 {
             let reason = format!("{FOREIGN} {}", topology.cluster);
             self.rejections.report("gossip_foreign_cluster", None, &reason);

@@ -12,7 +12,7 @@ use crate::health::{ProblemMonitor, Rejections};
 use crate::lifecycle::{Identity, NodeContext};
 use ringkeep_base::error::{Error, ErrorKind, Result};
 use ringkeep_base::ids::NodeNumber;
-use ringkeep_client::{Peers, TopologySource, no_cluster};
+use ringkeep_peers::{Peers, TopologySource, no_cluster};
 use ringkeep_ring::Departure;
 use ringkeep_storage::key::{after, meta_bounds, meta_key};
 use ringkeep_storage::{Batch, Engine};

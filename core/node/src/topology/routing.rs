@@ -10,7 +10,7 @@ use super::NodeTopology;
 use ringkeep_base::env::{BoxFuture, Deadline};
 use ringkeep_base::error::Result;
 use ringkeep_base::ids::{BucketId, Epoch};
-use ringkeep_client::TopologySource;
+use ringkeep_peers::TopologySource;
 use ringkeep_ring::Topology;
 
 /// A topology that the disk has refused, if it is newer than the current one.

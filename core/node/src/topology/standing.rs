@@ -13,7 +13,7 @@ use super::NodeTopology;
 use crate::lifecycle::renew;
 use ringkeep_base::error::Result;
 use ringkeep_base::ids::{Epoch, NodeNumber};
-use ringkeep_client::TopologySource;
+use ringkeep_peers::TopologySource;
 use ringkeep_replica::{Lease, Replica};
 use ringkeep_ring::{Departure, Topology};
 use ringkeep_storage::key::meta_key;

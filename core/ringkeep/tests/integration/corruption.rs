@@ -12,7 +12,7 @@ use crate::PATIENCE;
 use bytes::Bytes;
 use ringkeep::{Env, ErrorKind, Node, Settings};
 use ringkeep_base::BucketId;
-use ringkeep_client::EventsRequest;
+use ringkeep_peers::EventsRequest;
 use ringkeep_ring::{partition, token};
 use ringkeep_testing::{Cluster, ClusterOptions};
 

@@ -342,7 +342,7 @@ async fn a_token_replaces_a_certificate_and_can_be_limited_to_buckets() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_token_cannot_use_the_request_ids_of_another() {
-    use ringkeep_client::{Origin, TransactRequest};
+    use ringkeep_peers::{Origin, TransactRequest};
     use ringkeep_wire::strong::{RequestId, Step};
     let authority = Authority::new();
     let tokens = authority.directory.path().join("tokens.toml");

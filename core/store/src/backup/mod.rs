@@ -16,7 +16,7 @@ pub use restore::check_buckets;
 use ringkeep_base::env::{BoxFuture, Deadline};
 use ringkeep_base::error::{Error, Result};
 use ringkeep_base::settings::check_path;
-use ringkeep_client::{EventsRequest, no_cluster};
+use ringkeep_peers::{EventsRequest, no_cluster};
 use ringkeep_ring::{Consistency, Kind, Topology};
 
 /// The path that stands for standard output or input.

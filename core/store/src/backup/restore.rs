@@ -18,7 +18,7 @@ use crate::job::{Progress, closed};
 use crate::options::expiry;
 use crate::{AdminOperation, Bucket, ScanOptions, Store, TOGETHER, Ttl, WriteOptions, group_steps, strong};
 use ringkeep_base::error::{Error, Result};
-use ringkeep_client::{TransactRequest, no_cluster};
+use ringkeep_peers::{TransactRequest, no_cluster};
 use ringkeep_ring::{BucketChanges, BucketSettings, Kind, Resolver, Topology};
 use ringkeep_wire::strong::Step;
 

@@ -17,7 +17,7 @@ use crate::job::Progress;
 use crate::{Replacement, ScanOptions, Store, TOGETHER};
 use ringkeep_base::error::{Error, ErrorKind, Result};
 use ringkeep_base::ids::Time;
-use ringkeep_client::TransactRequest;
+use ringkeep_peers::TransactRequest;
 use ringkeep_ring::{BucketSettings, Kind};
 use ringkeep_wire::listing::Listed;
 use ringkeep_wire::strong::{Outcome, ShardId, Step};

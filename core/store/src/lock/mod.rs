@@ -23,7 +23,7 @@ use super::version::Version;
 use life::{Life, Next, Reply, Request, Status};
 use ringkeep_base::env::{BoxFuture, Deadline, Env};
 use ringkeep_base::error::{Detail, Error, ErrorKind, Result};
-use ringkeep_client::{Caller, TransactRequest, no_cluster};
+use ringkeep_peers::{Caller, TransactRequest, no_cluster};
 use ringkeep_wire::Expiry;
 use ringkeep_wire::strong::{Expected, Step};
 

@@ -17,7 +17,7 @@ use ringkeep_base::env::{BoxFuture, Deadline, Env};
 use ringkeep_base::error::{Error, ErrorKind, Result};
 use ringkeep_base::ids::{Epoch, Time};
 use ringkeep_base::settings::Settings;
-use ringkeep_client::{
+use ringkeep_peers::{
     AdminOperation, EventsPage, EventsRequest, ExplainRequest, Explanation, Introduce, JobId, JobWatch,
     Peers, Pool, ReadRequest, Router, ScanRequest, ScannedPage, TopologySource, TransactRequest, Transacted,
     WriteRequest, Written, cancel_job, find_job, follow,

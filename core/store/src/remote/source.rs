@@ -10,7 +10,7 @@ use ringkeep_base::error::{Error, ErrorKind, Result};
 use ringkeep_base::histogram::Distribution;
 use ringkeep_base::ids::{Epoch, NodeNumber};
 use ringkeep_base::watched::Watched;
-use ringkeep_client::{
+use ringkeep_peers::{
     AdminOperation, EventsPage, EventsRequest, ExplainRequest, Explanation, JobReport, Peers, TopologySource,
     job_report,
 };
