@@ -1,0 +1,135 @@
+"""Ringkeep as an application sees it: one caller in Python or Node.js, next to Redis and to embedded stores.
+
+The caller's process is a member of a ring of three, on disk. Redis is one local server without persistence. The
+stores take turns. Prints medians, and the CPU time of the caller and its servers for each call.
+
+Run by `scripts/bench app`. To measure given builds, run it with the Python of `scripts/bench-setup`:
+
+    PYTHONPATH=python build/bench-venv/bin/python benches/app/app.py build/prefix/bin/ringkeep --node-package node
+"""
+
+from __future__ import annotations
+
+import argparse
+import json
+import shutil
+import socket
+import statistics
+import subprocess
+import sys
+import tempfile
+import time
+from collections import defaultdict
+from collections.abc import Iterator
+from contextlib import ExitStack, contextmanager
+from pathlib import Path
+
+HERE = Path(__file__).resolve().parent
+# The title of each row, the steps that it compares, and the minimum and the goal of their ratio.
+ROWS = [
+    ("`get` ÷ Redis", "ring get", "redis get", 0.9, 1.3),
+    ("`get` with `local_reads` ÷ Redis", "ring local_get", "redis get", 15, 30),
+    ("`put` ÷ Redis", "ring put", "redis put", 0.7, 1.1),
+    ("`incr` ÷ Redis", "ring incr", "redis incr", 0.7, 1.1),
+    ("`get_many` of 100 keys ÷ `MGET`", "ring get_many", "redis get_many", 0.5, 1.2),
+    ("take and release a lock ÷ Redis", "ring lock", "redis lock", 0.7, 1.1),
+    ("one node alone: `get` ÷ lmdb", "alone get", "embedded get", 0.8, 1.1),
+    ("one node alone: `put` ÷ rocksdict or classic-level", "alone put", "embedded put", 0.9, 2),
+]
+
+Process = subprocess.Popen[str]
+# Microseconds for each call: by the clock, and of CPU time.
+Figure = tuple[float, float]
+
+
+def free_ports(count: int) -> list[int]:
+    with ExitStack() as stack:
+        return [stack.enter_context(socket.create_server(("127.0.0.1", 0))).getsockname()[1] for _ in range(count)]
+
+
+@contextmanager
+def running(*command: object, stderr: int | None = subprocess.DEVNULL) -> Iterator[Process]:
+    words, pipe = [str(part) for part in command], subprocess.PIPE
+    with subprocess.Popen(words, stdin=pipe, stdout=pipe, stderr=stderr, text=True) as process:
+        try:
+            yield process
+        finally:
+            process.kill()
+
+
+def cpu_seconds(processes: list[Process]) -> float:
+    """Reads the CPU clocks of other processes. Linux derives their ids from the process id."""
+    return sum(time.clock_gettime(~process.pid << 3 | 2) for process in processes)
+
+
+def run(caller: Process, step: str, servers: list[Process]) -> Figure:
+    """Lets the caller repeat a step for one round."""
+    assert caller.stdin and caller.stdout
+    before = cpu_seconds([caller, *servers])
+    print(step, file=caller.stdin, flush=True)
+    calls, seconds = json.loads(caller.stdout.readline())
+    return seconds * 1e6 / calls, (cpu_seconds([caller, *servers]) - before) * 1e6 / calls
+
+
+def measure(command: list[object], given: argparse.Namespace) -> dict[str, list[Figure]]:
+    """Starts Redis, two members and the caller. Returns the figures of all steps that the caller has."""
+    redis_port, *ports = free_ports(4)
+    seeds = [f"127.0.0.1:{port}" for port in ports]
+    with ExitStack() as stack:
+        directory = stack.enter_context(tempfile.TemporaryDirectory(prefix="ringkeep-bench-"))
+        redis = running("redis-server", "--port", redis_port, "--bind", "127.0.0.1", "--save", "")
+        servers = defaultdict(list, redis=[stack.enter_context(redis)])
+        for seed in seeds[1:]:
+            options = ["--path", f"{directory}/{seed[-5:]}", "--listen", seed, "--seeds", ",".join(seeds)]
+            servers["ring"].append(stack.enter_context(running(given.program, "serve", *options)))
+        plan = {"directory": directory, "seeds": seeds, "redis_port": redis_port, "seconds": given.seconds}
+        caller = stack.enter_context(running(*command, json.dumps(plan), stderr=None))
+        assert caller.stdout
+        offered = json.loads(caller.stdout.readline())
+        figures: dict[str, list[Figure]] = {step: [] for row in ROWS for step in row[1:3] if step in offered}
+        for _ in range(1 + given.rounds):
+            for step, taken in figures.items():
+                taken.append(run(caller, step, servers[step.split()[0]]))
+    # The first round is a warm-up.
+    return {step: taken[1:] for step, taken in figures.items()}
+
+
+def report(language: str, figures: dict[str, list[Figure]]) -> None:
+    """Prints a table in Markdown. Ratios below their minimum are bold."""
+    print(f"\n| {language} | speed | of single rounds | µs | µs of CPU | minimum | goal |\n|{'---|' * 7}")
+    for title, ours, theirs, minimum, goal in ROWS:
+        if ours not in figures:
+            print(f"| {title} | not measured | | | | {minimum} | {goal} |")
+            continue
+        ratios = [other / own for (own, _), (other, _) in zip(figures[ours], figures[theirs], strict=True)]
+        ratio = statistics.median(ratios)
+        speed = f"{ratio:.2f}" if ratio >= minimum else f"**{ratio:.2f}**"
+        clock, cpu = (
+            " : ".join(f"{statistics.median(figure[column] for figure in figures[step]):.1f}" for step in (ours, theirs))
+            for column in (0, 1)
+        )
+        print(f"| {title} | {speed} | {min(ratios):.2f} to {max(ratios):.2f} | {clock} | {cpu} | {minimum} | {goal} |")
+
+
+def main() -> None:
+    parser = argparse.ArgumentParser(description=__doc__, formatter_class=argparse.RawDescriptionHelpFormatter)
+    parser.add_argument("program", help="the program ringkeep, which runs the other two members")
+    parser.add_argument("--node-package", type=Path, default=HERE.parents[1] / "node", help="its directory")
+    parser.add_argument("--only", choices=["Python", "Node.js"])
+    parser.add_argument("--rounds", type=int, default=7)
+    parser.add_argument("--seconds", type=float, default=0.2, help="of one step in one round")
+    given = parser.parse_args()
+    if shutil.which("redis-server") is None:
+        print("skipped: redis-server is not installed")
+        return
+    callers: dict[str, list[object]] = {
+        "Python": [sys.executable, HERE / "caller.py"],
+        "Node.js": ["node", HERE / "caller.js", given.node_package.resolve()],
+    }
+    for language, command in callers.items():
+        if given.only in (None, language):
+            report(language, measure(command, given))
+
+
+if __name__ == "__main__":
+    main()
