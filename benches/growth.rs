@@ -29,7 +29,7 @@ const SIZES: [u32; 6] = [3, 10, 30, 100, 300, 1_000];
 const PARTITIONS: u32 = 1_024;
 /// Time after which a change causes no more traffic.
 const AFTERMATH: Duration = Duration::from_secs(15);
-const LOOK: Duration = Duration::from_millis(10);
+const POLL_INTERVAL: Duration = Duration::from_millis(10);
 
 fn main() {
     let sizes: Vec<u32> = std::env::args().skip(1).map(|size| size.parse().unwrap()).collect();
@@ -147,7 +147,7 @@ impl Ring {
         let stopwatch = Stopwatch::start(&self.env);
         for machine in 0..self.nodes {
             while !holds(&self.cluster.node(machine)) {
-                self.env.sleep(LOOK).await;
+                self.env.sleep(POLL_INTERVAL).await;
             }
         }
         stopwatch.elapsed().as_secs_f64()

@@ -20,7 +20,7 @@ mod paced;
 
 use paced::Felt;
 
-const PATIENCE: Duration = Duration::from_secs(60);
+const TIMEOUT: Duration = Duration::from_secs(60);
 /// Requests per second during a repair. Far below the capacity of the nodes.
 const PER_SECOND: u64 = 2_000;
 /// Highest allowed increase of their p99 latency.
@@ -61,7 +61,7 @@ impl Ring {
         options.settings.repair.anti_entropy_interval_ms = 0;
         let cluster = Cluster::start(options).await.unwrap();
         cluster.node(0).unwrap().default_bucket().put("first", "write").w(3).await.unwrap();
-        cluster.settle(PATIENCE).await.unwrap();
+        cluster.settle(TIMEOUT).await.unwrap();
         let env = Env::system(tokio::runtime::Handle::current()).unwrap();
         let ring = Self { _directory: directory, cluster, env, keys };
         for node in 0..3 {
@@ -96,7 +96,7 @@ impl Ring {
                 assert!(matches!(reply, Ok(Response::Applied { .. })));
                 drop(permit);
             });
-            connection.submit(&apply, self.env.deadline(PATIENCE), done);
+            connection.submit(&apply, self.env.deadline(TIMEOUT), done);
         }
         let _all = window.acquire_many(u32::try_from(WINDOW).unwrap()).await.unwrap();
     }

@@ -14,7 +14,7 @@ use ringkeep_testing::{Cluster, ClusterOptions};
 const NODES: usize = 3;
 const VALUE_BYTES: usize = 1_000;
 /// Values in a megabyte, which one call writes.
-const TOGETHER: u32 = 1_000;
+const CONCURRENCY: u32 = 1_000;
 /// A restore waits until the backups are older than the clock skew that the cluster allows.
 const CLOCK_SKEW_MS: u64 = 1_000;
 
@@ -42,7 +42,7 @@ async fn measure(kind: Kind, megabytes: u32) -> Duration {
     let bucket = old.node(0).unwrap().default_bucket();
     for megabyte in 0..megabytes {
         let item = |number| (format!("key:{megabyte}:{number}"), vec![b'v'; VALUE_BYTES]);
-        for stored in bucket.put_many((0..TOGETHER).map(item)).await {
+        for stored in bucket.put_many((0..CONCURRENCY).map(item)).await {
             stored.unwrap();
         }
     }
@@ -60,7 +60,7 @@ async fn measure(kind: Kind, megabytes: u32) -> Duration {
     let restoring = tokio::spawn(async move { node.restore(&backups, &|_, _| {}).await });
     let restored = restoring.await.unwrap().unwrap();
     let took = began.elapsed();
-    assert!(restored.records >= u64::from(megabytes * TOGETHER), "{restored:?}");
+    assert!(restored.records >= u64::from(megabytes * CONCURRENCY), "{restored:?}");
     new.close().await.unwrap();
     took
 }

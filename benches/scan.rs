@@ -14,7 +14,7 @@ mod cpu;
 /// Partitions of the compared clusters.
 const PARTITIONS: [u32; 2] = [256, 1];
 /// Keys written or read by one call.
-const TOGETHER: u64 = 1_000;
+const CONCURRENCY: u64 = 1_000;
 
 fn main() {
     let argument = |at| std::env::args().nth(at);
@@ -46,8 +46,8 @@ async fn measure(kind: Kind, nodes: usize, partitions: u32, keys: u64, rounds: u
     let n = u32::try_from(nodes).unwrap();
     let cluster = Cluster::start(ClusterOptions { size: nodes, n, path, settings }).await.unwrap();
     let bucket = cluster.node(0).unwrap().default_bucket();
-    for from in (0..keys).step_by(usize::try_from(TOGETHER).unwrap()) {
-        let items = (from..from + TOGETHER).map(|number| (key(number), vec![b'v'; 100]));
+    for from in (0..keys).step_by(usize::try_from(CONCURRENCY).unwrap()) {
+        let items = (from..from + CONCURRENCY).map(|number| (key(number), vec![b'v'; 100]));
         for stored in bucket.put_many(items).await {
             stored.unwrap();
         }
@@ -71,8 +71,9 @@ async fn scan(bucket: &Bucket, keys: u64) {
 }
 
 async fn get(bucket: &Bucket, keys: u64) {
-    for from in (0..keys).step_by(usize::try_from(TOGETHER).unwrap()) {
-        for found in bucket.get_many((from..from + TOGETHER).map(|number| key(number * 104_729 % keys))).await
+    for from in (0..keys).step_by(usize::try_from(CONCURRENCY).unwrap()) {
+        for found in
+            bucket.get_many((from..from + CONCURRENCY).map(|number| key(number * 104_729 % keys))).await
         {
             assert!(found.unwrap().is_some());
         }

@@ -361,10 +361,10 @@ class Bucket {
   rk_bucket *get() const noexcept { return bucket_.get(); }
 
  private:
-  struct Change { const Merge *merge; std::exception_ptr thrown; };
+  struct MergeCall { const Merge *merge; std::exception_ptr thrown; };
   std::optional<std::string> change(decltype(&rk_merge) operation, std::string_view key, const Merge &merge,
                                     const Options &options) {
-    Change change{&merge, nullptr};
+    MergeCall change{&merge, nullptr};
     rk_entry *raw = nullptr;
     rk_opts opts = options.raw();
     try {
@@ -380,7 +380,7 @@ class Bucket {
   }
   // Exceptions must not reach the C library, so they are kept and thrown again here.
   static rk_status change_in_c(void *user, const rk_entry *now, rk_bytes *out) noexcept {
-    auto *change = static_cast<Change *>(user);
+    auto *change = static_cast<MergeCall *>(user);
     try {
       std::vector<std::string> values;
       for (std::size_t i = 0; i < rk_entry_count(now); ++i) values.emplace_back(detail::view(rk_entry_value(now, i)));

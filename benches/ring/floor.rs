@@ -12,7 +12,7 @@ use ringkeep_base::env::{BoxFuture, Env};
 use ringkeep_base::error::{Error, ErrorKind};
 use ringkeep_base::ids::Time;
 use ringkeep_wire::{
-    Change, Connection, Handler, Hello, Limits, Request, Response, TcpTransport, Transport, serve,
+    Connection, Handler, Hello, Limits, Mutation, Request, Response, TcpTransport, Transport, serve,
 };
 use tokio::sync::oneshot;
 
@@ -81,7 +81,7 @@ impl Handler for Node {
         let now = Time(1);
         match request {
             Request::Write { key, change, .. } => {
-                let Change::Value(value) = change else {
+                let Mutation::Value(value) = change else {
                     return Box::pin(async { Response::Control(Bytes::new()) });
                 };
                 // Copies key and value, so that the map does not keep the read buffer alive.

@@ -22,7 +22,7 @@ const RATIO_MAX: f64 = 2.0;
 /// Number of measurements at rest, both before and after.
 const QUIET_WINDOWS: usize = 3;
 /// Time limit for a status request.
-const PATIENCE: Duration = Duration::from_secs(30);
+const TIMEOUT: Duration = Duration::from_secs(30);
 
 struct Ring {
     servers: Vec<Server>,
@@ -120,7 +120,7 @@ impl Ring {
     async fn owed(&self) -> u64 {
         let mut owed = 0;
         for member in self.client.status().await.unwrap().members.iter().take(2) {
-            let told = self.client.member_status(&member.id, PATIENCE).await.unwrap();
+            let told = self.client.member_status(&member.id, TIMEOUT).await.unwrap();
             owed += told.cluster.members.iter().map(|member| member.hints_pending).sum::<u64>();
         }
         owed

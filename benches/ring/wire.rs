@@ -13,7 +13,7 @@ use ringkeep_base::ids::{BucketId, NodeNumber, Time, TraceId};
 use ringkeep_ring::Topology;
 use ringkeep_wire::strong::{RequestId, Step};
 use ringkeep_wire::{
-    Change, Connection, Expiry, Hello, Limits, Request, RequestedLevel, Response, Route, TcpTransport,
+    Connection, Expiry, Hello, Limits, Mutation, Request, RequestedLevel, Response, Route, TcpTransport,
 };
 
 use crate::load::{KEYS, Lane, LoadResult, PAUSE, Shape, key, observe};
@@ -97,7 +97,7 @@ impl Workload {
         let value = Bytes::from_static(&VALUE);
         let step = match self.operation {
             Operation::Put => {
-                let (change, need) = (Change::Value(value), RequestedLevel::Default);
+                let (change, need) = (Mutation::Value(value), RequestedLevel::Default);
                 let (expires, context, floor) = (Expiry::Bucket, None, Time(0));
                 return Request::Write { route, key, change, expires, context, need, floor, timeout_ms };
             }

@@ -22,7 +22,7 @@ pub type rk_change_fn =
     Option<unsafe extern "C" fn(user: *mut c_void, now: *const rk_entry, value: *mut rk_bytes) -> rk_status>;
 
 /// Result of the caller's function.
-enum Change {
+enum Decision {
     Store(Bytes),
     Delete,
     Abort(rk_status),
@@ -50,9 +50,9 @@ pub unsafe extern "C" fn rk_merge(
         let entry = read.map_err(renamed("merge"))?;
         // SAFETY: the caller's function, called as the header says.
         let value = match unsafe { change(r#fn, user, &rk_entry::all(&entry))? } {
-            Change::Store(value) => Some(value),
-            Change::Delete => None,
-            Change::Abort(status) => return aborted(status),
+            Decision::Store(value) => Some(value),
+            Decision::Delete => None,
+            Decision::Abort(status) => return aborted(status),
         };
         let (context, timeout) = (Some(entry.context().clone()), limit.left()?);
         let options = WriteOptions { context, timeout, ttl: options.ttl.or(entry.kept_ttl()), ..options };
@@ -99,9 +99,9 @@ pub unsafe extern "C" fn rk_update(
             let now = rk_entry::all(&wait(transaction.read(key.clone()))?);
             // SAFETY: the caller's function, called as the header says.
             let value = match unsafe { change(r#fn, user, &now)? } {
-                Change::Store(value) => Some(value),
-                Change::Delete => None,
-                Change::Abort(status) => return aborted(status),
+                Decision::Store(value) => Some(value),
+                Decision::Delete => None,
+                Decision::Abort(status) => return aborted(status),
             };
             match &value {
                 Some(value) => transaction.put(key.clone(), value.clone(), options.ttl)?,
@@ -216,8 +216,8 @@ unsafe fn changing<'a>(
 
 /// # Safety
 /// `fn` may be called with `user`.
-unsafe fn change(r#fn: rk_change_fn, user: *mut c_void, now: &rk_entry) -> Result<Change> {
-    let Some(function) = r#fn else { return Ok(Change::Abort(errors::INTERNAL)) };
+unsafe fn change(r#fn: rk_change_fn, user: *mut c_void, now: &rk_entry) -> Result<Decision> {
+    let Some(function) = r#fn else { return Ok(Decision::Abort(errors::INTERNAL)) };
     let mut value = rk_bytes { data: std::ptr::null(), len: 0 };
     // SAFETY: the caller's function. `now` and `value` live until it returns.
     let status = unsafe { function(user, std::ptr::from_ref(now), &raw mut value) };
@@ -226,9 +226,9 @@ unsafe fn change(r#fn: rk_change_fn, user: *mut c_void, now: &rk_entry) -> Resul
     // SAFETY: the pointer came from rk_alloc or is NULL.
     unsafe { rk_free(value.data.cast_mut()) };
     match status {
-        errors::OK => given.map(Change::Store),
-        errors::NOT_FOUND => Ok(Change::Delete),
-        other => Ok(Change::Abort(other)),
+        errors::OK => given.map(Decision::Store),
+        errors::NOT_FOUND => Ok(Decision::Delete),
+        other => Ok(Decision::Abort(other)),
     }
 }
 

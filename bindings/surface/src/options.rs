@@ -5,7 +5,7 @@ use std::str::FromStr;
 use std::time::Duration;
 
 use bytes::Bytes;
-use ringkeep_base::Draft;
+use ringkeep_base::SettingsBuilder;
 use ringkeep_base::error::{Error, Result};
 use ringkeep_base::settings::{Secret, Settings, TIMEOUT_MS_MAX, TlsSettings};
 use ringkeep_ring::Consistency;
@@ -166,10 +166,10 @@ pub fn connect_from_json(json: &str) -> Result<ConnectOptions> {
 /// # Errors
 /// `InvalidArgument` that lists all mistakes.
 pub fn settings_over_file(path: Option<&str>, json: &str, file: &str) -> Result<Settings> {
-    let mut draft = Draft::default();
-    draft.set_toml("config", file);
-    draft.set_json(json);
-    with_path(path, draft.settings()?)
+    let mut builder = SettingsBuilder::default();
+    builder.set_toml("config", file);
+    builder.set_json(json);
+    with_path(path, builder.settings()?)
 }
 
 fn with_path(path: Option<&str>, mut settings: Settings) -> Result<Settings> {

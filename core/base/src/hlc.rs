@@ -9,7 +9,7 @@ use super::ids::Time;
 
 /// While the clock is ahead of the wall clock, it runs this many times slower, so that the wall clock catches
 /// up. It must not stand still, because writes on different nodes would then lose their order.
-const SLOWER: u64 = 8;
+const SLOWDOWN: u64 = 8;
 
 /// A clock that issues each time once. The owner persists a lease before the clock issues times up to it.
 #[derive(Debug)]
@@ -31,7 +31,7 @@ pub struct Reading {
 
 impl Reading {
     fn slow(self) -> u64 {
-        Time::from_duration(self.uptime).0 / SLOWER
+        Time::from_duration(self.uptime).0 / SLOWDOWN
     }
 }
 

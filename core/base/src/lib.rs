@@ -2,7 +2,6 @@
 //! provides time, randomness and tasks. Nothing here depends on the ring or on replicas.
 
 pub mod account;
-pub mod draft;
 pub mod env;
 pub mod error;
 pub mod events;
@@ -17,13 +16,13 @@ pub mod refusals;
 pub mod reread;
 pub mod secrets;
 pub mod settings;
+pub mod settings_builder;
 pub mod throttle;
 pub mod trusted;
 pub mod variables;
 pub mod versions;
 pub mod watched;
 
-pub use draft::Draft;
 pub use env::{Deadline, Env};
 pub use error::{Error, ErrorKind, Result};
 pub use events::{Event, EventKind, EventPage, Events};
@@ -31,6 +30,7 @@ pub use histogram::{Distribution, Histogram};
 pub use ids::{Actor, BucketId, ClusterId, CopyNumber, Dot, Epoch, NodeNumber, PartitionId, Time, TraceId};
 pub use refusals::Refusals;
 pub use settings::Settings;
+pub use settings_builder::SettingsBuilder;
 pub use throttle::Throttle;
 pub use trusted::TrustedClock;
 pub use variables::Variables;

@@ -8,9 +8,9 @@ use std::time::Duration;
 use serde::{Deserialize, Serialize};
 use serde_json::Value;
 
-use super::draft::Draft;
 use super::error::{Error, Result};
 use super::secrets::check_public;
+use super::settings_builder::SettingsBuilder;
 use super::versions::VersionRange;
 pub use address::{check_bound, is_loopback, parse_address};
 pub use groups::{LimitSettings, RepairSettings, StorageSettings, TimeoutSettings};
@@ -206,11 +206,11 @@ impl Settings {
     /// # Errors
     /// The same as for [`Settings::from_json`].
     pub fn from_pairs(text: &str) -> Result<Self> {
-        let mut draft = Draft::default();
+        let mut builder = SettingsBuilder::default();
         for (name, text) in parse_pairs(text)? {
-            draft.set_text("", &name, &text);
+            builder.set_text("", &name, &text);
         }
-        draft.settings()
+        builder.settings()
     }
 
     /// Parses the text of a TOML file.
@@ -218,9 +218,9 @@ impl Settings {
     /// # Errors
     /// As [`Settings::from_json`]. For a syntax error, it contains the line.
     pub fn from_toml(text: &str) -> Result<Self> {
-        let mut draft = Draft::default();
-        draft.set_toml("settings", text);
-        draft.settings()
+        let mut builder = SettingsBuilder::default();
+        builder.set_toml("settings", text);
+        builder.settings()
     }
 
     /// Parses a JSON object, as passed by the bindings.
@@ -229,9 +229,9 @@ impl Settings {
     /// `InvalidArgument` with all unknown names, all values of the wrong type, and the errors that
     /// [`Settings::validate`] finds in the rest. Without unknown names or wrong types, nothing is validated.
     pub fn from_json(text: &str) -> Result<Self> {
-        let mut draft = Draft::default();
-        draft.set_json(text);
-        draft.settings()
+        let mut builder = SettingsBuilder::default();
+        builder.set_json(text);
+        builder.settings()
     }
 
     /// Checks every value and every combination.

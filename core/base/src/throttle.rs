@@ -38,7 +38,7 @@ const BASELINE_SAMPLES: usize = 15;
 const UNIT_MIN: Duration = Duration::from_micros(50);
 /// A node without requests for this time has nothing to protect. So single requests cost background work little,
 /// and a steady load of a hundred a second limits it.
-const QUIET: Duration = Duration::from_millis(10);
+const IDLE_AFTER: Duration = Duration::from_millis(10);
 /// Shorter rests are added to the next one, as timers are no finer.
 const REST_MIN: Duration = Duration::from_millis(1);
 /// The longest rest. Peers wait for answers meanwhile, so it must be far below their timeouts.
@@ -159,7 +159,7 @@ impl Throttle {
     fn look(&self, state: &mut State, now: Instant) -> bool {
         let requests = self.requests.load(Ordering::Relaxed);
         if state.seen != requests {
-            (state.seen, state.quiet_at) = (requests, now + QUIET);
+            (state.seen, state.quiet_at) = (requests, now + IDLE_AFTER);
         }
         state.quiet_at <= now
     }
@@ -231,7 +231,7 @@ mod tests {
         assert_eq!(throttle.spend(began, later), Duration::ZERO);
         throttle.note_request();
         assert_eq!(throttle.spend(began, later), UNIT * 4);
-        assert_eq!(throttle.spend(later + QUIET - UNIT, later + QUIET), Duration::ZERO);
+        assert_eq!(throttle.spend(later + IDLE_AFTER - UNIT, later + IDLE_AFTER), Duration::ZERO);
     }
 
     #[tokio::test]

@@ -5,9 +5,9 @@ use std::collections::BTreeMap;
 use std::ffi::OsString;
 use std::path::Path;
 
-use crate::draft::Draft;
 use crate::error::{Error, Result};
 use crate::settings::Settings;
+use crate::settings_builder::SettingsBuilder;
 
 const PREFIX: &str = "RINGKEEP_";
 /// Variables that are no settings of a node. `ringkeep lock` sets `FENCE` for its command.
@@ -44,17 +44,17 @@ impl Variables {
     }
 
     /// Sets the settings that have a variable, and records a fault for each wrong variable.
-    pub fn apply(&self, draft: &mut Draft) {
+    pub fn apply(&self, builder: &mut SettingsBuilder) {
         let settings: BTreeMap<_, _> =
-            draft.names().into_iter().map(|name| (Self::name(&name), name)).collect();
+            builder.names().into_iter().map(|name| (Self::name(&name), name)).collect();
         let (others, tests) = (OTHERS.map(Self::name), TESTS.map(Self::name));
         for (variable, value) in &self.0 {
             match (settings.get(variable), value.to_str()) {
-                (_, None) => draft.fault(variable, "the value is not UTF-8"),
-                (Some(name), Some(text)) => draft.set_text(variable, name, text),
+                (_, None) => builder.fault(variable, "the value is not UTF-8"),
+                (Some(name), Some(text)) => builder.set_text(variable, name, text),
                 _ if others.contains(variable) || tests.contains(variable) => {}
                 (None, Some(text)) if is_service_link(variable, text) => {}
-                _ => draft.fault(variable, unknown(variable, settings.keys().chain(&others))),
+                _ => builder.fault(variable, unknown(variable, settings.keys().chain(&others))),
             }
         }
     }
@@ -66,35 +66,35 @@ impl Variables {
     /// # Errors
     /// `InvalidArgument` with all faults and their sources.
     pub fn node_settings(&self, path: Option<&Path>) -> Result<Settings> {
-        let mut draft = Draft::default();
+        let mut builder = SettingsBuilder::default();
         match path.map(Path::to_str) {
-            Some(Some(path)) => draft.set_text("", "path", path),
-            Some(None) => draft.fault("", "the path is not UTF-8"),
+            Some(Some(path)) => builder.set_text("", "path", path),
+            Some(None) => builder.fault("", "the path is not UTF-8"),
             None => {}
         }
         if let Some(file) = self.get("config") {
             match std::fs::read_to_string(file) {
-                Ok(text) => draft.set_toml(file, &text),
-                Err(error) => draft.fault(&Self::name("config"), format!("cannot read {file}: {error}")),
+                Ok(text) => builder.set_toml(file, &text),
+                Err(error) => builder.fault(&Self::name("config"), format!("cannot read {file}: {error}")),
             }
         }
-        self.apply(&mut draft);
-        let given = draft.unchecked();
+        self.apply(&mut builder);
+        let given = builder.unchecked();
         match given.path {
             Some(path) if path.as_os_str().is_empty() => {
-                draft.fault("", "the path is empty: leave it out to keep data in memory");
+                builder.fault("", "the path is empty: leave it out to keep data in memory");
             }
-            Some(_) => draft.set_default("attach", "true"),
+            Some(_) => builder.set_default("attach", "true"),
             None => {}
         }
         if !given.seeds.is_empty() {
-            draft.set_default("listen", Settings::LISTEN_WITH_SEEDS);
+            builder.set_default("listen", Settings::LISTEN_WITH_SEEDS);
         }
         if given.ephemeral {
             // Kubernetes, ECS and gunicorn all wait 30 seconds by default.
-            draft.set_default("timeouts.close_ms", "25000");
+            builder.set_default("timeouts.close_ms", "25000");
         }
-        draft.checked().map_err(|faults| Error::invalid(faults.join("; ")))
+        builder.checked().map_err(|faults| Error::invalid(faults.join("; ")))
     }
 }
 

@@ -10,7 +10,7 @@ use ringkeep_base::env::Deadline;
 use ringkeep_base::error::{Error, ErrorKind, Result};
 use ringkeep_base::settings::Settings;
 use ringkeep_peers::WriteRequest;
-use ringkeep_wire::Change;
+use ringkeep_wire::Mutation;
 
 /// A request takes one permit, and one more for this many bytes that it sends to each member, or holds until
 /// they answer.
@@ -105,8 +105,8 @@ impl Coordinator {
 /// Roughly the bytes that a write sends to each member.
 fn sent_bytes(request: &WriteRequest) -> usize {
     let value = match &request.change {
-        Change::Value(value) => value.len(),
-        Change::Tombstone => 0,
+        Mutation::Value(value) => value.len(),
+        Mutation::Tombstone => 0,
     };
     request.key.len() + value
 }

@@ -8,7 +8,7 @@ use ringkeep_base::planted::{self, Bug};
 use ringkeep_causality::encoding;
 use ringkeep_peers::{ReadRequest, WriteRequest};
 use ringkeep_ring::{Consistency, Level, Resolver};
-use ringkeep_wire::{Change, RequestedLevel};
+use ringkeep_wire::{Mutation, RequestedLevel};
 
 impl Coordinator {
     /// Whether other owners must be read before this write is minted.
@@ -18,7 +18,9 @@ impl Coordinator {
         }
         match &request.context {
             // With last-write-wins, the clock alone decides.
-            None => request.change == Change::Tombstone && replicas.settings().resolver == Resolver::Siblings,
+            None => {
+                request.change == Mutation::Tombstone && replicas.settings().resolver == Resolver::Siblings
+            }
             Some(context) => context.write.is_some_and(|write| {
                 let stored = self.replica.read_cached(replicas.copy, request.bucket, &request.key).flatten();
                 let record = stored.and_then(|bytes| encoding::decode(&bytes).ok());

@@ -30,7 +30,7 @@ use ringkeep_wire::{Request, Response, position};
 const PAGE_BYTES_MAX: u32 = 4 << 20;
 
 /// Keys that are repaired at the same time.
-const REPAIRED_TOGETHER: usize = 64;
+const REPAIR_CONCURRENCY: usize = 64;
 
 /// One member's list: keys with encoded records, and whether more follow.
 struct Listed {
@@ -123,7 +123,7 @@ impl Coordinator {
         if planted::is(Bug::ScansRepairNothing) {
             return Ok(());
         }
-        for keys in differing.chunks(REPAIRED_TOGETHER) {
+        for keys in differing.chunks(REPAIR_CONCURRENCY) {
             let reads = keys.iter().map(async |key| -> Result<_> {
                 let read = ReadRequest {
                     bucket: request.bucket,

@@ -27,7 +27,7 @@ pub const FIRST: Epoch = Epoch { era: 0, number: 1 };
 
 /// A change of the topology that a member can propose.
 #[derive(Clone, PartialEq, Debug)]
-pub enum Change {
+pub enum TopologyChange {
     /// Adds a member.
     Join(Member),
     /// Adds a member that takes over the partitions of a lost one, given by its id.
@@ -68,7 +68,7 @@ pub enum Change {
     DropBucket(BucketId),
 }
 
-impl Change {
+impl TopologyChange {
     /// Refuses an operator's request if it was made before. Do not use it for retries of a lost proposal.
     ///
     /// # Errors
@@ -356,7 +356,7 @@ mod tests {
     fn a_change_made_twice_is_made_once() {
         let mut topology = founded(vec![member("a", 2)]);
         let bucket = BucketSettings::eventual("other", Replicas::Count(3));
-        for change in [Change::CreateBucket(bucket), Change::Join(member("b", 2))] {
+        for change in [TopologyChange::CreateBucket(bucket), TopologyChange::Join(member("b", 2))] {
             let next = change.apply(&topology).unwrap().unwrap();
             assert_eq!(next.epoch.number, topology.epoch.number + 1);
             assert_eq!(change.apply(&next).unwrap(), None);
@@ -367,7 +367,7 @@ mod tests {
     #[test]
     fn a_version_is_in_use_once_every_member_can_use_it_and_stays_so() {
         let mut topology = founded(vec![member("a", 1), member("b", 2), member("c", 1)]);
-        let mut apply = |change: Change| match change.apply(&topology) {
+        let mut apply = |change: TopologyChange| match change.apply(&topology) {
             Ok(next) => {
                 topology = next.unwrap_or_else(|| topology.clone());
                 topology.validate().unwrap();
@@ -375,18 +375,18 @@ mod tests {
             }
             Err(error) => Err(error.kind()),
         };
-        let upgrade = |id: &str, most| Change::Upgrade(id.to_owned(), VersionRange::up_to(most));
+        let upgrade = |id: &str, most| TopologyChange::Upgrade(id.to_owned(), VersionRange::up_to(most));
         assert_eq!(apply(upgrade("a", 2)), Ok(1));
         assert_eq!(apply(upgrade("b", 1)), Ok(1), "the member was downgraded");
         assert_eq!(apply(upgrade("b", 2)), Ok(1));
-        assert_eq!(apply(Change::Join(member("d", 1))), Ok(1));
+        assert_eq!(apply(TopologyChange::Join(member("d", 1))), Ok(1));
         assert_eq!(apply(upgrade("d", 2)), Ok(1));
-        assert_eq!(apply(Change::Remove("c".to_owned())), Ok(2), "a removed member does not return");
+        assert_eq!(apply(TopologyChange::Remove("c".to_owned())), Ok(2), "a removed member does not return");
         assert_eq!(apply(upgrade("a", 1)), Err(ErrorKind::VersionMismatch));
-        assert_eq!(apply(Change::Join(member("e", 1))), Err(ErrorKind::VersionMismatch));
+        assert_eq!(apply(TopologyChange::Join(member("e", 1))), Err(ErrorKind::VersionMismatch));
         let later = Member { versions: VersionRange { least: 3, most: 4 }, ..member("f", 2) };
         assert_eq!(
-            apply(Change::Join(later)),
+            apply(TopologyChange::Join(later)),
             Err(ErrorKind::VersionMismatch),
             "other members do not support this version"
         );
@@ -396,7 +396,7 @@ mod tests {
     fn a_replica_count_changes_only_once_every_member_can_read_that() {
         let n = Some(Replicas::Count(2));
         let changes = BucketChanges { n, ..BucketChanges::default() };
-        let change = Change::AlterBucket { name: "default".to_owned(), changes };
+        let change = TopologyChange::AlterBucket { name: "default".to_owned(), changes };
         let mixed = founded(vec![member("old", 1), member("new", 2)]);
         let error = change.apply(&mixed).unwrap_err();
         assert_eq!(error.kind(), ErrorKind::VersionMismatch);

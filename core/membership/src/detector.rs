@@ -12,7 +12,7 @@ const DEVIATIONS_SUSPECT: f64 = 5.23;
 /// The same at a phi of 3. The member is then asked directly, and suspected if it also left requests unanswered.
 const DEVIATIONS_OVERDUE: f64 = 3.06;
 /// Number of consecutive unanswered requests that count as evidence.
-const UNANSWERED: u32 = 3;
+const UNANSWERED_MIN: u32 = 3;
 /// A member with that many unanswered requests becomes a suspect after at most this many silent rounds.
 const ROUNDS_IGNORED: u32 = 6;
 /// Number of remembered intervals, about half a minute in a small cluster.
@@ -145,7 +145,7 @@ impl Detector {
             // In a large cluster the first heartbeat may take long, so its absence is no silence.
             let settling = self.timing.interval * ROUNDS_TO_SETTLE;
             let forgot = self.denied_membership && now.saturating_duration_since(self.last) > settling;
-            return forgot || self.unanswered >= UNANSWERED;
+            return forgot || self.unanswered >= UNANSWERED_MIN;
         }
         let silence = now.saturating_duration_since(self.last);
         // In a large cluster, heartbeats arrive through others at random times. So silence alone proves nothing:
@@ -154,7 +154,7 @@ impl Detector {
             self.asked.is_some_and(|at| now.saturating_duration_since(at) >= self.timing.interval * rounds)
         };
         (silence > self.suspect_after && ignored_for(2))
-            || (self.unanswered >= UNANSWERED
+            || (self.unanswered >= UNANSWERED_MIN
                 && (silence > self.overdue_after || ignored_for(ROUNDS_IGNORED)))
     }
 

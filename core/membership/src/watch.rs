@@ -16,7 +16,7 @@ use super::verdict;
 use ringkeep_base::ids::NodeNumber;
 
 /// Members up to this distance are neighbours. So in a cluster of up to 17, all are.
-const NEAR: usize = 8;
+const NEIGHBOUR_DISTANCE: usize = 8;
 /// After a pause of more rounds than this, a node ignores how long the others were silent.
 const PAUSE_ROUNDS: u32 = 4;
 
@@ -47,7 +47,7 @@ fn neighbours(me: NodeNumber, others: &[NodeNumber]) -> BTreeSet<NodeNumber> {
     let (before, after) = others.split_at(others.partition_point(|node| *node < me));
     let is_neighbour = |(steps, _): &(usize, &NodeNumber)| {
         let distance = (steps + 1).min(others.len() - steps);
-        distance <= NEAR || distance.is_power_of_two()
+        distance <= NEIGHBOUR_DISTANCE || distance.is_power_of_two()
     };
     after.iter().chain(before).enumerate().filter(is_neighbour).map(|(_, node)| *node).collect()
 }

@@ -6,7 +6,7 @@ use std::sync::atomic::{AtomicU32, AtomicU64, Ordering};
 use std::time::Duration;
 
 /// How long the breaker stays open after one failure. Short, so that a restarted member is used again soon.
-const OPEN: Duration = Duration::from_millis(500);
+const OPEN_TIME: Duration = Duration::from_millis(500);
 /// Maximum doublings of that time after repeated failures: one attempt every 4 s is enough for a dead member.
 const DOUBLINGS_MAX: u32 = 3;
 /// Maximum doublings of the time without writes for a member that lost some. Each retry risks one more.
@@ -16,7 +16,7 @@ const SILENCE_MIN: Duration = Duration::from_millis(250);
 /// Silence that counts as a failure, as a multiple of the usual latency.
 const SILENCE_TIMES: u64 = 8;
 /// Assumed latency before the first answer: slower than most round trips in a data centre.
-pub(super) const USUAL: Duration = Duration::from_millis(20);
+pub(super) const INITIAL_LATENCY: Duration = Duration::from_millis(20);
 /// Limits of the delay before a hedged request. Shorter ones double the work, longer ones are noticeable.
 const HEDGE: (Duration, Duration) = (Duration::from_millis(1), Duration::from_millis(100));
 
@@ -75,7 +75,7 @@ impl Circuit {
         // Requests that fail together count as one failure.
         if self.open_until.load(Ordering::Relaxed) <= now {
             let failures = self.failures.fetch_add(1, Ordering::Relaxed).min(DOUBLINGS_MAX);
-            self.open_until.store(now.saturating_add(nanos(OPEN) << failures), Ordering::Relaxed);
+            self.open_until.store(now.saturating_add(nanos(OPEN_TIME) << failures), Ordering::Relaxed);
         }
     }
 
@@ -103,7 +103,7 @@ impl Circuit {
     /// Records a write with unknown outcome. The member may answer but not reach other owners.
     pub(super) fn lost_write(&self, now: u64) {
         let lost = self.lost_writes.fetch_add(1, Ordering::Relaxed).min(LOST_DOUBLINGS_MAX);
-        self.writes_elsewhere_until.store(now.saturating_add(nanos(OPEN) << lost), Ordering::Relaxed);
+        self.writes_elsewhere_until.store(now.saturating_add(nanos(OPEN_TIME) << lost), Ordering::Relaxed);
     }
 
     /// Records a successfully coordinated write.
@@ -122,7 +122,7 @@ impl Circuit {
     /// Whether a health probe is due. Returns true to only one caller per interval.
     pub(super) fn is_probed(&self, now: u64) -> bool {
         let at = self.probe_at.load(Ordering::Relaxed);
-        let next = now.saturating_add(nanos(OPEN));
+        let next = now.saturating_add(nanos(OPEN_TIME));
         let claim = || self.probe_at.compare_exchange(at, next, Ordering::Relaxed, Ordering::Relaxed).is_ok();
         at <= now && claim()
     }
@@ -153,7 +153,7 @@ impl Circuit {
     /// How long to wait for an answer before asking another replica too.
     pub(super) fn hedge(&self) -> Duration {
         match self.usual.load(Ordering::Relaxed) {
-            0 => USUAL,
+            0 => INITIAL_LATENCY,
             usual => Duration::from_nanos(usual).clamp(HEDGE.0, HEDGE.1),
         }
     }
@@ -270,7 +270,7 @@ mod tests {
     #[test]
     fn the_hedge_delay_is_the_99th_percentile_of_latencies() {
         let circuit = Circuit::default();
-        assert_eq!(circuit.hedge(), USUAL);
+        assert_eq!(circuit.hedge(), INITIAL_LATENCY);
         for number in 0..50_000_u64 {
             circuit.begin(0);
             // Latencies of 1 to 10 ms, evenly distributed. One request in a thousand takes a second.

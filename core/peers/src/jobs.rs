@@ -21,9 +21,9 @@ const PAUSE: Duration = Duration::from_millis(10);
 /// Longest pause between polls, short enough for a live progress display.
 const PAUSE_MAX: Duration = Duration::from_secs(1);
 /// Timeout of one poll. Members answer from memory.
-const ANSWER: Duration = Duration::from_secs(2);
+const POLL_TIMEOUT: Duration = Duration::from_secs(2);
 /// How long a member may be unreachable before its job counts as lost. Brief stalls are shorter.
-const PATIENCE: Duration = Duration::from_secs(5);
+const UNREACHABLE_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// Id of a job and the member that runs it. Its text form is `n2/00ff00ff00ff00ff`.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
@@ -180,7 +180,7 @@ pub fn follow(env: &Env, peers: &Arc<Peers>, first: JobReport) -> JobWatch {
             world.sleep(pause).await;
             pause = (pause * 2).min(PAUSE_MAX);
             let status = Kind::JobStatus(proto::JobStatus { id: id.number });
-            let asked = ask_about_job(&peers, id.node, status, world.deadline(ANSWER)).await;
+            let asked = ask_about_job(&peers, id.node, status, world.deadline(POLL_TIMEOUT)).await;
             let Some(watch) = watched.upgrade() else { return };
             let lost = match asked {
                 Ok(report) => {
@@ -190,7 +190,9 @@ pub fn follow(env: &Env, peers: &Arc<Peers>, first: JobReport) -> JobWatch {
                 }
                 // The member answers but does not know the job, because it was restarted.
                 Err(error) if error.kind() == ErrorKind::InvalidArgument => error,
-                Err(error) if silent.get_or_insert_with(|| world.deadline(PATIENCE)).passed() => error,
+                Err(error) if silent.get_or_insert_with(|| world.deadline(UNREACHABLE_TIMEOUT)).passed() => {
+                    error
+                }
                 Err(_) => continue,
             };
             let kind = watch.look(|report| report.kind.clone());

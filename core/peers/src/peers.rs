@@ -10,7 +10,7 @@ use bytes::Bytes;
 use parking_lot::RwLock;
 use tokio::sync::oneshot;
 
-use super::circuit::{Circuit, USUAL};
+use super::circuit::{Circuit, INITIAL_LATENCY};
 use super::pool::{NoMember, Pool, closed};
 use ringkeep_base::account::Scope;
 use ringkeep_base::env::{Deadline, Env};
@@ -51,10 +51,10 @@ fn is_no_member(error: &Error) -> bool {
 pub type Observer = Box<dyn Fn(NodeNumber, HealthObservation, Option<&Error>) + Send + Sync>;
 
 /// Timeout of a health probe.
-const PROBE: Duration = Duration::from_millis(500);
+const PROBE_TIMEOUT: Duration = Duration::from_millis(500);
 /// How long a coordinator may answer nothing before it is probed. With the time for the probe, the sender of a
 /// write waits a second longer than `WRITE_LATE_MAX`: the coordinator may underestimate a delay by as much.
-const SILENCE: Duration = Duration::from_secs(1);
+const PROBE_AFTER: Duration = Duration::from_secs(1);
 /// Disables hedging: a relay is a single node, so a second request would only add load.
 const NEVER: Duration = Duration::from_secs(86_400);
 
@@ -221,7 +221,7 @@ impl Peers {
             _ => return true,
         };
         if probed {
-            drop(self.probe(node, PROBE));
+            drop(self.probe(node, PROBE_TIMEOUT));
         }
         false
     }
@@ -238,7 +238,8 @@ impl Peers {
 
     /// Finds out which of these members answer, so that `reaches` is up to date.
     pub(super) async fn check(&self, nodes: impl Iterator<Item = NodeNumber>, deadline: Deadline) {
-        let probes: Vec<_> = nodes.map(|node| self.probe(node, PROBE.min(deadline.remaining()))).collect();
+        let probes: Vec<_> =
+            nodes.map(|node| self.probe(node, PROBE_TIMEOUT.min(deadline.remaining()))).collect();
         for probe in probes {
             let _ended = probe.await;
         }
@@ -262,7 +263,7 @@ impl Peers {
         }
         let members = self.members.read();
         let usual = nodes.iter().filter_map(|node| members.get(node)).map(|member| member.circuit.hedge());
-        usual.max().unwrap_or(USUAL)
+        usual.max().unwrap_or(INITIAL_LATENCY)
     }
 
     /// The member that receives requests to this one: the relay if there is one, else itself.
@@ -403,7 +404,7 @@ impl Peers {
         let Some(Member { address, circuit }) = self.member(node) else { return };
         loop {
             let began = self.nanos();
-            self.env.sleep(SILENCE).await;
+            self.env.sleep(PROBE_AFTER).await;
             // Without a connection, the request has not been sent yet. The dial has its own timeout.
             if circuit.has_answered_since(began) || !self.pool.is_open(&address) {
                 continue;

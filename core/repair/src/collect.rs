@@ -23,7 +23,7 @@ use ringkeep_ring::{BucketSettings, HolderSet, Resolver, Topology};
 use ringkeep_wire::{Confirmation, Response, SettledItem};
 
 /// How often a node checks for records to collect.
-const LOOK: Duration = Duration::from_millis(500);
+const POLL_INTERVAL: Duration = Duration::from_millis(500);
 /// Records read per page: few enough not to delay other requests.
 const PAGE_ITEMS: usize = 128;
 /// Most bytes of records read per page.
@@ -121,7 +121,7 @@ impl Collector {
             if let Ok(topology) = current(self.context.source.as_ref()) {
                 self.round(&topology).await;
             }
-            self.context.env.sleep(LOOK).await;
+            self.context.env.sleep(POLL_INTERVAL).await;
         }
     }
 

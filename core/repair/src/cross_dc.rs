@@ -30,10 +30,10 @@ const SHIPMENT_BYTES: usize = 512 << 10;
 const WINDOW: usize = 8;
 /// With this many hints pending, an owner in another data centre is not compared: the differences are on
 /// their way.
-const BEHIND: u64 = 1_024;
+const BACKLOG_HINTS: u64 = 1_024;
 /// How long an owner that took nothing of a shipment is skipped. Without this, ongoing comparisons would
 /// retry it all the time.
-const REFUSED: Duration = Duration::from_secs(1);
+const REFUSAL_PAUSE: Duration = Duration::from_secs(1);
 
 /// Ships hints to other data centres.
 #[derive(Debug)]
@@ -139,7 +139,7 @@ impl CrossDcReplicator {
     /// same records twice, and exceed the rate limit.
     #[must_use]
     pub fn is_behind(&self, owner: NodeNumber) -> bool {
-        self.context.hints.pending_hint_count(owner) >= BEHIND && self.remote_dc_of(owner).is_some()
+        self.context.hints.pending_hint_count(owner) >= BACKLOG_HINTS && self.remote_dc_of(owner).is_some()
     }
 
     /// Ships the pending hints of a data centre's healthy owners, unless another task is doing so.
@@ -349,7 +349,7 @@ impl CrossDcReplicator {
             return round;
         }
         self.context.replica.absorb(now);
-        let until = self.context.env.now() + REFUSED;
+        let until = self.context.env.now() + REFUSAL_PAUSE;
         self.with(dc, |dc| {
             dc.heard = dc.heard.max(now);
             dc.refusing.extend(lack.difference(&took).map(|owner| (*owner, until)));

@@ -27,9 +27,9 @@ const ROOTS: usize = 256;
 /// costs much less, above all between data centres.
 const TURNS_MIN: usize = 16;
 /// How often a node with pending hints checks which owners are healthy.
-const LOOK: Duration = Duration::from_millis(100);
+const POLL_INTERVAL: Duration = Duration::from_millis(100);
 /// How often to check whether the recovery of a copy can end. The disk may have refused to store that.
-const REVIEW: Duration = Duration::from_secs(1);
+const RECOVERY_INTERVAL: Duration = Duration::from_secs(1);
 
 /// A pending comparison of this node's copy of a partition with another owner's.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
@@ -163,13 +163,13 @@ impl HandoffScheduler {
 
     /// Runs until the environment stops.
     pub async fn run(self: Arc<Self>) {
-        let (mut judged, mut review) = (None, self.context.env.deadline(REVIEW));
+        let (mut judged, mut review) = (None, self.context.env.deadline(RECOVERY_INTERVAL));
         loop {
             let epoch = current(self.context.source.as_ref()).ok().map(|topology| topology.epoch);
             if judged != epoch || review.passed() {
                 judged = epoch;
                 self.recover_copies();
-                review = self.context.env.deadline(REVIEW);
+                review = self.context.env.deadline(RECOVERY_INTERVAL);
             }
             if self.context.hints.is_empty() && review.limit(self.context.hints.noted()).await.is_err() {
                 continue;
@@ -185,7 +185,7 @@ impl HandoffScheduler {
                     });
                 }
             }
-            self.context.env.sleep(LOOK).await;
+            self.context.env.sleep(POLL_INTERVAL).await;
         }
     }
 

@@ -20,16 +20,16 @@ use ringkeep_ring::moves::{Report, Stage};
 use ringkeep_storage::{Batch, Engine};
 
 /// How often to check for work while the topology stays the same.
-const LOOK: Duration = Duration::from_millis(200);
+const POLL_INTERVAL: Duration = Duration::from_millis(200);
 /// Checks skipped after one that found nothing to do, under the same epoch. Not all are skipped, as a write
 /// in flight may have left data behind.
-const LEFT_OUT: u32 = 25;
+const SKIPS_IDLE: u32 = 25;
 /// Checks skipped after one that has started tasks, unless one of them fails.
-const LEFT_OUT_WORKING: u32 = 4;
+const SKIPS_WORKING: u32 = 4;
 /// Pause after a failure, usually because another node is down.
 const PAUSE: Duration = Duration::from_millis(200);
 /// Partitions whose records are copied or handed over at the same time. Others may wait for a disk meanwhile.
-const AT_ONCE: usize = 8;
+const CONCURRENCY: usize = 8;
 
 /// Work to do for a partition.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
@@ -83,7 +83,7 @@ impl Rebalance {
     /// Creates the task; `run` starts it.
     #[must_use]
     pub fn new(context: RepairContext, exchange: Exchange) -> Self {
-        let (copying, turn) = (Semaphore::new(AT_ONCE), Semaphore::new(1));
+        let (copying, turn) = (Semaphore::new(CONCURRENCY), Semaphore::new(1));
         Self { context, exchange, progress: Mutex::default(), copying, turn }
     }
 
@@ -98,14 +98,14 @@ impl Rebalance {
                 seen = topology.epoch;
                 let failed = std::mem::take(&mut self.progress.lock().failed);
                 if failed || !rest.passes(seen) {
-                    let left = if self.look(&topology) { LEFT_OUT } else { LEFT_OUT_WORKING };
+                    let left = if self.look(&topology) { SKIPS_IDLE } else { SKIPS_WORKING };
                     rest = Rest { epoch: seen, left };
                 }
             }
             let newer = |topology: &Option<Arc<Topology>>| {
                 topology.as_ref().filter(|topology| topology.epoch > seen).map(drop)
             };
-            let _changed = self.context.env.deadline(LOOK).limit(topologies.wait(newer)).await;
+            let _changed = self.context.env.deadline(POLL_INTERVAL).limit(topologies.wait(newer)).await;
         }
     }
 
@@ -313,7 +313,7 @@ impl Rebalance {
     /// While there are requests, transfers take turns. They then cause no bursts of work, and the rests of the
     /// other node set their pace. Round trips to another data centre take too long for this.
     async fn turn_with(&self, peer: NodeNumber) -> Option<SemaphorePermit<'_>> {
-        if !self.context.throttle.had_requests(LOOK) || self.exchange.is_remote(peer) {
+        if !self.context.throttle.had_requests(POLL_INTERVAL) || self.exchange.is_remote(peer) {
             return None;
         }
         self.turn.acquire().await.ok()
@@ -450,9 +450,9 @@ mod tests {
         let (first, second) = (Epoch { era: 0, number: 1 }, Epoch { era: 0, number: 2 });
         let mut rest = Rest::default();
         assert!(!rest.passes(first), "a copy that was never checked must not be skipped");
-        rest = Rest { epoch: first, left: LEFT_OUT };
-        assert!((0..LEFT_OUT).all(|_| rest.passes(first)) && !rest.passes(first));
-        rest = Rest { epoch: first, left: LEFT_OUT };
+        rest = Rest { epoch: first, left: SKIPS_IDLE };
+        assert!((0..SKIPS_IDLE).all(|_| rest.passes(first)) && !rest.passes(first));
+        rest = Rest { epoch: first, left: SKIPS_IDLE };
         assert!(!rest.passes(second) && !rest.passes(first));
     }
 }

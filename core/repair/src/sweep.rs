@@ -14,7 +14,7 @@ use ringkeep_ring::Topology;
 /// Pause after each copy that had something to delete, so that other requests are not slowed down.
 const PAUSE: Duration = Duration::from_millis(2);
 /// Pause before the next try after a disk error, such as a full disk.
-const REST: Duration = Duration::from_secs(1);
+const ERROR_PAUSE: Duration = Duration::from_secs(1);
 
 /// Deletes the data of dropped buckets.
 #[derive(Debug)]
@@ -50,7 +50,7 @@ impl Sweep {
             let topology = topologies.wait(newer).await;
             if topology.dropped_buckets() > dropped {
                 while self.sweep(&topology).await.is_err() {
-                    self.env.sleep(REST).await;
+                    self.env.sleep(ERROR_PAUSE).await;
                 }
                 dropped = topology.dropped_buckets();
             }

@@ -24,7 +24,7 @@ pub const KEY_BYTES_MAX: usize = u16::MAX as usize;
 pub const BATCH_BYTES_MAX: usize = 256 << 20;
 
 /// A disk hangs if a sync takes this long. A node can do without its disk for a little longer (`clock_lease_ms`).
-pub const HANGING: Duration = Duration::from_secs(3);
+pub const HANG_TIMEOUT: Duration = Duration::from_secs(3);
 
 /// Log sequence number of a batch. Each batch increments it by one; 0 is before the first batch.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Default, Debug)]
@@ -323,7 +323,7 @@ pub trait Engine: Send + Sync + fmt::Debug {
         false
     }
 
-    /// Whether the disk hangs: a sync has been running for `HANGING`. It may still succeed.
+    /// Whether the disk hangs: a sync has been running for `HANG_TIMEOUT`. It may still succeed.
     fn is_hanging(&self) -> bool {
         false
     }

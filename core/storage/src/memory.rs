@@ -12,7 +12,7 @@ use parking_lot::{Mutex, MutexGuard};
 
 use super::engine::{Batch, Cached, Engine, EngineStats, Lsn, Opening, ScanPage, dropped};
 use super::key::Bounds;
-use super::memory_map::{Change, Map, size_of_all};
+use super::memory_map::{Map, PendingWrite, size_of_all};
 use super::tree_key::TreeKey;
 use ringkeep_base::account;
 use ringkeep_base::env::BoxFuture;
@@ -45,7 +45,7 @@ struct State {
     /// The data that survives a machine crash.
     durable: Map,
     /// Changes in `current` that are not in `durable` yet, oldest first.
-    pending: VecDeque<Change>,
+    pending: VecDeque<PendingWrite>,
     /// How many of the last pending changes are buffered, and end with the process.
     buffered: usize,
     /// The latest dropped ranges, only if `loses_unsynced`.
@@ -103,19 +103,19 @@ impl State {
         refused.map_or(Ok(()), |operation| Err(dropped(&operation.key)))
     }
 
-    fn push(&mut self, change: Change) -> Lsn {
+    fn push(&mut self, change: PendingWrite) -> Lsn {
         let pending = self.loses_unsynced.then(|| change.clone());
         let (came, went) = change.apply_to(&mut self.current);
         self.bytes = self.bytes + came - went;
         if let Some(change) = pending {
-            if let Change::Drop(from, to) = &change {
+            if let PendingWrite::Drop(from, to) = &change {
                 let range = Bounds { from: from.clone(), to: to.clone() };
                 self.dropped.push_back((Lsn(self.applied.0 + 1), range));
                 if self.dropped.len() > DROPPED_MAX {
                     self.dropped.pop_front();
                 }
             }
-            let is_buffered = matches!(&change, Change::Batch(batch) if batch.may_be_buffered());
+            let is_buffered = matches!(&change, PendingWrite::Batch(batch) if batch.may_be_buffered());
             self.buffered = if is_buffered && !self.full { self.buffered + 1 } else { 0 };
             self.pending.push_back(change);
             if self.pending.len() > PENDING_MAX {
@@ -335,7 +335,7 @@ impl Engine for MemoryEngine {
             return Err(Error::new(ErrorKind::StorageFull, text));
         }
         state.check(&batch)?;
-        Ok(state.push(Change::Batch(batch)))
+        Ok(state.push(PendingWrite::Batch(batch)))
     }
 
     fn write_buffered(&self) -> Result<()> {
@@ -386,7 +386,7 @@ impl Engine for MemoryEngine {
 
     fn drop_range(&self, from: &[u8], to: &[u8]) -> Result<()> {
         if from < to {
-            let change = Change::Drop(Bytes::copy_from_slice(from), Bytes::copy_from_slice(to));
+            let change = PendingWrite::Drop(Bytes::copy_from_slice(from), Bytes::copy_from_slice(to));
             self.writable(true, false)?.push(change);
         }
         Ok(())

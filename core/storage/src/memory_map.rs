@@ -11,12 +11,12 @@ use super::tree_key::TreeKey;
 pub(super) type Map = BTreeMap<TreeKey, Bytes>;
 
 #[derive(Clone, Debug)]
-pub(super) enum Change {
+pub(super) enum PendingWrite {
     Batch(Batch),
     Drop(Bytes, Bytes),
 }
 
-impl Change {
+impl PendingWrite {
     /// Applies the change to a map. Returns the bytes added and removed.
     pub(super) fn apply_to(self, map: &mut Map) -> (u64, u64) {
         let (mut came, mut went) = (0, 0);

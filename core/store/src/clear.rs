@@ -5,7 +5,7 @@ use std::future::IntoFuture;
 use futures_util::future::join_all;
 
 use super::bucket::Bucket;
-use super::many::TOGETHER;
+use super::many::CONCURRENCY;
 use super::options::{ScanOptions, WriteOptions};
 use super::scan::ScanItem;
 use super::version::Condition;
@@ -65,7 +65,7 @@ impl Clear {
             // The rest of the page is already buffered.
             let items = std::iter::once(first).chain(std::iter::from_fn(|| scan.buffered()));
             let timeout = limit.left()?;
-            for deleted in join_all(items.take(TOGETHER).map(|item| delete(item, timeout))).await {
+            for deleted in join_all(items.take(CONCURRENCY).map(|item| delete(item, timeout))).await {
                 match deleted {
                     Ok(_) => *cleared += 1,
                     Err(error) if error.kind() == ErrorKind::ConditionFailed => {}

@@ -22,7 +22,7 @@ const STREAM: (u32, u32) = (64, 10_000);
 /// Time limit for finding the leaders of a bucket.
 const LEADERS_WAIT: Duration = Duration::from_secs(2);
 /// Number of partitions that are asked for their leader concurrently.
-const LEADERS_TOGETHER: usize = 256;
+const LEADERS_CONCURRENCY: usize = 256;
 
 impl Bucket {
     /// Returns the owners of each partition, as node ids in preference order.
@@ -62,7 +62,7 @@ impl Bucket {
             let answer = Arc::clone(backend).transact(request);
             asked.push(async move { (partition, answer.await) });
         }
-        let answers: Vec<_> = stream::iter(asked).buffer_unordered(LEADERS_TOGETHER).collect().await;
+        let answers: Vec<_> = stream::iter(asked).buffer_unordered(LEADERS_CONCURRENCY).collect().await;
         let mut leaders = BTreeMap::new();
         for (partition, answer) in answers {
             match answer {

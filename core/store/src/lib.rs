@@ -40,7 +40,7 @@ pub use handle::{Defaults, Store};
 pub use inquiry::ClusterEvents;
 pub use job::Job;
 pub use lock::{Acquire, Lock};
-pub use many::{TOGETHER, group_steps};
+pub use many::{CONCURRENCY, group_steps};
 pub use operations::{Delete, Get, GetMany, Merge, Put, PutMany, Read, ReadMany};
 pub(crate) use options::check_timeout;
 pub use options::{ReadOptions, ScanOptions, TimeLimit, Ttl, WriteOptions, after_retry};

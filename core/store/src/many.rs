@@ -19,7 +19,7 @@ use ringkeep_ring::{Kind, Topology};
 use ringkeep_wire::strong::Step;
 
 /// Maximum concurrent items of a batch: enough to fill a connection, few enough to poll together cheaply.
-pub const TOGETHER: usize = 64;
+pub const CONCURRENCY: usize = 64;
 /// Most items of a shard that share a request, and most of their bytes. A larger item has its own request.
 const GROUP_ITEMS: usize = 256;
 const GROUP_BYTES: usize = 256 << 10;
@@ -40,7 +40,7 @@ pub(super) async fn each<I, T: Send + 'static>(
             Err(error) => Box::pin(ready(Err(error.during(operation)))),
         }
     };
-    stream::iter(items.into_iter().map(start)).buffered(TOGETHER).collect().await
+    stream::iter(items.into_iter().map(start)).buffered(CONCURRENCY).collect().await
 }
 
 /// Groups independent steps into transactions of a moderate size, each within one partition.
@@ -88,7 +88,7 @@ pub(super) async fn put(
         };
         return each(bucket, "put", options.timeout, items, put).await;
     };
-    if options.event_loop && items.len() > TOGETHER {
+    if options.event_loop && items.len() > CONCURRENCY {
         // Leave the event loop's thread, even if everything is in memory. Another thread continues.
         tokio::task::yield_now().await;
         options.event_loop = false;
@@ -99,7 +99,7 @@ pub(super) async fn put(
         shards.entry(partition).or_default().push(Item { index, key, value });
     }
     let store = |items| put_shard(bucket, items, &options, limit);
-    let mut storing = stream::iter(shards.into_values().map(store)).buffer_unordered(TOGETHER);
+    let mut storing = stream::iter(shards.into_values().map(store)).buffer_unordered(CONCURRENCY);
     let mut results = Vec::with_capacity(count);
     while let Some(stored) = storing.next().await {
         results.extend(stored);

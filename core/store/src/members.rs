@@ -10,9 +10,9 @@ use ringkeep_peers::{AdminOperation, no_cluster};
 use ringkeep_ring::Location;
 
 /// Poll interval of `moved`.
-const LOOK: Duration = Duration::from_millis(50);
+const POLL_INTERVAL: Duration = Duration::from_millis(50);
 /// Polls between fetches of the topology. Nodes receive each change, but clients have to ask.
-const ASKED_EVERY: u64 = 10;
+const POLLS_PER_FETCH: u64 = 10;
 
 impl Store {
     /// Changes the capacity or location of a member. A move to another data centre works like a leave and a
@@ -73,8 +73,8 @@ impl Store {
                     let text = format!("{} partitions are still moving", topology.moving());
                     return Err(Error::new(ErrorKind::Timeout, text).during("moved"));
                 }
-                store.env().sleep(LOOK).await;
-                if look.is_multiple_of(ASKED_EVERY) {
+                store.env().sleep(POLL_INTERVAL).await;
+                if look.is_multiple_of(POLLS_PER_FETCH) {
                     // If no member answers now, a later poll tries again.
                     let _fetched = std::sync::Arc::clone(&store.0.backend).refresh(deadline).await;
                 }

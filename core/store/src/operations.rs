@@ -21,7 +21,7 @@ use ringkeep_base::error::{ErrorKind, Result};
 use ringkeep_causality::{CausalContext, Record, encoding};
 use ringkeep_peers::{ReadRequest, TransactRequest, WriteRequest, Written, record_of};
 use ringkeep_ring::{Consistency, Kind};
-use ringkeep_wire::Change;
+use ringkeep_wire::Mutation;
 use ringkeep_wire::strong::Step;
 
 macro_rules! read_options {
@@ -285,9 +285,9 @@ async fn fetch(
 }
 
 /// Writes a key and returns the receipt.
-async fn store(bucket: &Bucket, key: &Bytes, change: Change, options: &WriteOptions) -> Result<Receipt> {
+async fn store(bucket: &Bucket, key: &Bytes, change: Mutation, options: &WriteOptions) -> Result<Receipt> {
     bucket.check_key(key)?;
-    if let Change::Value(value) = &change {
+    if let Mutation::Value(value) = &change {
         bucket.check_value(value)?;
     }
     Bucket::check_write(options)?;
@@ -296,8 +296,8 @@ async fn store(bucket: &Bucket, key: &Bytes, change: Change, options: &WriteOpti
     strong::check_write(options, resolved.kind)?;
     if resolved.kind == Kind::Strong {
         let step = match change {
-            Change::Value(value) => Step::Put { key: key.clone(), expires: expiry(options.ttl), value },
-            Change::Tombstone => Step::Delete { key: key.clone() },
+            Mutation::Value(value) => Step::Put { key: key.clone(), expires: expiry(options.ttl), value },
+            Mutation::Tombstone => Step::Delete { key: key.clone() },
         };
         let request = strong::conditional(bucket, &resolved, step, options, deadline);
         let (version, _) = strong::transact(bucket, &resolved, request).await?;
@@ -365,7 +365,7 @@ where
         let limit = self.bucket.time_limit(self.options.timeout)?;
         let entry = self.bucket.read_to_merge(self.key.clone(), &self.options).run().await?;
         let value = (self.merge)(entry.siblings())?;
-        let change = value.clone().map_or(Change::Tombstone, Change::Value);
+        let change = value.clone().map_or(Mutation::Tombstone, Mutation::Value);
         let (context, timeout) = (Some(entry.context().clone()), limit.left()?);
         let options =
             WriteOptions { context, timeout, ttl: self.options.ttl.or(entry.kept_ttl()), ..self.options };
@@ -404,11 +404,11 @@ impl IntoFuture for Put {
     fn into_future(self) -> Self::IntoFuture {
         Box::pin(async move {
             if let Some(stored) = unless_skewed(
-                store(&self.bucket, &self.key, Change::Value(self.value.clone()), &self.options).await,
+                store(&self.bucket, &self.key, Mutation::Value(self.value.clone()), &self.options).await,
             ) {
                 return stored.map_err(|error| self.options.after_retry(error).during("put"));
             }
-            store(&self.bucket, &self.key, Change::Value(self.value), &self.options)
+            store(&self.bucket, &self.key, Mutation::Value(self.value), &self.options)
                 .await
                 .map_err(|error| self.options.after_retry(error).during("put"))
         })
@@ -421,11 +421,11 @@ impl IntoFuture for Delete {
     fn into_future(self) -> Self::IntoFuture {
         Box::pin(async move {
             if let Some(stored) =
-                unless_skewed(store(&self.bucket, &self.key, Change::Tombstone, &self.options).await)
+                unless_skewed(store(&self.bucket, &self.key, Mutation::Tombstone, &self.options).await)
             {
                 return stored.map_err(|error| self.options.after_retry(error).during("delete"));
             }
-            store(&self.bucket, &self.key, Change::Tombstone, &self.options)
+            store(&self.bucket, &self.key, Mutation::Tombstone, &self.options)
                 .await
                 .map_err(|error| self.options.after_retry(error).during("delete"))
         })

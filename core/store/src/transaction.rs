@@ -108,7 +108,7 @@ struct Repeated {
 struct Steps {
     /// The snapshot: the keys that were read, each with its value if it had one.
     seen: BTreeMap<Bytes, Option<FoundValue>>,
-    changes: BTreeMap<Bytes, Change>,
+    changes: BTreeMap<Bytes, StagedWrite>,
     /// Whether a read has found that the snapshot is outdated.
     conflicted: bool,
     ended: bool,
@@ -121,7 +121,7 @@ struct Steps {
 }
 
 #[derive(Debug)]
-struct Change {
+struct StagedWrite {
     /// `None` deletes the key.
     value: Option<Bytes>,
     ttl: Option<Ttl>,
@@ -352,7 +352,7 @@ impl Transaction {
         let was_read = steps.seen.contains_key(&key) || before.is_some_and(|change| change.was_read);
         let keeps = was_read && value.is_some() && !planted::is(Bug::ChangesDropExpiry);
         let kept = before.map_or(Some(Ttl::Keep), |change| change.ttl).filter(|_| keeps);
-        steps.changes.insert(key, Change { value, ttl: ttl.or(kept), was_read });
+        steps.changes.insert(key, StagedWrite { value, ttl: ttl.or(kept), was_read });
     }
 
     /// Checks that the transaction has not ended.

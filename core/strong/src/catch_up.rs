@@ -145,7 +145,7 @@ impl Builder<'_> {
             enough = self.bytes + self.page_bytes;
         }
         if state.backlog.since(since).is_none() {
-            let prefix = keys::changed(id, state.notes.generation, &[]);
+            let prefix = keys::changed(id, state.hard_state.generation, &[]);
             (listed, stop) = scan(&prefix, range, self.page_bytes, engine)?;
             enough = self.bytes + self.page_bytes;
         }
@@ -168,7 +168,7 @@ impl Builder<'_> {
         let last = last.filter(|last| range.contains(last));
         let range = Range { end: last.as_ref().or(range.end), ..range };
         let (own, stop) =
-            scan(&keys::record(id, state.notes.generation, &[]), range, self.page_bytes, engine)?;
+            scan(&keys::record(id, state.hard_state.generation, &[]), range, self.page_bytes, engine)?;
         let range = Range { end: stop.as_ref().or(range.end), ..range };
         let mut theirs: BTreeMap<_, _> =
             digest.hashes.iter().filter(|(key, _)| range.contains(key)).cloned().collect();

@@ -1,5 +1,5 @@
 //! The list of changed keys, which continues the backlog into the past while an owner lacks batches. Before a
-//! batch leaves the backlog on disk, each replica notes its keys with their version, unless all owners have it.
+//! batch leaves the backlog on disk, each replica records its keys with their version, unless all owners have it.
 //! So any later leader can tell what the absent owner lacks. A key has one entry, however often it changes.
 
 use std::collections::BTreeMap;
@@ -152,7 +152,7 @@ impl State {
             extend(&mut span, info.position());
         }
         span.drain(..span.len().saturating_sub(TERMS_MAX));
-        let generation = self.notes.generation;
+        let generation = self.hard_state.generation;
         for (key, version) in &versions {
             let version = batch.concat(&[&version.0.to_le_bytes()]);
             batch.put(keys::changed(id, generation, key), version);
@@ -191,7 +191,7 @@ impl Strong {
     async fn prune(&self, shard: &Shard) -> Result<()> {
         let (generation, is_due) = {
             let state = shard.writable()?;
-            (state.notes.generation, state.changed.noted >= state.changed.measured.max(SURPLUS_MAX))
+            (state.hard_state.generation, state.changed.noted >= state.changed.measured.max(SURPLUS_MAX))
         };
         let (id, mut is_too_long) = (shard.id, false);
         if is_due {

@@ -72,7 +72,7 @@ impl State {
             self.committed = version;
             let mut batch = Batch::new();
             batch.put(
-                keys::committed(id, self.notes.generation),
+                keys::committed(id, self.hard_state.generation),
                 Bytes::from(version.0.to_le_bytes().to_vec()),
             );
             // A full disk must not stop the update that brought the version.

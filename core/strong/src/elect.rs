@@ -17,7 +17,7 @@ use futures_util::stream::FuturesUnordered;
 use super::Strong;
 use super::backlog::Backlog;
 use super::execute::Changes;
-use super::keys::{self, Notes};
+use super::keys::{self, HardState};
 use super::leading::Leading;
 use super::poll::{Electorate, Poll};
 use super::shard::{Answer, Shard, State, has_space};
@@ -32,11 +32,11 @@ use ringkeep_wire::strong::{Ballot, Position, ReplicaState, ShardId, Term, Vote}
 use ringkeep_wire::{Request, Response};
 
 /// How long to wait for the answer of a slow owner during a poll.
-const PATIENCE: Duration = Duration::from_millis(500);
+const VOTE_TIMEOUT: Duration = Duration::from_millis(500);
 /// How long a found leader is reused for other requests.
-const REMEMBERED: Duration = Duration::from_millis(50);
+const LEADER_CACHE_TTL: Duration = Duration::from_millis(50);
 /// Elections that an owner attempts for one request before it gives up.
-const ELECTIONS: usize = 4;
+const ELECTIONS_MAX: usize = 4;
 /// The longest pause between two attempts. The pause is random, so that competing candidates do not
 /// collide again.
 const PAUSE: Duration = Duration::from_millis(20);
@@ -72,11 +72,11 @@ impl Strong {
     ) -> Result<Option<NodeNumber>> {
         let mut turn = deadline.limit(shard.electing.lock()).await?;
         if let Some(found) = *turn
-            && self.deps.env.now().saturating_duration_since(found.at) < REMEMBERED
+            && self.deps.env.now().saturating_duration_since(found.at) < LEADER_CACHE_TTL
         {
             return Ok(Some(found.leader));
         }
-        for _ in 0..ELECTIONS {
+        for _ in 0..ELECTIONS_MAX {
             let topology = current(self.deps.source.as_ref())?;
             let bucket = topology.buckets.get(&shard.id.bucket).ok_or_else(|| gone(shard.id.bucket))?;
             let electorate = Electorate::of(shard.id, &topology, bucket);
@@ -88,16 +88,16 @@ impl Strong {
                 let gone = || Error::new(ErrorKind::QuorumUnavailable, "all owners of the key were removed");
                 return owners.first().copied().map(Some).ok_or_else(gone);
             }
-            let promised = || shard.state.lock().notes.promised;
+            let current_term = || shard.state.lock().hard_state.current_term;
             if planted::is(Bug::TermOutlivesRestart)
-                && (promised().epoch, promised().leader) == (epoch, self.deps.number)
-                && self.begin(shard, &electorate, promised(), deadline).await?
+                && (current_term().epoch, current_term().leader) == (epoch, self.deps.number)
+                && self.begin(shard, &electorate, current_term(), deadline).await?
             {
                 return Ok(None);
             }
             let poll = self.poll(shard, &topology, &electorate, None, deadline).await?;
             if let Some(newer) =
-                poll.votes.values().map(|vote| vote.promised.epoch).find(|newer| *newer > epoch)
+                poll.votes.values().map(|vote| vote.current_term.epoch).find(|newer| *newer > epoch)
             {
                 self.deps.source.refresh(newer, deadline).await?;
                 continue;
@@ -125,7 +125,7 @@ impl Strong {
     }
 
     /// Sends a ballot to the other owners: a trial that only reads their state, or a request for
-    /// votes if `term` is set. Waits for all healthy owners, for at most `PATIENCE`.
+    /// votes if `term` is set. Waits for all healthy owners, for at most `VOTE_TIMEOUT`.
     pub(crate) async fn poll(
         &self,
         shard: &Shard,
@@ -147,7 +147,7 @@ impl Strong {
             poll.votes.insert(self.deps.number, own);
         }
         let others = owners.iter().filter(|node| **node != self.deps.number);
-        let limit = deadline.min(self.deps.env.deadline(PATIENCE));
+        let limit = deadline.min(self.deps.env.deadline(VOTE_TIMEOUT));
         // Other nodes may not reach a leader that this node finds over an inbound connection, so use those last.
         let is_cut_off = !self.reaches_majority(shard.id, topology);
         let ask = |node: NodeNumber| async move {
@@ -192,7 +192,8 @@ impl Strong {
             vote.position == Position::default() && vote.granted && vote.replica_state == ReplicaState::Whole
         };
         let is_unused = poll.votes.values().filter(unused).count() >= electorate.needed;
-        let is_joint = poll.votes.values().any(|vote| vote.leads && vote.promised.round >= Term::JOINT_ROUND);
+        let is_joint =
+            poll.votes.values().any(|vote| vote.leads && vote.current_term.round >= Term::JOINT_ROUND);
         Ok(Survey { is_unused, is_joint })
     }
 
@@ -204,18 +205,21 @@ impl Strong {
         poll: &Poll,
         deadline: Deadline,
     ) -> Result<bool> {
-        let same =
-            poll.votes.values().map(|vote| vote.promised).filter(|term| term.epoch == poll.electorate.epoch);
+        let same = poll
+            .votes
+            .values()
+            .map(|vote| vote.current_term)
+            .filter(|term| term.epoch == poll.electorate.epoch);
         let round = same.map(|term| term.round).max().unwrap_or(0).saturating_add(1);
         let mut term = Term { epoch: poll.electorate.epoch, round, leader: self.deps.number };
-        let promised = {
+        let current_term = {
             let mut state = shard.writable()?;
             if poll.electorate.is_moving && !self.needs_learners(shard.id, &state, &poll.electorate)? {
                 term.round = round.max(Term::JOINT_ROUND);
             }
             let alone = poll.electorate.owners.len() == 1;
-            if state.notes.promised >= term
-                || state.notes.replica_state == ReplicaState::Incomplete && !alone
+            if state.hard_state.current_term >= term
+                || state.hard_state.replica_state == ReplicaState::Incomplete && !alone
                 || state.is_partial()
                     && !poll.votes.get(&self.deps.number).is_some_and(|own| own.is_partial)
                     && !planted::is(Bug::PartialReplicasLead)
@@ -223,13 +227,13 @@ impl Strong {
                 return Ok(false);
             }
             state.promise(shard.id, term, self.engine())?;
-            state.promise_lsn
+            state.term_lsn
         };
         if poll.electorate.owners.len() > 1 {
             // The candidate's own promise may reach the disk at the same time as those of the voters.
             let stored = async {
-                match promised {
-                    Some(promised) => deadline.limit(self.engine().synced(promised)).await?,
+                match current_term {
+                    Some(current_term) => deadline.limit(self.engine().synced(current_term)).await?,
                     None => Ok(()),
                 }
             };
@@ -254,7 +258,7 @@ impl Strong {
         let is_only_owner = electorate.owners.len() == 1 && !electorate.has_lost;
         let is_used =
             is_only_owner || state.committed.max(leading.map_or(Time(0), Leading::committed)) > Time(0);
-        let bounds = keys::records(id, state.notes.generation);
+        let bounds = keys::records(id, state.hard_state.generation);
         Ok(is_used && self.engine().scan(&bounds.from, &bounds.to, SMALL_SHARD.0, SMALL_SHARD.1)?.more)
     }
 
@@ -291,11 +295,12 @@ impl Strong {
         let state = &mut *guard;
         // The data may have been found damaged since this node asked for votes. Another owner has
         // to lead then.
-        let damaged = state.notes.replica_state == ReplicaState::Incomplete && electorate.owners.len() > 1;
-        if state.notes.promised != term || damaged {
+        let damaged =
+            state.hard_state.replica_state == ReplicaState::Incomplete && electorate.owners.len() > 1;
+        if state.hard_state.current_term != term || damaged {
             return Ok(Begun::Deposed);
         }
-        if state.notes.replica_state == ReplicaState::Incomplete || state.is_partial() {
+        if state.hard_state.replica_state == ReplicaState::Incomplete || state.is_partial() {
             // The records belong to no position. Start a new log, so that all other replicas compare theirs.
             let version = self.deps.hlc.read(self.deps.env.reading()).max(state.backlog.position().version);
             state.replace_log(
@@ -311,12 +316,12 @@ impl Strong {
             Err(needed) => return Ok(Begun::Lease(needed.0)),
         };
         // The election has shown that no other replica has more committed data.
-        if state.notes.replica_state != ReplicaState::Whole {
-            let notes = Notes { replica_state: ReplicaState::Whole, ..state.notes };
+        if state.hard_state.replica_state != ReplicaState::Whole {
+            let hard_state = HardState { replica_state: ReplicaState::Whole, ..state.hard_state };
             let mut batch = Batch::new();
-            batch.put(keys::notes(shard.id), notes.encode());
+            batch.put(keys::hard_state(shard.id), hard_state.encode());
             self.engine().apply(batch)?;
-            state.notes = notes;
+            state.hard_state = hard_state;
         }
         let mut sets = topology.sets(shard.id.partition, bucket);
         sets.iter_mut().for_each(|set| set.retain(|node| !topology.is_removed(*node)));

@@ -47,7 +47,7 @@ impl<'a> Group<'a> {
         }
         state.is_current |= update.latest;
         applied.answers.push(Updated::Done);
-        applied.synced = applied.synced.max(state.promise_lsn);
+        applied.synced = applied.synced.max(state.term_lsn);
         if update.batches.is_empty() {
             // The update only confirms a read. The last batch may not be on disk yet.
             applied.stored = applied.stored.max(state.written);
@@ -123,7 +123,7 @@ impl Strong {
         group: &mut Group<'a>,
     ) -> Result<()> {
         if topology.is_removed(update.term.leader) {
-            applied.answers.push(Updated::Refused { promised: update.term });
+            applied.answers.push(Updated::Refused { current_term: update.term });
             return Ok(());
         }
         if !applied.is_full && group.add(shard, update, applied) {

@@ -1,4 +1,4 @@
-//! The engine keys of a shard. All data of a replica is in one key range, and its notes are stored with the node's
+//! The engine keys of a shard. All data of a replica is in one key range, and its hard state is stored with the node's
 //! metadata. A replica that is deleted and created again gets another range, its generation, because an engine
 //! refuses writes to a range that was dropped.
 
@@ -27,9 +27,9 @@ const PREFIX_BYTES: usize = SHARD_BYTES + 8 + 1;
 /// A replica's persistent state apart from its data. Changes are on disk before the replica
 /// answers.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub(crate) struct Notes {
+pub(crate) struct HardState {
     /// The greatest term that the replica has seen. It refuses leaders and candidates of lower terms.
-    pub(crate) promised: Term,
+    pub(crate) current_term: Term,
     /// The generation that holds the shard's data.
     pub(crate) generation: u64,
     /// Whether the data is complete.
@@ -187,7 +187,7 @@ pub(crate) fn new_generation(engine: &dyn Engine) -> u64 {
     engine.stats().applied.0 + 1
 }
 
-/// The first generation of a shard that has data. Without notes, this is the one in use.
+/// The first generation of a shard that has data. Without hard state, this is the one in use.
 ///
 /// # Errors
 /// Errors from the storage engine.
@@ -209,19 +209,19 @@ pub(crate) fn drop_generations(id: ShardId, end: u64, engine: &dyn Engine) -> Re
     if is_empty { Ok(()) } else { engine.drop_range(&from, &to) }
 }
 
-const NOTES: &str = "strong/";
+const HARD_STATE: &str = "strong/";
 
-/// The engine key of a shard's notes.
-pub(crate) fn notes(shard: ShardId) -> Bytes {
-    key::meta_key(&format!("{NOTES}{:05}/{:010}", shard.partition.0, shard.bucket.0))
+/// The engine key of a shard's hard state.
+pub(crate) fn hard_state(shard: ShardId) -> Bytes {
+    key::meta_key(&format!("{HARD_STATE}{:05}/{:010}", shard.partition.0, shard.bucket.0))
 }
 
-/// Lists the shards that have notes in an engine.
+/// Lists the shards that have hard state in an engine.
 ///
 /// # Errors
 /// `Corruption`, and errors from the storage engine.
 pub(crate) fn stored(engine: &dyn Engine) -> Result<Vec<ShardId>> {
-    let bounds = key::meta_bounds(NOTES);
+    let bounds = key::meta_bounds(HARD_STATE);
     let (mut from, mut found) = (bounds.from, Vec::new());
     loop {
         let page = engine.scan(&from, &bounds.to, 1_024, 1 << 20)?;
@@ -235,12 +235,12 @@ pub(crate) fn stored(engine: &dyn Engine) -> Result<Vec<ShardId>> {
     }
 }
 
-/// The shard whose notes have this engine key.
+/// The shard whose hard state has this engine key.
 ///
 /// # Errors
-/// `Corruption` if the key is not one that `notes` returns.
+/// `Corruption` if the key is not one that `hard_state` returns.
 pub(crate) fn shard_of(key: &Bytes) -> Result<ShardId> {
-    let text = key.get(1 + NOTES.len()..).and_then(|name| std::str::from_utf8(name).ok());
+    let text = key.get(1 + HARD_STATE.len()..).and_then(|name| std::str::from_utf8(name).ok());
     let parts = text.and_then(|text| text.split_once('/'));
     let parsed = parts.and_then(|(partition, bucket)| {
         Some(ShardId {
@@ -248,31 +248,31 @@ pub(crate) fn shard_of(key: &Bytes) -> Result<ShardId> {
             bucket: BucketId(bucket.parse().ok()?),
         })
     });
-    parsed.ok_or_else(|| Error::corrupt(format!("the notes of a shard have the damaged key {key:?}")))
+    parsed.ok_or_else(|| Error::corrupt(format!("the hard state of a shard has the damaged key {key:?}")))
 }
 
 const VERSION: u8 = 1;
-const NOTES_BYTES: usize = 1 + 1 + 8 + 4 + 8 + 4 + 4;
+const HARD_STATE_BYTES: usize = 1 + 1 + 8 + 4 + 8 + 4 + 4;
 
-impl Notes {
-    /// Loads the notes of a shard. A replica without notes is normally one that was never written.
+impl HardState {
+    /// Loads the hard state of a shard. A replica without hard state is normally one that was never written.
     ///
     /// # Errors
     /// `Corruption`, and errors from the storage engine.
     pub(crate) fn load(id: ShardId, engine: &dyn Engine) -> Result<Self> {
-        if let Some(bytes) = engine.get(&notes(id))? {
+        if let Some(bytes) = engine.get(&hard_state(id))? {
             return Self::decode(&bytes);
         }
         let generation = first_generation(id, engine)?.unwrap_or_else(|| new_generation(engine));
-        Ok(Self { promised: Term::default(), generation, replica_state: ReplicaState::Whole })
+        Ok(Self { current_term: Term::default(), generation, replica_state: ReplicaState::Whole })
     }
 
     pub(crate) fn encode(&self) -> Bytes {
-        let mut bytes = BytesMut::with_capacity(NOTES_BYTES);
+        let mut bytes = BytesMut::with_capacity(HARD_STATE_BYTES);
         bytes.put_u8(VERSION);
         bytes.put_u8(self.replica_state as u8);
         bytes.put_u64(self.generation);
-        let Term { epoch, round, leader } = self.promised;
+        let Term { epoch, round, leader } = self.current_term;
         bytes.put_u32(epoch.era);
         bytes.put_u64(epoch.number);
         bytes.put_u32(round);
@@ -280,13 +280,13 @@ impl Notes {
         bytes.freeze()
     }
 
-    /// Decodes notes.
+    /// Decodes the hard state.
     ///
     /// # Errors
     /// `Corruption` if the bytes are invalid.
     pub(crate) fn decode(bytes: &Bytes) -> Result<Self> {
-        let fault = || Error::corrupt(format!("the notes of a shard are damaged: {bytes:02x?}"));
-        let fixed: &[u8; NOTES_BYTES] = bytes.as_ref().try_into().map_err(|_| fault())?;
+        let fault = || Error::corrupt(format!("the hard state of a shard is damaged: {bytes:02x?}"));
+        let fixed: &[u8; HARD_STATE_BYTES] = bytes.as_ref().try_into().map_err(|_| fault())?;
         let [version, replica_state, rest @ ..] = fixed;
         let (generation, rest) = rest.split_first_chunk::<8>().ok_or_else(fault)?;
         let (era, rest) = rest.split_first_chunk::<4>().ok_or_else(fault)?;
@@ -299,8 +299,8 @@ impl Notes {
         }
         let epoch = Epoch { era: u32::from_be_bytes(*era), number: u64::from_be_bytes(*number) };
         let leader = NodeNumber(u32::from_be_bytes(*leader));
-        let promised = Term { epoch, round: u32::from_be_bytes(*round), leader };
-        Ok(Self { promised, generation: u64::from_be_bytes(*generation), replica_state })
+        let current_term = Term { epoch, round: u32::from_be_bytes(*round), leader };
+        Ok(Self { current_term, generation: u64::from_be_bytes(*generation), replica_state })
     }
 }
 
@@ -312,13 +312,13 @@ mod tests {
 
     #[test]
     fn notes_are_read_as_they_were_written() {
-        let promised = Term { epoch: Epoch { era: 1, number: 2 }, round: 3, leader: NodeNumber(4) };
+        let current_term = Term { epoch: Epoch { era: 1, number: 2 }, round: 3, leader: NodeNumber(4) };
         for replica_state in [ReplicaState::Whole, ReplicaState::Doubted, ReplicaState::Incomplete] {
-            let notes = Notes { promised, generation: 5, replica_state };
-            assert_eq!(Notes::decode(&notes.encode()).unwrap(), notes);
+            let hard_state = HardState { current_term, generation: 5, replica_state };
+            assert_eq!(HardState::decode(&hard_state.encode()).unwrap(), hard_state);
         }
-        assert!(Notes::decode(&Bytes::from_static(b"short")).is_err());
-        assert_eq!(shard_of(&notes(SHARD)).unwrap(), SHARD);
+        assert!(HardState::decode(&Bytes::from_static(b"short")).is_err());
+        assert_eq!(shard_of(&hard_state(SHARD)).unwrap(), SHARD);
         assert!(shard_of(&key::meta_key("strong/x/1")).is_err());
     }
 

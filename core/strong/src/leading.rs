@@ -2,9 +2,9 @@
 //! that. Pure.
 //!
 //! A batch is committed once a majority of the owners has stored it. A read also needs a majority
-//! to confirm that this node still leads, after the read arrived. Each read therefore draws a
-//! *ticket*, a rising number. An update carries the latest ticket at the time it is sent, and the
-//! answer to it confirms all tickets up to that one.
+//! to confirm that this node still leads, after the read arrived. Each read therefore takes a
+//! *read index*, a rising number. An update carries the latest read index at the time it is sent, and the
+//! answer to it confirms all read indexes up to that one.
 
 use std::collections::VecDeque;
 use std::time::Duration;
@@ -59,11 +59,11 @@ pub(crate) struct Leading {
     followers: SmallVec<[Follower; 2]>,
     /// The version up to which all batches are committed.
     committed: Time,
-    /// The last ticket drawn.
-    ticket: u64,
-    /// The last ticket that a majority has confirmed.
+    /// The last read index taken.
+    read_index: u64,
+    /// The last read index that a majority has confirmed.
     confirmed: u64,
-    /// The last ticket that all followers have to confirm, not only a majority.
+    /// The last read index that all followers have to confirm, not only a majority.
     probed: u64,
     /// Waiting requests, in the order in which they can be answered.
     waiting: VecDeque<Waiting>,
@@ -79,8 +79,8 @@ pub(crate) struct Follower {
     stored: Time,
     /// The committed version that the follower knows.
     pub(crate) committed: Time,
-    /// The last ticket that the follower has confirmed.
-    ticket: u64,
+    /// The last read index that the follower has confirmed.
+    read_index: u64,
     /// Whether an update to the follower is queued or in flight.
     pub(crate) busy: bool,
     /// Keys that only the follower changed, in batches that were never committed. The leader must
@@ -108,7 +108,7 @@ pub(crate) enum Mode {
 #[derive(Debug)]
 struct Waiting {
     version: Time,
-    ticket: u64,
+    read_index: u64,
     since: tokio::time::Instant,
     done: oneshot::Sender<()>,
 }
@@ -132,12 +132,12 @@ impl Follower {
         self.is_following() && !self.is_failing && self.stored > Time(0)
     }
 
-    /// Whether the follower lacks a batch, a ticket that a read waits for, or the announced commits.
-    pub(crate) fn lacks(&self, position: Position, ticket: u64, announced: Time) -> bool {
+    /// Whether the follower lacks a batch, a read index that a read waits for, or the announced commits.
+    pub(crate) fn lacks(&self, position: Position, read_index: u64, announced: Time) -> bool {
         !self.is_following()
             || !self.diverged.is_empty()
             || self.position != position
-            || self.ticket < ticket
+            || self.read_index < read_index
             || self.committed < announced
     }
 }
@@ -160,7 +160,7 @@ impl Leading {
                     position: before,
                     stored: Time(0),
                     committed: Time(0),
-                    ticket: 0,
+                    read_index: 0,
                     busy: false,
                     diverged: Vec::new(),
                     mode: Mode::Following,
@@ -185,7 +185,7 @@ impl Leading {
             advanced: None,
             stored: Time(0),
             committed: Time(0),
-            ticket: 0,
+            read_index: 0,
             confirmed: if is_alone { u64::MAX } else { 0 },
             probed: 0,
             followers,
@@ -322,39 +322,39 @@ impl Leading {
         self.sets.iter().take(count).filter_map(reached).min().unwrap_or(own)
     }
 
-    /// Draws the ticket of a read that arrives now.
-    pub(crate) fn draw(&mut self) {
-        self.ticket += u64::from(!planted::is(Bug::OldConfirmations));
+    /// Takes the read index of a read that arrives now.
+    pub(crate) fn next_read_index(&mut self) {
+        self.read_index += u64::from(!planted::is(Bug::OldConfirmations));
     }
 
-    /// Draws a ticket that is sent to all followers, to find out whether one of them lacks data.
+    /// Takes a read index that is sent to all followers, to find out whether one of them lacks data.
     pub(crate) fn probe(&mut self) {
-        self.ticket += 1;
-        self.probed = self.ticket;
+        self.read_index += 1;
+        self.probed = self.read_index;
     }
 
-    /// The last ticket drawn.
-    pub(crate) fn ticket(&self) -> u64 {
-        self.ticket
+    /// The last read index taken.
+    pub(crate) fn read_index(&self) -> u64 {
+        self.read_index
     }
 
-    /// The last ticket that each follower should confirm. Others are not worth a message any more.
-    pub(crate) fn awaited_ticket(&self) -> u64 {
-        if self.confirmed < self.ticket { self.ticket } else { self.probed }
+    /// The last read index that each follower should confirm. Others are not worth a message any more.
+    pub(crate) fn awaited_read_index(&self) -> u64 {
+        if self.confirmed < self.read_index { self.read_index } else { self.probed }
     }
 
     /// Whether everything up to this version is committed and a majority has confirmed the last
-    /// ticket.
+    /// read index.
     pub(crate) fn is_settled(&self, version: Time) -> bool {
         let committed = self.committed >= version || planted::is(Bug::AnswersUncommitted);
-        committed && (self.confirmed >= self.ticket || planted::is(Bug::ReadsUnconfirmed))
+        committed && (self.confirmed >= self.read_index || planted::is(Bug::ReadsUnconfirmed))
     }
 
     /// Returns a receiver that completes once `is_settled` holds for this version and the current
-    /// ticket. It fails if the leadership ends first.
+    /// read index. It fails if the leadership ends first.
     pub(crate) fn wait(&mut self, version: Time, since: tokio::time::Instant) -> oneshot::Receiver<()> {
         let (done, receiver) = oneshot::channel();
-        self.waiting.push_back(Waiting { version, ticket: self.ticket, since, done });
+        self.waiting.push_back(Waiting { version, read_index: self.read_index, since, done });
         receiver
     }
 
@@ -366,11 +366,11 @@ impl Leading {
         }
     }
 
-    /// Records a follower's answer: it holds everything up to `position`, and confirms `ticket`.
-    pub(crate) fn followed(&mut self, node: NodeNumber, position: Position, ticket: u64) {
+    /// Records a follower's answer: it holds everything up to `position`, and confirms `read_index`.
+    pub(crate) fn followed(&mut self, node: NodeNumber, position: Position, read_index: u64) {
         let Some(follower) = self.follower(node) else { return };
         follower.stored = follower.stored.max(position.version);
-        follower.ticket = follower.ticket.max(ticket);
+        follower.read_index = follower.read_index.max(read_index);
         (follower.position, follower.is_failing) = (position, false);
         self.release();
     }
@@ -394,16 +394,17 @@ impl Leading {
         self.advanced.is_some_and(|advanced| now.saturating_duration_since(advanced) < longest)
     }
 
-    /// Completes all requests whose conditions are met. Versions and tickets rise along the queue.
+    /// Completes all requests whose conditions are met. Versions and read indexes rise along the queue.
     fn release(&mut self) {
         let committed = self.agreed(self.stored, |follower| follower.stored);
-        let confirmed = self.agreed(u64::MAX, |follower| follower.ticket);
+        let confirmed = self.agreed(u64::MAX, |follower| follower.read_index);
         (self.committed, self.confirmed) = (committed, confirmed);
         while self.uncommitted.front().is_some_and(|(version, _)| *version <= committed) {
             self.uncommitted.pop_front();
         }
         let is_committed = |version| version <= committed || planted::is(Bug::AnswersUncommitted);
-        while self.waiting.front().is_some_and(|one| is_committed(one.version) && one.ticket <= confirmed) {
+        while self.waiting.front().is_some_and(|one| is_committed(one.version) && one.read_index <= confirmed)
+        {
             if let Some(Waiting { done, .. }) = self.waiting.pop_front() {
                 // Callers that have timed out no longer listen.
                 let _gone = done.send(());
@@ -464,16 +465,16 @@ mod tests {
         let mut leading = leading(&[&[1, 2, 3]]);
         leading.stored(Time(1));
         let at = Position { term: leading.term, version: Time(1) };
-        leading.followed(NodeNumber(2), at, leading.ticket());
+        leading.followed(NodeNumber(2), at, leading.read_index());
         assert!(leading.is_settled(Time(1)));
-        let earlier = leading.ticket();
-        leading.draw();
+        let earlier = leading.read_index();
+        leading.next_read_index();
         assert!(!leading.is_settled(Time(1)));
         let env = ringkeep_base::Env::system(tokio::runtime::Handle::current()).unwrap();
         let mut done = leading.wait(Time(1), env.now());
         leading.followed(NodeNumber(3), at, earlier);
         assert!(done.try_recv().is_err(), "the update started before the read, so it cannot confirm it");
-        leading.followed(NodeNumber(2), at, leading.ticket());
+        leading.followed(NodeNumber(2), at, leading.read_index());
         done.try_recv().unwrap();
     }
 }

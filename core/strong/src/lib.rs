@@ -52,7 +52,7 @@ use rustc_hash::FxBuildHasher;
 use channel::{Channel, Lane};
 use committed::Unannounced;
 use execute::reserve;
-use keys::Notes;
+use keys::HardState;
 pub use maintain::Lag;
 use outcomes::Outcomes;
 use ringkeep_base::Env;
@@ -289,7 +289,7 @@ impl Strong {
     #[must_use]
     pub fn is_in_memory(&self, id: ShardId, key: &[u8]) -> bool {
         let Some(shard) = self.shards.read().get(&id).cloned() else { return false };
-        let generation = shard.state.lock().notes.generation;
+        let generation = shard.state.lock().hard_state.generation;
         matches!(self.engine().get_cached(&keys::record(id, generation, key)), Cached::Hit(_))
     }
 
@@ -353,7 +353,7 @@ impl Strong {
     fn polled(&self, id: ShardId) -> Result<Arc<Shard>> {
         let shards = self.shards.read();
         // The lock prevents that another task loads and writes the replica meanwhile.
-        if !shards.contains_key(&id) && self.engine().get(&keys::notes(id))?.is_none() {
+        if !shards.contains_key(&id) && self.engine().get(&keys::hard_state(id))?.is_none() {
             return Ok(Arc::new(Shard::load(id, self.engine(), &self.outcomes)?));
         }
         drop(shards);
@@ -364,13 +364,13 @@ impl Strong {
     fn is_whole(&self, id: ShardId) -> Result<bool> {
         let shards = self.shards.read();
         let Some(shard) = shards.get(&id).cloned() else {
-            let notes = Notes::load(id, self.engine())?;
-            let is_partial = !load_sections(id, &notes, self.engine())?.is_empty();
-            return Ok(notes.replica_state == ReplicaState::Whole && !is_partial);
+            let hard_state = HardState::load(id, self.engine())?;
+            let is_partial = !load_sections(id, &hard_state, self.engine())?.is_empty();
+            return Ok(hard_state.replica_state == ReplicaState::Whole && !is_partial);
         };
         drop(shards);
         let state = shard.state.lock();
-        Ok(state.notes.replica_state == ReplicaState::Whole && !state.is_partial())
+        Ok(state.hard_state.replica_state == ReplicaState::Whole && !state.is_partial())
     }
 
     /// Unloads the replicas that were not used since the last call. The next use loads them again.

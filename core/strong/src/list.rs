@@ -132,14 +132,14 @@ impl Strong {
         term.is_some_and(|term| term.epoch == self.owners_changed(id, topology))
     }
 
-    /// The partitions of a listing whose shards this owner has never written. A replica stores its notes before its
+    /// The partitions of a listing whose shards this owner has never written. A replica stores its hard state before its
     /// first batch, and deletes them only after it has learned of other owners.
     fn unused(&self, listing: &Listing) -> Result<Vec<PartitionId>> {
         let topology = current(self.deps.source.as_ref())?;
         let mut unused = Vec::new();
         for partition in topology.partitions_with(listing.bucket, &listing.prefix) {
             let id = ShardId { partition, bucket: listing.bucket };
-            if !self.leads(id) && self.engine().get(&keys::notes(id))?.is_none() {
+            if !self.leads(id) && self.engine().get(&keys::hard_state(id))?.is_none() {
                 unused.push(partition);
             }
         }
@@ -170,7 +170,7 @@ impl Strong {
                 continue;
             };
             let (term, expiry_policy) = (leading.term, self.expiry_policy(leading, self.now()));
-            let generation = state.notes.generation;
+            let generation = state.hard_state.generation;
             let start = listing.after.clone().max(listing.prefix.clone());
             let from = keys::record(id, generation, &start);
             let skips = !listing.inclusive && start == listing.after;
@@ -251,7 +251,7 @@ impl Strong {
             let version = guard.backlog.position().version;
             let leading = guard.leading.as_mut().filter(|leading| leading.term == cursor.term);
             let leading = leading.ok_or_else(deposed)?;
-            leading.draw();
+            leading.next_read_index();
             if !leading.is_settled(version) {
                 waiting.push(leading.wait(version, self.deps.env.now()));
                 self.notify(&cursor.shard, leading);

@@ -29,18 +29,18 @@ use ringkeep_wire::{Request, Response, Route};
 use super::transact::{Answer, Transaction};
 
 /// How often to check for changes.
-const LOOK: Duration = Duration::from_millis(200);
+const POLL_INTERVAL: Duration = Duration::from_millis(200);
 /// How often to unload idle replicas. A replica that is loaded again knows only the outcomes of its
 /// last batches, so this must not be shorter than the time for which clients retry.
-const UNLOAD: Duration = Duration::from_secs(KEPT_SECONDS as u64);
+const UNLOAD_INTERVAL: Duration = Duration::from_secs(KEPT_SECONDS as u64);
 /// How often leaders with a full disk look for a better one. Those whose disk hangs do so in each round.
-const REVIEW: Duration = Duration::from_secs(10);
+const FULL_DISK_INTERVAL: Duration = Duration::from_secs(10);
 /// How often a replica that waits for its catch-up makes sure that the shard still has a leader.
-const REMINDER: Duration = Duration::from_secs(2);
+const LEADER_CHECK_INTERVAL: Duration = Duration::from_secs(2);
 /// A follower is behind if it lacks a committed batch that is older than this, in milliseconds.
 const LAG_MS_MAX: u64 = 1_000;
 /// Shards to maintain concurrently.
-const TOGETHER: usize = 32;
+const CONCURRENCY: usize = 32;
 /// How long a small shard takes to reach a new owner.
 const COPY_TIME: Duration = Duration::from_millis(10);
 /// How many redirects to another leader are followed before the shard is left for the next round.
@@ -110,17 +110,18 @@ impl Strong {
         self.deps.env.spawn(Arc::clone(&self).balance_leaders());
         let (mut seen, mut agreed, mut latest) =
             (ClusterView::default(), ClusterView::default(), Epoch::default());
-        let (mut work, mut reminder) = (Work::default(), self.deps.env.deadline(REMINDER));
-        let mut unload = self.deps.env.deadline(UNLOAD);
-        let mut review = self.deps.env.deadline(REVIEW);
+        let (mut work, mut reminder) = (Work::default(), self.deps.env.deadline(LEADER_CHECK_INTERVAL));
+        let mut unload = self.deps.env.deadline(UNLOAD_INTERVAL);
+        let mut review = self.deps.env.deadline(FULL_DISK_INTERVAL);
         loop {
             let newer = |topology: &Option<Arc<Topology>>| {
                 topology.as_ref().map(|topology| topology.epoch).filter(|epoch| *epoch > latest)
             };
-            latest = self.deps.env.deadline(LOOK).limit(topologies.wait(newer)).await.unwrap_or(latest);
+            latest =
+                self.deps.env.deadline(POLL_INTERVAL).limit(topologies.wait(newer)).await.unwrap_or(latest);
             if unload.passed() {
                 self.unload();
-                unload = self.deps.env.deadline(UNLOAD);
+                unload = self.deps.env.deadline(UNLOAD_INTERVAL);
             }
             self.snapshots.expire();
             let _repeated_later = self.sweep().await;
@@ -131,7 +132,7 @@ impl Strong {
             }
             if review.passed() || self.deps.lease.runs_out() || self.has_wrong_clock() {
                 self.replace_impaired_leaders(&topology).await;
-                review = self.deps.env.deadline(REVIEW);
+                review = self.deps.env.deadline(FULL_DISK_INTERVAL);
             }
             let (down, departing) = (self.deps.peers.down(), topology.departing.clone());
             let now = ClusterView { epoch: topology.epoch, down, departing };
@@ -150,7 +151,7 @@ impl Strong {
             work.due.extend(damaged);
             if reminder.passed() {
                 work.due.extend(&work.unconfirmed);
-                reminder = self.deps.env.deadline(REMINDER);
+                reminder = self.deps.env.deadline(LEADER_CHECK_INTERVAL);
             }
             self.maintain_all(&mut work, &topology).await;
             if agreed != seen && self.agree_on_moves(&topology).await {
@@ -189,7 +190,7 @@ impl Strong {
                 if self.is_owner(follower.node, id) && !topology.is_removed(follower.node) {
                     *lag.followers.entry(follower.node).or_default() += 1;
                     if let Some(from) = compared_from(&state, follower) {
-                        let from = keys::record(id, state.notes.generation, &from);
+                        let from = keys::record(id, state.hard_state.generation, &from);
                         let first = left.entry((follower.node, id.partition)).or_insert_with(|| from.clone());
                         *first = from.min(first.clone());
                     }
@@ -223,7 +224,7 @@ impl Strong {
             // Boxed, because there may be many shards, and few are looked after at a time.
             tasks.push(async move { (id, Box::pin(self.maintain(id, asks, topology)).await) });
         }
-        let done: Vec<_> = stream::iter(tasks).buffer_unordered(TOGETHER).collect().await;
+        let done: Vec<_> = stream::iter(tasks).buffer_unordered(CONCURRENCY).collect().await;
         work.due = done.into_iter().filter(|(_, done)| done.is_err()).map(|(id, _)| id).collect();
         work.unconfirmed.retain(|id| !self.is_confirmed(*id, topology));
         self.unconfirmed.store(work.unconfirmed.len(), Ordering::Release);
@@ -337,7 +338,7 @@ impl Strong {
                 work.push(async move { (partition, Box::pin(self.agree(id, topology, bucket)).await) });
             }
         }
-        let done: Vec<_> = stream::iter(work).buffer_unordered(TOGETHER).collect().await;
+        let done: Vec<_> = stream::iter(work).buffer_unordered(CONCURRENCY).collect().await;
         for (partition, _) in done.iter().filter(|(_, agreed)| agreed.is_err()) {
             mine.remove(partition);
         }

@@ -65,7 +65,7 @@ impl Poll {
     /// `QuorumUnavailable` with the reason for each owner that did not count.
     pub(crate) fn choose(&self, me: NodeNumber) -> Result<NodeNumber> {
         let leaders = self.votes.iter().filter(|(node, vote)| vote.leads && **node != me);
-        match leaders.max_by_key(|(_, vote)| (vote.reaches_majority, vote.promised)) {
+        match leaders.max_by_key(|(_, vote)| (vote.reaches_majority, vote.current_term)) {
             Some((leader, vote)) if vote.reaches_majority => Ok(*leader),
             // The leader may not have noticed yet that the others are back.
             Some((leader, _)) => Ok(self.candidate().unwrap_or(*leader)),

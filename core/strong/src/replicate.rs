@@ -28,7 +28,7 @@ use ringkeep_wire::strong::{BatchInfo, Page, Position, ShardId, Term, Update, Up
 use ringkeep_wire::{Request, Response};
 
 /// Messages that may be in flight to one peer.
-const MESSAGES: usize = 2;
+const IN_FLIGHT_MAX: usize = 2;
 /// The most updates in one message.
 const UPDATES_MAX: usize = 4_096;
 /// A message is sent once its updates exceed this size.
@@ -42,8 +42,8 @@ const PAUSES: (Duration, Duration) = (Duration::from_millis(20), Duration::from_
 struct Sent {
     shard: Arc<Shard>,
     term: Term,
-    /// The latest read ticket when the update was sent.
-    ticket: u64,
+    /// The latest read index when the update was sent.
+    read_index: u64,
     /// The committed version that the follower knows after the update.
     committed: Time,
     /// The position at which the update starts.
@@ -71,7 +71,7 @@ impl Strong {
         let mut channels = self.channels.write();
         let channel = channels.entry((node, lane)).or_insert_with(|| {
             let channel = Arc::new(Channel::default());
-            for _ in 0..MESSAGES {
+            for _ in 0..IN_FLIGHT_MAX {
                 self.deps.env.spawn(Arc::clone(self).send(node, lane, Arc::clone(&channel)));
             }
             channel
@@ -232,7 +232,8 @@ impl Strong {
         let Some(leading) = state.leading.as_mut().filter(|leading| leading.term == term) else {
             return Ok(None);
         };
-        let (ticket, awaited, announced) = (leading.ticket(), leading.awaited_ticket(), leading.announced);
+        let (read_index, awaited, announced) =
+            (leading.read_index(), leading.awaited_read_index(), leading.announced);
         let uses_reserve = leading.full && leading.depends_on(node) && !has_space(self.engine());
         state.replicated = state.replicated.max(leading.replicated(latest.version));
         let Some(follower) = leading.follower(node) else { return Ok(None) };
@@ -269,7 +270,7 @@ impl Strong {
             records,
         };
         Ok(Some((
-            Sent { shard: Arc::clone(shard), term, ticket, committed, since, position, is_first_page },
+            Sent { shard: Arc::clone(shard), term, read_index, committed, since, position, is_first_page },
             update,
         )))
     }
@@ -289,7 +290,7 @@ impl Strong {
                 follower.diverged.clear();
                 // A replica that may have lost batches does not count towards a majority.
                 if answer == Updated::Done {
-                    current.followed(node, sent.position, sent.ticket);
+                    current.followed(node, sent.position, sent.read_index);
                 }
                 if !matches!(mode, Mode::Following) {
                     // The other followers can stop noting changed keys.
@@ -329,7 +330,7 @@ impl Strong {
                 }
             }
         }
-        let (awaited, announced) = (current.awaited_ticket(), current.announced);
+        let (awaited, announced) = (current.awaited_read_index(), current.announced);
         let follower = current.follower(node)?;
         follower.busy = follower.lacks(backlog.position(), awaited, announced);
         follower.busy.then(|| follower.lane())
@@ -399,7 +400,7 @@ impl Source<'_> {
 
     /// The current record of a key.
     pub(crate) fn read(&self, key: &[u8]) -> Result<(Bytes, Option<Bytes>)> {
-        let stored = keys::record(self.id, self.state.notes.generation, key);
+        let stored = keys::record(self.id, self.state.hard_state.generation, key);
         Ok((Bytes::copy_from_slice(key), self.engine.get(&stored)?))
     }
 

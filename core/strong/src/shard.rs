@@ -14,7 +14,7 @@ use super::backlog::{self, Backlog};
 use super::changed::ChangedKeys;
 use super::committed;
 use super::elect::FoundLeader;
-use super::keys::{self, Notes};
+use super::keys::{self, HardState};
 use super::leading::Leading;
 use super::outcomes::{Outcomes, ShardOutcomes};
 use super::record::Record;
@@ -45,7 +45,7 @@ pub(crate) struct Shard {
 /// The state of a replica.
 #[derive(Debug)]
 pub(crate) struct State {
-    pub(crate) notes: Notes,
+    pub(crate) hard_state: HardState,
     pub(crate) backlog: Backlog,
     pub(crate) outcomes: ShardOutcomes,
     /// The batches up to this version are committed. Later ones may be, too.
@@ -63,7 +63,7 @@ pub(crate) struct State {
     /// The locks that this leader knows, each with the uptime in milliseconds of its next checkpoint.
     pub(crate) checkpoints: BTreeMap<Bytes, u64>,
     /// The engine batch with the last promised term. Answers wait until it is on disk.
-    pub(crate) promise_lsn: Option<Lsn>,
+    pub(crate) term_lsn: Option<Lsn>,
     /// The last engine batch with data from a leader. Answers wait for it according to the durability setting.
     pub(crate) written: Option<Lsn>,
     /// Whether the replica was deleted. If the node needs one again, it creates a new replica.
@@ -92,21 +92,21 @@ impl Shard {
     /// # Errors
     /// `Corruption`, and errors from the storage engine.
     pub(crate) fn load(id: ShardId, engine: &dyn Engine, outcomes: &Arc<Outcomes>) -> Result<Self> {
-        let mut notes = Notes::load(id, engine)?;
+        let mut hard_state = HardState::load(id, engine)?;
         if planted::is(Bug::PromisesAreForgotten) {
-            notes.promised = Term::default();
+            hard_state.current_term = Term::default();
         }
-        let backlog = load_backlog(id, &notes, engine)?;
+        let backlog = load_backlog(id, &hard_state, engine)?;
         let is_empty = backlog.position() == Position::default();
-        let changed = match notes.replica_state {
+        let changed = match hard_state.replica_state {
             ReplicaState::Incomplete => ChangedKeys::default(),
-            _ => ChangedKeys::load(id, notes.generation, backlog.base(), engine)?,
+            _ => ChangedKeys::load(id, hard_state.generation, backlog.base(), engine)?,
         };
         let state = State {
-            sections: load_sections(id, &notes, engine)?,
-            notes,
+            sections: load_sections(id, &hard_state, engine)?,
+            hard_state,
             outcomes: outcomes.of(&backlog),
-            committed: if is_empty { Time(0) } else { committed::load(id, notes.generation, engine)? },
+            committed: if is_empty { Time(0) } else { committed::load(id, hard_state.generation, engine)? },
             backlog,
             leading: None,
             replicated: Time(0),
@@ -114,7 +114,7 @@ impl Shard {
             is_current: false,
             reported: None,
             checkpoints: BTreeMap::new(),
-            promise_lsn: None,
+            term_lsn: None,
             written: None,
             dropped: false,
         };
@@ -129,7 +129,7 @@ impl Shard {
         let state = self.state.get_mut();
         // Keep the replica loaded until its batches are on disk. After a reload, it would answer
         // without waiting for them.
-        let is_durable = state.promise_lsn.max(state.written) <= Some(synced);
+        let is_durable = state.term_lsn.max(state.written) <= Some(synced);
         !was_used && is_durable && state.leading.is_none()
     }
 
@@ -156,15 +156,15 @@ impl Shard {
     /// # Errors
     /// Errors from the storage engine.
     pub(crate) fn delete(id: ShardId, engine: &dyn Engine) -> Result<()> {
-        // If the process ends in between, the notes name a generation that accepts writes.
+        // If the process ends in between, the hard state names a generation that accepts writes.
         let generation = keys::new_generation(engine);
-        let notes = Notes { generation, ..Notes::load(id, engine)? };
+        let hard_state = HardState { generation, ..HardState::load(id, engine)? };
         let mut batch = Batch::new();
-        batch.put(keys::notes(id), notes.encode());
+        batch.put(keys::hard_state(id), hard_state.encode());
         engine.apply(batch)?;
         keys::drop_generations(id, generation, engine)?;
         let mut batch = Batch::new();
-        batch.delete(keys::notes(id));
+        batch.delete(keys::hard_state(id));
         engine.apply(batch).map(drop)
     }
 
@@ -173,10 +173,11 @@ impl Shard {
     /// # Errors
     /// Errors from the storage engine.
     pub(crate) fn note_damage(id: ShardId, engine: &dyn Engine) -> Result<()> {
-        let notes = Notes { replica_state: ReplicaState::Incomplete, ..Notes::load(id, engine)? };
+        let hard_state =
+            HardState { replica_state: ReplicaState::Incomplete, ..HardState::load(id, engine)? };
         let mut batch = Batch::new();
-        batch.put(keys::notes(id), notes.encode());
-        batch.delete(keys::sections(id, notes.generation));
+        batch.put(keys::hard_state(id), hard_state.encode());
+        batch.delete(keys::sections(id, hard_state.generation));
         engine.apply(batch).map(drop)
     }
 
@@ -188,14 +189,14 @@ impl Shard {
     pub(crate) fn vote(&self, ballot: &Ballot, epoch: Epoch, engine: &dyn Engine) -> Result<Answer<Vote>> {
         let mut state = self.writable()?;
         let position = state.backlog.position();
-        let able = state.notes.replica_state != ReplicaState::Incomplete;
-        let fresh = ballot.term > state.notes.promised && ballot.term.epoch >= epoch;
+        let able = state.hard_state.replica_state != ReplicaState::Incomplete;
+        let fresh = ballot.term > state.hard_state.current_term && ballot.term.epoch >= epoch;
         let complete = ballot.position >= position || planted::is(Bug::AnyoneLeads);
         let granted = able && complete && (ballot.trial || fresh);
         let mut vote = Answer::now(Vote {
             granted,
             leads: state.leading.as_ref().is_some_and(|leading| leading.term.epoch >= ballot.term.epoch),
-            replica_state: match state.notes.replica_state {
+            replica_state: match state.hard_state.replica_state {
                 ReplicaState::Doubted if planted::is(Bug::DoubtedReplicasVote) => ReplicaState::Whole,
                 replica_state => replica_state,
             },
@@ -203,12 +204,12 @@ impl Shard {
             has_space: has_space(engine),
             can_lead: true,
             reaches_majority: true,
-            promised: state.notes.promised,
+            current_term: state.hard_state.current_term,
             position,
         });
         if granted && !ballot.trial {
             state.promise(self.id, ballot.term, engine)?;
-            vote.synced = state.promise_lsn;
+            vote.synced = state.term_lsn;
         }
         Ok(vote)
     }
@@ -231,9 +232,9 @@ impl Shard {
         // The lookup happens under the lock, because another thread may just have given that confirmation.
         let unused = state.backlog.position() == Position::default();
         let least = Term { epoch: if unused { epoch()? } else { Epoch::default() }, ..Term::default() };
-        let promised = state.notes.promised.max(least);
-        if update.term < promised && !planted::is(Bug::FollowsOldLeaders) {
-            return Ok(Answer::now(Updated::Refused { promised }));
+        let current_term = state.hard_state.current_term.max(least);
+        if update.term < current_term && !planted::is(Bug::FollowsOldLeaders) {
+            return Ok(Answer::now(Updated::Refused { current_term }));
         }
         state.promise(self.id, update.term, engine)?;
         state.hear(update);
@@ -242,7 +243,7 @@ impl Shard {
             state.is_current |= value == Updated::Done;
             // Pages wait for the disk, so that a slow disk slows down the catch-up instead of other writes.
             let written = state.written.filter(|_| !update.records.is_empty());
-            return Ok(Answer { value, stored: state.written, synced: state.promise_lsn.max(written) });
+            return Ok(Answer { value, stored: state.written, synced: state.term_lsn.max(written) });
         }
         let value = state.follow(self.id, update, engine)?;
         if value == Updated::Done {
@@ -250,7 +251,7 @@ impl Shard {
             state.commit(self.id, update.committed.min(update.version), engine);
         }
         // This also holds for a repeated update: the first one may not be on disk yet.
-        Ok(Answer { value, stored: state.written, synced: state.promise_lsn })
+        Ok(Answer { value, stored: state.written, synced: state.term_lsn })
     }
 
     /// Records that the replica may have lost acknowledged batches (`Doubted`) or any data
@@ -261,32 +262,32 @@ impl Shard {
     pub(crate) fn doubt(&self, replica_state: ReplicaState, engine: &dyn Engine) -> Result<Lsn> {
         let mut state = self.writable()?;
         state.leading = None;
-        if state.notes.replica_state != ReplicaState::Incomplete {
-            state.notes.replica_state = replica_state;
+        if state.hard_state.replica_state != ReplicaState::Incomplete {
+            state.hard_state.replica_state = replica_state;
         }
         let mut batch = Batch::new();
-        batch.put(keys::notes(self.id), state.notes.encode());
+        batch.put(keys::hard_state(self.id), state.hard_state.encode());
         if replica_state == ReplicaState::Incomplete && !planted::is(Bug::CopyOutlivesDamage) {
             (state.sections, state.reported) = (Vec::new(), None);
-            batch.delete(keys::sections(self.id, state.notes.generation));
+            batch.delete(keys::sections(self.id, state.hard_state.generation));
         }
         engine.apply(batch)
     }
 }
 
 impl State {
-    /// Promises to follow this term and to refuse lower ones. The caller must wait until `promise_lsn` is
+    /// Promises to follow this term and to refuse lower ones. The caller must wait until `term_lsn` is
     /// on disk before it answers.
     ///
     /// # Errors
     /// Errors from the storage engine. Nothing was promised then.
     pub(crate) fn promise(&mut self, id: ShardId, term: Term, engine: &dyn Engine) -> Result<()> {
-        if term > self.notes.promised {
-            let notes = Notes { promised: term, ..self.notes };
+        if term > self.hard_state.current_term {
+            let hard_state = HardState { current_term: term, ..self.hard_state };
             let mut batch = Batch::new();
-            batch.put(keys::notes(id), notes.encode());
-            self.promise_lsn = Some(engine.apply(batch)?);
-            self.notes = notes;
+            batch.put(keys::hard_state(id), hard_state.encode());
+            self.term_lsn = Some(engine.apply(batch)?);
+            self.hard_state = hard_state;
             self.leading = self.leading.take().filter(|leading| leading.term == term);
         }
         Ok(())
@@ -304,7 +305,7 @@ impl State {
         changes: impl Iterator<Item = (Bytes, Option<Record>)>,
         engine: &dyn Engine,
     ) -> Result<Lsn> {
-        let generation = self.notes.generation;
+        let generation = self.hard_state.generation;
         let (mut batch, mut frees, mut records) = (Batch::new(), true, SmallVec::new());
         let has_followers = self.leading.as_mut().is_some_and(|leading| !leading.followers().is_empty());
         for (key, record) in changes {
@@ -340,14 +341,14 @@ impl State {
         Ok(lsn)
     }
 
-    /// Notes what an update tells about the other owners.
+    /// Records what an update tells about the other owners.
     pub(crate) fn hear(&mut self, update: &Update) {
         self.replicated = self.replicated.max(update.replicated);
     }
 
     /// Whether the replica has all records of one position.
     pub(crate) fn is_consistent(&self) -> bool {
-        self.notes.replica_state != ReplicaState::Incomplete && !self.is_partial()
+        self.hard_state.replica_state != ReplicaState::Incomplete && !self.is_partial()
     }
 
     /// The stored record of a key.
@@ -355,7 +356,7 @@ impl State {
     /// # Errors
     /// `Corruption`, and errors from the storage engine.
     pub(crate) fn read(&self, id: ShardId, key: &[u8], engine: &dyn Engine) -> Result<Option<Record>> {
-        let found = engine.get(&keys::record(id, self.notes.generation, key))?;
+        let found = engine.get(&keys::record(id, self.hard_state.generation, key))?;
         found.as_ref().map(Record::decode).transpose()
     }
 }
@@ -364,11 +365,11 @@ impl State {
 ///
 /// # Errors
 /// `Corruption`, and errors from the storage engine.
-pub(crate) fn load_backlog(id: ShardId, notes: &Notes, engine: &dyn Engine) -> Result<Backlog> {
-    if notes.replica_state == ReplicaState::Incomplete {
+pub(crate) fn load_backlog(id: ShardId, hard_state: &HardState, engine: &dyn Engine) -> Result<Backlog> {
+    if hard_state.replica_state == ReplicaState::Incomplete {
         return Ok(Backlog::default());
     }
-    let bounds = keys::batches(id, notes.generation);
+    let bounds = keys::batches(id, hard_state.generation);
     let (mut entries, mut from) = (Vec::new(), bounds.from);
     loop {
         let page = engine.scan(&from, &bounds.to, backlog::STORED, 8 << 20)?;
@@ -385,8 +386,12 @@ pub(crate) fn load_backlog(id: ShardId, notes: &Notes, engine: &dyn Engine) -> R
 ///
 /// # Errors
 /// `Corruption`, and errors from the storage engine.
-pub(crate) fn load_sections(id: ShardId, notes: &Notes, engine: &dyn Engine) -> Result<Vec<Section>> {
-    engine.get(&keys::sections(id, notes.generation))?.map_or(Ok(Vec::new()), Section::decode_all)
+pub(crate) fn load_sections(
+    id: ShardId,
+    hard_state: &HardState,
+    engine: &dyn Engine,
+) -> Result<Vec<Section>> {
+    engine.get(&keys::sections(id, hard_state.generation))?.map_or(Ok(Vec::new()), Section::decode_all)
 }
 
 /// Whether the disk accepts writes.

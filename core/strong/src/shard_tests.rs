@@ -150,9 +150,9 @@ fn only_the_latest_position_ends_doubt() {
     let part = Update { latest: false, ..update(&shard, Position::default(), 5, None) };
     let result = |update| shard.update(update, first_epoch, &engine).unwrap().value;
     assert_eq!(result(&part), Updated::Doubted);
-    assert_eq!(shard.state.lock().notes.replica_state, ReplicaState::Doubted);
+    assert_eq!(shard.state.lock().hard_state.replica_state, ReplicaState::Doubted);
     assert_eq!(result(&update(&shard, at(5), 6, None)), Updated::Done);
-    assert_eq!(shard.state.lock().notes.replica_state, ReplicaState::Whole);
+    assert_eq!(shard.state.lock().hard_state.replica_state, ReplicaState::Whole);
 }
 
 #[test]
@@ -191,6 +191,6 @@ fn a_replica_is_unloaded_only_once_its_promise_is_on_disk() {
     assert!(shard.is_idle(Lsn(0)));
     let (epoch, position) = (Epoch::default(), Position::default());
     let ballot = Ballot { epoch, shard: shard.id, term: term(1), position, trial: false };
-    let promised = shard.vote(&ballot, epoch, &engine).unwrap().synced.unwrap();
-    assert!(!shard.is_idle(Lsn(promised.0 - 1)) && shard.is_idle(promised));
+    let current_term = shard.vote(&ballot, epoch, &engine).unwrap().synced.unwrap();
+    assert!(!shard.is_idle(Lsn(current_term.0 - 1)) && shard.is_idle(current_term));
 }

@@ -69,7 +69,7 @@ impl Strong {
     pub(crate) fn read_snapshot(&self, shard: ShardId, state: &State, cursor: Time) -> Result<Outcome> {
         account::hold(2 * PAGE.1)?;
         let mut records = if cursor == Time(0) {
-            let bounds = keys::records(shard, state.notes.generation);
+            let bounds = keys::records(shard, state.hard_state.generation);
             self.engine().snapshot(&bounds.from, &bounds.to)?.peekable()
         } else if let Some(records) = self.snapshots.take(shard, cursor) {
             records

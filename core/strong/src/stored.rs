@@ -2,7 +2,7 @@
 
 use bytes::Bytes;
 
-use super::keys::{self, Notes};
+use super::keys::{self, HardState};
 use super::record::Record;
 use super::shard::{load_backlog, load_sections};
 use ringkeep_base::error::Result;
@@ -31,12 +31,15 @@ impl StoredShard {
     /// `Corruption`, and errors from the storage engine.
     pub fn list(engine: &dyn Engine) -> Result<Vec<Self>> {
         let load = |id| {
-            let notes = Notes::load(id, engine)?;
+            let hard_state = HardState::load(id, engine)?;
             // A replica that catches up may hold half a transaction, so any other one is better.
-            let is_partial = !load_sections(id, &notes, engine)?.is_empty();
-            let position =
-                if is_partial { Position::default() } else { load_backlog(id, &notes, engine)?.position() };
-            Ok(Self { id, position, generation: notes.generation })
+            let is_partial = !load_sections(id, &hard_state, engine)?.is_empty();
+            let position = if is_partial {
+                Position::default()
+            } else {
+                load_backlog(id, &hard_state, engine)?.position()
+            };
+            Ok(Self { id, position, generation: hard_state.generation })
         };
         keys::stored(engine)?.into_iter().map(load).collect()
     }

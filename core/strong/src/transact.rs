@@ -239,7 +239,7 @@ impl Strong {
         now: Now,
     ) -> Started {
         if let Some(leading) = &mut state.leading {
-            leading.draw();
+            leading.next_read_index();
         }
         self.wait(shard, state, outcome, None, now)
     }
@@ -276,7 +276,7 @@ impl Strong {
         changes: Changes,
         request: Option<(RequestId, &[u8])>,
     ) -> Result<(Lsn, Position)> {
-        let position = Position { term: state.notes.promised, version };
+        let position = Position { term: state.hard_state.current_term, version };
         let info = BatchInfo::new(position, changes.0.iter().map(|(key, _)| key), request);
         let locks =
             changes.0.iter().map(|(key, draft)| (key, draft.as_ref().and_then(|one| one.expiry?.countdown)));

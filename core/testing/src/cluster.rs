@@ -18,7 +18,7 @@ use ringkeep_wire::{Limits, TcpTransport};
 use super::gate::Switchboard;
 
 /// Polling interval for all waits.
-const LOOK: Duration = Duration::from_millis(10);
+const POLL_INTERVAL: Duration = Duration::from_millis(10);
 /// Time limit for a node to start and for a cluster to form. Both take well under a second, but much longer
 /// on a busy machine.
 const START: Duration = Duration::from_secs(120);
@@ -80,7 +80,7 @@ pub async fn joined(node: &Node) -> Result<()> {
         if node.topology().is_some() {
             return Ok(());
         }
-        match node.ready(Some(LOOK)).await {
+        match node.ready(Some(POLL_INTERVAL)).await {
             Err(error) if error.kind() == ErrorKind::Timeout && !deadline.passed() => {}
             ended => return ended,
         }
@@ -223,7 +223,7 @@ impl Cluster {
                 Err(error) if error.is_taken() && !deadline.passed() => {}
                 opened => break opened?,
             }
-            env.sleep(LOOK * 10).await;
+            env.sleep(POLL_INTERVAL * 10).await;
         };
         joined(&node).await?;
         self.slot(index)?.lock().node = Some(node);
@@ -264,7 +264,7 @@ impl Cluster {
                 let text = format!("{left} writes, hints or copies are not settled yet");
                 return Err(Error::new(ErrorKind::Timeout, text).during("settle"));
             }
-            env.sleep(LOOK).await;
+            env.sleep(POLL_INTERVAL).await;
         }
     }
 
@@ -317,7 +317,7 @@ impl Cluster {
             if deadline.passed() {
                 return Err(Error::new(ErrorKind::Timeout, "the nodes did not come together").during("start"));
             }
-            env.sleep(LOOK).await;
+            env.sleep(POLL_INTERVAL).await;
         }
     }
 }

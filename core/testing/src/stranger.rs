@@ -15,7 +15,7 @@ use ringkeep_peers::no_cluster;
 use ringkeep_wire::{Connection, Hello, Limits, Role, Transport};
 
 /// Time limit for a node to accept a connection.
-const PATIENCE: Duration = Duration::from_secs(20);
+const CONNECT_TIMEOUT: Duration = Duration::from_secs(20);
 
 /// The handshake of a node that connected before it joined: it has the id of `node` itself, and no number.
 /// Tests change it to impersonate other peers.
@@ -50,7 +50,7 @@ pub async fn dial(
     node: &Node,
     hello: Hello,
 ) -> Result<Arc<Connection>> {
-    let (limits, deadline) = (Limits::default(), env.deadline(PATIENCE));
+    let (limits, deadline) = (Limits::default(), env.deadline(CONNECT_TIMEOUT));
     let address = node.address().unwrap_or_default();
     Connection::dial(env, transport, address, hello, None, limits, deadline).await
 }

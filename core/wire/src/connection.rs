@@ -45,11 +45,11 @@ mod ending;
 const SWEEP_INTERVAL: Duration = Duration::from_millis(2);
 
 /// Number of requests that a connection handles before it yields to other tasks.
-const TURN: usize = 32;
+const REQUESTS_PER_TURN: usize = 32;
 /// Pauses in reading from a client that overloads the node: the first, and the longest after doubling.
 /// Requests that arrive meanwhile are refused together, which is much cheaper.
-const DEAF_MIN: Duration = Duration::from_millis(4);
-const DEAF_MAX: Duration = Duration::from_millis(64);
+const READ_PAUSE_MIN: Duration = Duration::from_millis(4);
+const READ_PAUSE_MAX: Duration = Duration::from_millis(64);
 
 /// One end of a connection. It stays open until a side closes it, a frame is invalid, or `env` stops.
 pub struct Connection {
@@ -324,7 +324,7 @@ impl Connection {
         let (mut frames, connection) = (Vec::new(), Arc::clone(self));
         receiver.ask_before_responses(Box::new(move |id, bytes| connection.admit_response(id, bytes)));
         let mut closing = pin!(self.closing.wait());
-        let (mut deaf, mut arrivals) = (DEAF_MIN, Arrivals::default());
+        let (mut deaf, mut arrivals) = (READ_PAUSE_MIN, Arrivals::default());
         let mut rights = Rights::new(self.grant.clone(), self.theirs.token.clone());
         loop {
             let received = tokio::select! {
@@ -349,7 +349,7 @@ impl Connection {
                     Ok(Taken::Refused) => refused = true,
                     Err(error) => return self.end(Some(error)),
                 }
-                if taken == TURN {
+                if taken == REQUESTS_PER_TURN {
                     taken = 0;
                     self.sender.uncork();
                     self.answer_during(answers, tokio::task::yield_now()).await;
@@ -357,14 +357,14 @@ impl Connection {
                 }
             }
             self.sender.uncork();
-            frames.shrink_to(TURN);
+            frames.shrink_to(REQUESTS_PER_TURN);
             match received {
                 // Pause only clients. Members also send responses and writes that others have accepted.
                 Ok(true) if refused && self.theirs.role == Role::Client => {
                     self.answer_during(answers, self.env.sleep(deaf)).await;
-                    deaf = (deaf * 2).min(DEAF_MAX);
+                    deaf = (deaf * 2).min(READ_PAUSE_MAX);
                 }
-                Ok(true) => deaf = DEAF_MIN,
+                Ok(true) => deaf = READ_PAUSE_MIN,
                 Ok(false) => return self.end(None),
                 Err(error) => return self.end(Some(error)),
             }

@@ -53,7 +53,7 @@ pub struct Vote {
     /// Whether a majority of the owners answers the requests of this one. It may answer theirs without that.
     pub reaches_majority: bool,
     /// The greatest term that the owner has seen.
-    pub promised: Term,
+    pub current_term: Term,
     /// The log position of the owner's replica.
     pub position: Position,
 }
@@ -102,7 +102,7 @@ impl Vote {
             u8::from(self.reaches_majority),
         ];
         out.put_slice(&flags);
-        self.promised.put(out);
+        self.current_term.put(out);
         self.position.put(out);
     }
 
@@ -115,7 +115,7 @@ impl Vote {
             has_space: reader.bool()?,
             can_lead: reader.bool()?,
             reaches_majority: reader.bool()?,
-            promised: Term::read(reader)?,
+            current_term: Term::read(reader)?,
             position: Position::read(reader)?,
         })
     }

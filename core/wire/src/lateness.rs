@@ -14,7 +14,7 @@ pub(super) const ID_BITS: u32 = 40;
 const MASK: u64 = (1 << (u64::BITS - ID_BITS)) - 1;
 
 /// How long a measured clock offset is valid. One of the machines may have been suspended since.
-const KEEPS: Duration = Duration::from_secs(2);
+const OFFSET_TTL: Duration = Duration::from_secs(2);
 /// A write that arrives this late is refused, even if time is left. Its sender does not wait much longer for a
 /// side that answers nothing, and may then write something newer.
 pub const WRITE_LATE_MAX: Duration = Duration::from_secs(2);
@@ -48,7 +48,7 @@ impl Arrivals {
                 self.since = (now, ahead);
                 if after(ahead, 0) < FIRST_MS { ahead } else { FIRST_MS }
             }
-            Some(_) if now.saturating_sub(self.since.0) > KEEPS => {
+            Some(_) if now.saturating_sub(self.since.0) > OFFSET_TTL => {
                 std::mem::replace(&mut self.since, (now, ahead)).1
             }
             Some(known) => known,
@@ -106,7 +106,7 @@ mod tests {
     use bytes::Bytes;
 
     use super::*;
-    use crate::message::{Change, Expiry, RequestedLevel, Route};
+    use crate::message::{Expiry, Mutation, RequestedLevel, Route};
     use ringkeep_base::ids::{BucketId, Epoch, PartitionId, Time, TraceId};
 
     fn ms(ms: u64) -> Duration {
@@ -148,7 +148,7 @@ mod tests {
         let mut write = Request::Write {
             route,
             key: Bytes::new(),
-            change: Change::Tombstone,
+            change: Mutation::Tombstone,
             expires: Expiry::Never,
             context: None,
             need: RequestedLevel::Default,

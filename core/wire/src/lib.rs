@@ -51,7 +51,7 @@ pub use lateness::WRITE_LATE_MAX;
 pub use limits::Limits;
 pub use memory::{Delivery, LinkQuality, MemoryNetwork, MemoryTransport};
 pub use message::{
-    Change, Confirmation, Expiry, KEY_BYTES_MAX, PageItem, RequestedLevel, Route, SETTLED_ITEMS_MAX,
+    Confirmation, Expiry, KEY_BYTES_MAX, Mutation, PageItem, RequestedLevel, Route, SETTLED_ITEMS_MAX,
     SettledItem, VALUE_BYTES_MAX, position,
 };
 pub use origin::principal_at;

@@ -98,7 +98,7 @@ impl RequestedLevel {
 
 /// The new state of a written key.
 #[derive(Clone, PartialEq, Eq, Debug)]
-pub enum Change {
+pub enum Mutation {
     /// A value.
     Value(Bytes),
     /// A delete.

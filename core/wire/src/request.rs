@@ -8,7 +8,7 @@ use super::frame::Kind;
 use super::ingest::Ingest;
 use super::listing::Listing;
 use super::merkle::MerkleRequest;
-use super::message::{Change, Expiry, RequestedLevel, Route, SettledItem};
+use super::message::{Expiry, Mutation, RequestedLevel, Route, SettledItem};
 use super::shipment::Shipment;
 use super::strong::{Ballot, Update};
 use super::transaction::{RequestId, Step};
@@ -73,7 +73,7 @@ pub enum Request {
         /// The key.
         key: Bytes,
         /// The new value, or a delete.
-        change: Change,
+        change: Mutation,
         /// When the value expires.
         expires: Expiry,
         /// The encoded version vector that the writer has seen.

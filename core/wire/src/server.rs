@@ -25,7 +25,7 @@ use ringkeep_base::error::{Error, ErrorKind, Result};
 /// Pause after a failed accept. The usual cause is a temporary lack of file descriptors.
 const ACCEPT_PAUSE: Duration = Duration::from_millis(50);
 /// How often `closed` checks whether all connections have ended.
-const LOOK: Duration = Duration::from_millis(1);
+const POLL_INTERVAL: Duration = Duration::from_millis(1);
 
 /// A port that accepts connections.
 #[derive(Debug)]
@@ -45,7 +45,7 @@ impl Serving {
     /// this, so the caller sets a deadline.
     pub async fn closed(&self) {
         while self.connections.known() > 0 {
-            self.env.sleep(LOOK).await;
+            self.env.sleep(POLL_INTERVAL).await;
         }
     }
 }

@@ -109,7 +109,7 @@ pub enum Updated {
     /// The replica follows a later term.
     Refused {
         /// The term that the replica follows.
-        promised: Term,
+        current_term: Term,
     },
     /// The replica's log does not contain the position at which the update starts.
     Behind {
@@ -376,9 +376,9 @@ impl Updated {
     fn put(&self, out: &mut Vec<u8>) {
         match self {
             Self::Done => out.put_u8(0),
-            Self::Refused { promised } => {
+            Self::Refused { current_term } => {
                 out.put_u8(1);
-                promised.put(out);
+                current_term.put(out);
             }
             Self::Behind { ends } => {
                 out.put_u8(2);
@@ -400,7 +400,7 @@ impl Updated {
     fn read(reader: &mut Reader) -> Result<Self> {
         match reader.u8()? {
             0 => Ok(Self::Done),
-            1 => Ok(Self::Refused { promised: Term::read(reader)? }),
+            1 => Ok(Self::Refused { current_term: Term::read(reader)? }),
             2 => Ok(Self::Behind { ends: Position::read_all(reader)? }),
             3 => Ok(Self::Diverged { keys: read_keys(reader)? }),
             4 => Ok(Self::Doubted),

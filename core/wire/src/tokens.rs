@@ -21,7 +21,7 @@ use ringkeep_base::reread::Reread;
 use ringkeep_base::settings::TlsSettings;
 
 /// How often to check the file for changes. A revoked token stays valid for about this long.
-const LOOK: Duration = Duration::from_secs(1);
+const RELOAD_INTERVAL: Duration = Duration::from_secs(1);
 
 #[derive(Deserialize)]
 #[serde(deny_unknown_fields)]
@@ -81,7 +81,7 @@ impl Tokens {
     /// Checks the file regularly, so that changes also affect clients that are already connected.
     pub async fn keep(self: Arc<Self>, env: Env) {
         loop {
-            env.sleep(LOOK).await;
+            env.sleep(RELOAD_INTERVAL).await;
             self.current();
         }
     }

@@ -40,7 +40,7 @@ use history::{History, INTERVAL};
 pub use routes::{ROUTES, Route};
 
 /// Time limit for the head of a request, and for an idle connection.
-const HEAD_PATIENCE: Duration = Duration::from_secs(30);
+const HEAD_TIMEOUT: Duration = Duration::from_secs(30);
 /// Maximum size of a request's head. Other servers have similar limits.
 const HEAD_BYTES_MAX: usize = 16 << 10;
 /// Pause after a failed `accept`. The process is short of file descriptors, which other connections will
@@ -196,7 +196,7 @@ async fn converse(
     // Without vectored writes: they would raise SIGPIPE in a host process that does not ignore it.
     http1::Builder::new()
         .timer(TokioTimer::new())
-        .header_read_timeout(HEAD_PATIENCE)
+        .header_read_timeout(HEAD_TIMEOUT)
         .max_buf_size(HEAD_BYTES_MAX)
         .writev(false)
         .serve_connection(TokioIo::new(stream), service)

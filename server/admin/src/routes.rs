@@ -32,7 +32,7 @@ const ACCOUNT_PARTS: usize = 256;
 /// The work of a request. A view of the whole cluster takes about as long as copying this many bytes.
 const REQUEST_WORK: usize = 256 << 10;
 /// Time limit for receiving a body.
-const PATIENCE: Duration = Duration::from_secs(5);
+const BODY_TIMEOUT: Duration = Duration::from_secs(5);
 /// Number of events in one response.
 const EVENTS: u32 = 50;
 
@@ -234,7 +234,7 @@ fn note(shared: &Shared, route: &Route, refused: &Refused) {
 }
 
 async fn whole(node: &Node, body: Incoming) -> Result<Bytes, Refused> {
-    let come = node.env().deadline(PATIENCE).limit(Limited::new(body, BODY_BYTES_MAX).collect()).await;
+    let come = node.env().deadline(BODY_TIMEOUT).limit(Limited::new(body, BODY_BYTES_MAX).collect()).await;
     let too_much = |_| {
         let text = format!("the body is incomplete, or has more than {BODY_BYTES_MAX} bytes");
         Refused::new(StatusCode::PAYLOAD_TOO_LARGE, text)

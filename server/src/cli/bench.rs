@@ -19,9 +19,9 @@ use super::outcome::{Failure, Outcome};
 use super::output::{Output, Progress};
 
 /// Maximum number of concurrent requests. Later ones wait, and the wait counts as latency.
-const UNDER_WAY_MAX: u32 = 10_000;
+const IN_FLIGHT_MAX: u32 = 10_000;
 /// Concurrent writes during the initial load of the keys.
-const FILLING: usize = 64;
+const FILL_CONCURRENCY: usize = 64;
 /// Precision of the histogram in significant digits.
 const DIGITS: u8 = 3;
 const PERCENTILES: [(&str, f64); 4] =
@@ -65,11 +65,11 @@ pub(super) async fn run(client: Client, out: Output, wanted: Bench) -> Outcome {
     });
     let mut progress = Progress::new(out);
     let keys = load.wanted.keys;
-    let mut storing = stream::iter(0..keys).map(|key| load.store(key)).buffer_unordered(FILLING);
+    let mut storing = stream::iter(0..keys).map(|key| load.store(key)).buffer_unordered(FILL_CONCURRENCY);
     let mut stored: u64 = 0;
     while storing.try_next().await?.is_some() {
         stored += 1;
-        if stored.is_multiple_of(FILLING as u64) {
+        if stored.is_multiple_of(FILL_CONCURRENCY as u64) {
             progress.show(Some(stored as f64 / keys as f64), "storing the keys");
         }
     }
@@ -103,7 +103,7 @@ async fn send(load: &Arc<Load>, progress: &mut Progress) -> Duration {
     let (rate, lasting) = (load.wanted.rate, load.wanted.lasting);
     let all = u64::try_from(lasting.as_nanos() * u128::from(rate) / 1_000_000_000).unwrap_or(u64::MAX).max(1);
     let after = |number: u64| lasting.mul_f64(number as f64 / all as f64);
-    let places = Arc::new(Semaphore::new(UNDER_WAY_MAX as usize));
+    let places = Arc::new(Semaphore::new(IN_FLIGHT_MAX as usize));
     let began = load.env.now();
     for number in 0..all {
         let mut due = began + after(number);
@@ -126,7 +126,7 @@ async fn send(load: &Arc<Load>, progress: &mut Progress) -> Duration {
         load.env.spawn(request(Arc::clone(load), due, place));
     }
     // All permits are available once every request has ended.
-    let _ended = places.acquire_many(UNDER_WAY_MAX).await;
+    let _ended = places.acquire_many(IN_FLIGHT_MAX).await;
     began.elapsed()
 }
 

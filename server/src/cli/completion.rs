@@ -15,7 +15,7 @@ use tokio::runtime::Handle;
 /// Maximum number of keys to offer.
 const KEYS_MAX: u64 = 100;
 /// Time limit for reading the keys.
-const PATIENCE: Duration = Duration::from_millis(500);
+const TIMEOUT: Duration = Duration::from_millis(500);
 const LEVELS: [&str; 6] = ["one", "quorum", "all", "local_one", "local_quorum", "each_quorum"];
 
 /// Completes command lines, with names and keys from a cluster.
@@ -72,7 +72,7 @@ impl Completion {
         };
         self.runtime.block_on(async {
             // After the time limit, offer the keys read so far.
-            let _in_time = self.client.env().deadline(PATIENCE).limit(reading).await;
+            let _in_time = self.client.env().deadline(TIMEOUT).limit(reading).await;
         });
         keys
     }

@@ -31,7 +31,7 @@ const TICK: Duration = Duration::from_millis(1_000 / FRAMES_PER_SECOND);
 const CUSTOMERS: usize = 2;
 const PAUSE: Duration = Duration::from_millis(10);
 /// Time limit of an order. The nodes need about two seconds to replace a leader that was killed.
-const PATIENCE: Duration = Duration::from_secs(4);
+const TIMEOUT: Duration = Duration::from_secs(4);
 /// Number of carts, and of different items in them.
 const CARTS: u64 = 1_000;
 const ITEMS: u64 = 10;
@@ -39,7 +39,7 @@ const ITEMS: u64 = 10;
 const NUMBERS: usize = 100_000;
 /// Number of events and frames that are kept for display.
 const EVENTS: usize = 6;
-const PAST: usize = 60;
+const SPARKLINE_POINTS: usize = 60;
 const UP: &str = "up";
 const CUT: &str = "cut off";
 const KILLED: &str = "killed";
@@ -124,7 +124,7 @@ async fn show(demo: &Demo) -> Outcome {
             None => {
                 next_tick = env.deadline(TICK);
                 past.push_back(View::now(&cluster, cut, &seen).await);
-                if past.len() > PAST {
+                if past.len() > SPARKLINE_POINTS {
                     past.pop_front();
                 }
                 if let Some(view) = past.back() {
@@ -163,7 +163,7 @@ async fn order(env: Env, cluster: Arc<Cluster>, seen: Arc<Seen>, index: usize) {
     let Some(customers) = seen.customers.get(index) else { return };
     loop {
         if let Ok(node) = cluster.node(index) {
-            let number = node.default_bucket().incr("orders", 1).timeout(PATIENCE).await;
+            let number = node.default_bucket().incr("orders", 1).timeout(TIMEOUT).await;
             if let Ok(number) = &number {
                 seen.check(*number);
             }

@@ -15,7 +15,7 @@ use super::outcome::Outcome;
 use super::output::{Output, Progress};
 
 /// Polling interval for progress.
-const LOOK: Duration = Duration::from_millis(100);
+const POLL_INTERVAL: Duration = Duration::from_millis(100);
 
 /// Limits how long a command follows an operation.
 struct WaitLimit(Option<Deadline>);
@@ -51,7 +51,7 @@ pub(super) async fn wait(job: &Job, out: Output, patience: Option<Duration>) -> 
     let env = Env::system(tokio::runtime::Handle::current())?;
     let patience = WaitLimit::new(&env, patience);
     loop {
-        let ended = job.wait(Some(LOOK)).await;
+        let ended = job.wait(Some(POLL_INTERVAL)).await;
         let report = job.report();
         progress.show(Some(report.progress), &report.detail);
         if report.outcome.is_none() && ended.as_ref().is_err_and(|error| error.kind() == ErrorKind::Timeout) {

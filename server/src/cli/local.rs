@@ -23,9 +23,9 @@ use super::output::{Output, Progress};
 /// File name of the socket in the data directory.
 const SOCKET: &str = "ringkeep.sock";
 /// Interval between progress reports. Also the pause after a connection could not be accepted.
-const LOOK: Duration = Duration::from_millis(100);
+const POLL_INTERVAL: Duration = Duration::from_millis(100);
 /// Time limit for receiving the request.
-const PATIENCE: Duration = Duration::from_secs(5);
+const TIMEOUT: Duration = Duration::from_secs(5);
 /// How long the node may be silent, unless `--timeout` is given.
 const SILENCE_MAX: Duration = Duration::from_secs(60);
 /// Maximum length of the request.
@@ -69,7 +69,7 @@ async fn accept(node: Node, listener: UnixListener) {
     loop {
         let Ok((stream, _)) = listener.accept().await else {
             // For example, the process is out of file descriptors for a moment.
-            node.env().sleep(LOOK).await;
+            node.env().sleep(POLL_INTERVAL).await;
             continue;
         };
         let node = node.clone();
@@ -84,7 +84,7 @@ async fn answer(node: &Node, stream: tokio::net::UnixStream) -> io::Result<()> {
     let (read, mut write) = stream.into_split();
     let mut line = String::new();
     let mut read = tokio::io::BufReader::new(read.take(LINE_BYTES_MAX));
-    let come = node.env().deadline(PATIENCE).limit(read.read_line(&mut line)).await;
+    let come = node.env().deadline(TIMEOUT).limit(read.read_line(&mut line)).await;
     come.map_err(|_| io::ErrorKind::TimedOut)??;
     let so_far = Mutex::new((0, 0));
     let advance = |done: u64, all: u64| *so_far.lock() = (done, all);
@@ -96,7 +96,7 @@ async fn answer(node: &Node, stream: tokio::net::UnixStream) -> io::Result<()> {
                 Ok(done) => Some(LocalReply::Done(done)),
                 Err(error) => Some(LocalReply::Failed { code: error.kind().code().to_owned(), message: error.to_string() }),
             },
-            () = node.env().sleep(LOOK) => None,
+            () = node.env().sleep(POLL_INTERVAL) => None,
         };
         // Report the final progress too.
         let (done, all) = *so_far.lock();

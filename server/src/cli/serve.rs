@@ -24,17 +24,17 @@ use super::settings::{Served, gather};
 use crate::redis::Gateway;
 
 /// Interval between progress messages during shutdown.
-const LOOK: Duration = Duration::from_secs(1);
+const PROGRESS_INTERVAL: Duration = Duration::from_secs(1);
 /// Limits of file descriptors to try. Every macOS accepts the last.
 const DESCRIPTORS: [u64; 2] = [65_536, 10_240];
 /// Minimum time for closing the node, even if the gateway has used up the whole time limit.
-const LEAST: Duration = Duration::from_millis(100);
+const CLOSE_TIME_MIN: Duration = Duration::from_millis(100);
 /// Interval between messages while the node is not ready.
-const IMPATIENCE: Duration = Duration::from_secs(10);
+const NOT_READY_INTERVAL: Duration = Duration::from_secs(10);
 /// Maximum number of waiting log lines. Beyond it, only messages about the node's own lifecycle are kept.
 const LINES_MAX: usize = 4_096;
 /// How long to wait for a slow reader of the last log lines.
-const LAST_LINES: Duration = Duration::from_secs(1);
+const LOG_FLUSH_TIMEOUT: Duration = Duration::from_secs(1);
 
 pub(super) fn run(serve: &Serve) -> Outcome {
     let served = gather(serve, &Variables::new(std::env::vars_os()))?;
@@ -60,7 +60,7 @@ pub(super) fn run(serve: &Serve) -> Outcome {
     // All senders are gone, so the thread ends after the last line. Stop waiting once the reader makes no
     // progress.
     let mut left = usize::MAX;
-    while written.recv_timeout(LAST_LINES) == Err(RecvTimeoutError::Timeout) {
+    while written.recv_timeout(LOG_FLUSH_TIMEOUT) == Err(RecvTimeoutError::Timeout) {
         let now = waiting.load(Ordering::Relaxed);
         if std::mem::replace(&mut left, now) <= now {
             break;
@@ -91,7 +91,7 @@ fn tell(failure: Failure, json: bool) -> Failure {
         failure.tell(json);
     });
     // Without a thread, the message is lost.
-    let _written = writer.map(|_| written.recv_timeout(LAST_LINES));
+    let _written = writer.map(|_| written.recv_timeout(LOG_FLUSH_TIMEOUT));
     reported
 }
 
@@ -251,7 +251,7 @@ async fn stop(
             // Half of the time, so that one stalled Redis client does not use up the time of all others.
             gateway.close(patience / 2).await;
         }
-        node.close(Some(deadline.remaining().max(LEAST))).await
+        node.close(Some(deadline.remaining().max(CLOSE_TIME_MIN))).await
     };
     let mut stopped = std::pin::pin!(stopped);
     loop {
@@ -266,7 +266,7 @@ async fn stop(
                 log.say("stopped", "stopped", json!({}));
                 return Ok(());
             }
-            () = node.env().sleep(LOOK) => {
+            () = node.env().sleep(PROGRESS_INTERVAL) => {
                 let text = match node.under_way() {
                     0 => "all requests have ended; closing the data directory".to_owned(),
                     left => format!("{left} requests are still running"),
@@ -287,7 +287,7 @@ async fn serve(node: &Node, gateway: Option<&Gateway>, page: Option<&Page>, log:
     log.say("listening", &format!("node {} listens on {address}{speaks}{shows}", node.id()), details);
     notify::tell("STATUS=joining the cluster");
     let ready = loop {
-        let Err(error) = node.ready(Some(IMPATIENCE)).await else { break true };
+        let Err(error) = node.ready(Some(NOT_READY_INTERVAL)).await else { break true };
         let is_member = node.topology().is_some();
         if error.kind() != ErrorKind::Timeout && !is_member {
             return error;

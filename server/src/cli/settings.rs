@@ -4,7 +4,7 @@
 use std::path::Path;
 
 use ringkeep::{Settings, Variables};
-use ringkeep_base::Draft;
+use ringkeep_base::SettingsBuilder;
 use ringkeep_base::settings::pem_text;
 use serde_json::{Map, Value};
 
@@ -26,7 +26,7 @@ pub(super) struct Served {
 
 #[derive(Default)]
 struct Gathered {
-    node: Draft,
+    node: SettingsBuilder,
     own: Map<String, Value>,
 }
 

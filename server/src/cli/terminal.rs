@@ -16,7 +16,7 @@ const ENTER: &str = "\x1b[?1049h\x1b[?25l\x1b[?7l";
 const LEAVE: &str = "\x1b[?7h\x1b[?25h\x1b[?1049l";
 const STEPS: [char; 8] = ['▁', '▂', '▃', '▄', '▅', '▆', '▇', '█'];
 /// Polling interval for keystrokes, too short to notice.
-const LOOK: Duration = Duration::from_millis(30);
+const POLL_INTERVAL: Duration = Duration::from_millis(30);
 
 /// The terminal during a live view. Dropping it restores the previous state.
 pub(super) struct Screen {
@@ -114,6 +114,6 @@ async fn key(env: &Env) -> char {
         {
             return char::from(key[0]);
         }
-        env.sleep(LOOK).await;
+        env.sleep(POLL_INTERVAL).await;
     }
 }

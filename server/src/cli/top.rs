@@ -18,9 +18,9 @@ use super::output::{Output, columns};
 use super::terminal::{Look, Screen, course, told_to_end};
 
 /// Time limit for a member's report. Without it, its row stays empty.
-const PATIENCE: Duration = Duration::from_millis(500);
+const TIMEOUT: Duration = Duration::from_millis(500);
 /// Number of updates in a sparkline.
-const PAST: usize = 30;
+const SPARKLINE_POINTS: usize = 30;
 
 /// A member and its load.
 #[derive(Serialize)]
@@ -83,7 +83,7 @@ impl Past {
     async fn look(&mut self, client: &Client) -> ringkeep::Result<View> {
         let mut status = client.status().await?;
         let asked =
-            join_all(status.members.iter().map(|member| client.member_status(&member.id, PATIENCE))).await;
+            join_all(status.members.iter().map(|member| client.member_status(&member.id, TIMEOUT))).await;
         let now = client.env().now();
         // The hints for a member are stored on the other members, so add up their reports.
         for member in &mut status.members {
@@ -116,7 +116,7 @@ impl Past {
             row.p99_ms = done.quantile(0.99).map(|took| took.as_secs_f64() * 1e3);
             let course = self.courses.entry(member.id.clone()).or_default();
             course.push_back(done.count());
-            if course.len() > PAST {
+            if course.len() > SPARKLINE_POINTS {
                 course.pop_front();
             }
         }

@@ -10,7 +10,7 @@ use futures_util::{StreamExt, stream};
 use ringkeep::{Error, ErrorKind, Kind, Result};
 use ringkeep_base::account::{self, Charge};
 use ringkeep_base::ids::Time;
-use ringkeep_store::TOGETHER;
+use ringkeep_store::CONCURRENCY;
 use ringkeep_wire::VALUE_BYTES_MAX;
 use ringkeep_wire::strong::{Expected, Outcome, STEPS_MAX, Step};
 
@@ -197,7 +197,7 @@ async fn read(bucket: &Keyspace, keys: BTreeSet<Bytes>, known: &Values) -> Resul
     let mut values = Values::new();
     let mut bytes: usize = known.values().flatten().map(|found| found.value.len()).sum();
     let read = |key: Bytes| async move { (key.clone(), bucket.read(key).await) };
-    let mut entries = stream::iter(keys.into_iter().map(read)).buffer_unordered(TOGETHER);
+    let mut entries = stream::iter(keys.into_iter().map(read)).buffer_unordered(CONCURRENCY);
     while let Some((key, entry)) = entries.next().await {
         let found = found(&entry?)?;
         bytes += found.as_ref().map_or(0, |found| found.value.len());

@@ -31,10 +31,10 @@ use super::session::Session;
 
 /// Maximum number of concurrent commands. Enough to use a round trip to another node, few enough to compare
 /// their keys.
-const UNDER_WAY_MAX: usize = 64;
+const IN_FLIGHT_MAX: usize = 64;
 /// Number of commands after which other clients get a turn. Smaller than the budget of a Tokio task, after which
 /// operations of the store would do the same one by one.
-const TURN: u64 = 100;
+const COMMANDS_PER_TURN: u64 = 100;
 /// Maximum number of keys to compare. A command with more counts as touching all keys.
 const KEYS_COMPARED_MAX: usize = 16;
 /// Minimum read rate of a client in bytes per second while its account is more than half full.
@@ -43,9 +43,9 @@ const TAKEN_PER_SECOND_MIN: u64 = 1 << 20;
 const POLL_INTERVAL: Duration = Duration::from_millis(5);
 /// How long to wait until the client closes the connection after the last reply. Also how long a read
 /// continues after the client has closed its sending side, which looks the same as a client that has gone.
-const LINGERS: Duration = Duration::from_secs(1);
+const LINGER_TIMEOUT: Duration = Duration::from_secs(1);
 /// How long a client may stop reading while the last replies are sent.
-const LAST_WORDS: Duration = Duration::from_secs(10);
+const FLUSH_TIMEOUT: Duration = Duration::from_secs(10);
 
 /// The keys that a running command uses.
 struct Touched {
@@ -238,7 +238,7 @@ impl Connection {
         self.session.transaction = Default::default();
         loop {
             let waiting = self.output.len();
-            let patience = env.deadline(if known { LAST_WORDS } else { self.session.shared.handshake });
+            let patience = env.deadline(if known { FLUSH_TIMEOUT } else { self.session.shared.handshake });
             if patience.limit(self.last_words()).await.is_ok() {
                 break;
             }
@@ -254,7 +254,7 @@ impl Connection {
                 self.says_more = self.stream.read_buf(&mut self.input.bytes).await.is_ok_and(|read| read > 0);
             }
         };
-        let _closed = closing.run_until_cancelled(env.deadline(LINGERS).limit(unread)).await;
+        let _closed = closing.run_until_cancelled(env.deadline(LINGER_TIMEOUT).limit(unread)).await;
     }
 
     /// Sends the remaining replies. Discards input meanwhile, because the client may read only after it has
@@ -309,7 +309,7 @@ impl Connection {
                 }
             }
             commands += 1;
-            if commands.is_multiple_of(TURN) {
+            if commands.is_multiple_of(COMMANDS_PER_TURN) {
                 // Local commands never yield, and a client may have sent millions of them.
                 tokio::task::yield_now().await;
             }
@@ -374,7 +374,7 @@ impl Connection {
     async fn wait_for_room(&mut self, touched: &Touched) {
         while !self.under_way.is_empty()
             && (self.under_way.len()
-                >= (self.keyspace.reply_bytes_max() / self.largest).clamp(1, UNDER_WAY_MAX)
+                >= (self.keyspace.reply_bytes_max() / self.largest).clamp(1, IN_FLIGHT_MAX)
                 || self.touched.iter().any(|other| touched.meets(other)))
         {
             self.next_reply().await;
@@ -396,7 +396,7 @@ impl Connection {
             biased;
             Some(reply) = self.under_way.next() => self.answer(&reply),
             moved = exchange(&mut self.stream, &mut self.input, &mut self.output, 0, reads) => self.note(&moved),
-            () = self.keyspace.env().sleep(LINGERS), if is_read && !self.says_more => self.fail(),
+            () = self.keyspace.env().sleep(LINGER_TIMEOUT), if is_read && !self.says_more => self.fail(),
         }
     }
 

@@ -31,7 +31,7 @@ use super::session::Session;
 /// free.
 const PAUSE: Duration = Duration::from_millis(50);
 /// Polling interval for remaining clients during shutdown.
-const LOOK: Duration = Duration::from_millis(1);
+const POLL_INTERVAL: Duration = Duration::from_millis(1);
 
 /// Settings of the Redis gateway.
 #[derive(Clone, PartialEq, Eq, Debug)]
@@ -217,7 +217,7 @@ impl Gateway {
         // After the timeout, the remaining connections are closed.
         let ended = async {
             while self.connections.open() > 0 {
-                self.env.sleep(LOOK).await;
+                self.env.sleep(POLL_INTERVAL).await;
             }
         };
         let _done = self.env.deadline(timeout).limit(ended).await;

@@ -18,9 +18,9 @@ use super::reply::Reply;
 use super::request::Request;
 
 /// Number of concurrent writes of an `MSET`.
-const TOGETHER: usize = 64;
+const CONCURRENCY: usize = 64;
 /// Number of concurrent reads of an `MGET`. Each value can have 8 MiB.
-const READ_TOGETHER: usize = 8;
+const READ_CONCURRENCY: usize = 8;
 
 /// Error message for an invalid number.
 pub(super) const NO_INTEGER: &str = "value is not an integer or out of range";
@@ -42,7 +42,7 @@ pub(super) fn mget(bucket: &Keyspace, request: &Request) -> Running {
 async fn get_all(bucket: &Keyspace, request: &Request) -> Result<Reply> {
     let (mut replies, mut bytes, most) = (Vec::with_capacity(request.len()), 0, bucket.reply_bytes_max());
     let get = |index: usize| bucket.get(argument(request, index)).into_future();
-    let mut values = stream::iter((1..request.len()).map(get)).buffered(READ_TOGETHER);
+    let mut values = stream::iter((1..request.len()).map(get)).buffered(READ_CONCURRENCY);
     while let Some(value) = values.next().await {
         let value = value?;
         bytes += value.as_ref().map_or(0, Bytes::len);
@@ -61,7 +61,7 @@ pub(super) fn mset(bucket: &Keyspace, request: &Request) -> Running {
     let (bucket, request) = (bucket.clone(), request.clone());
     Running::work(async move {
         let mut changed = false;
-        for pairs in request.get(1..).unwrap_or_default().chunks(2 * TOGETHER) {
+        for pairs in request.get(1..).unwrap_or_default().chunks(2 * CONCURRENCY) {
             let pairs = pairs.chunks_exact(2).filter_map(|pair| match pair {
                 [key, value] => Some((key.clone(), value.clone())),
                 _ => None,

@@ -36,7 +36,7 @@ const BYTES_MAX: usize = 64 << 20;
 const PAUSE_MAX: Duration = Duration::from_millis(100);
 /// Charges that may remain after an attack: cursors, and the connections of the honest client.
 const LEFT_BYTES_MAX: usize = 3 << 20;
-const PATIENCE: Duration = Duration::from_secs(120);
+const TIMEOUT: Duration = Duration::from_secs(120);
 
 fn variable(name: &str, default: u64) -> u64 {
     std::env::var(name).map_or(default, |text| text.parse().unwrap())
@@ -70,7 +70,7 @@ async fn large_values(bucket: &Bucket) -> usize {
         }
         Ok::<_, ringkeep::Error>(found)
     };
-    let deadline = bucket.env().deadline(PATIENCE);
+    let deadline = bucket.env().deadline(TIMEOUT);
     loop {
         match count().await {
             Ok(found) => return found,
@@ -143,7 +143,7 @@ impl Target {
         let connections = attacked.await;
         assert_eq!(bucket.get(MEDIUM_KEYS[0]).await.unwrap().unwrap().len(), 60_000);
         drop(connections);
-        let (mut bytes, mut pause, deadline) = (0, Duration::ZERO, env.deadline(PATIENCE));
+        let (mut bytes, mut pause, deadline) = (0, Duration::ZERO, env.deadline(TIMEOUT));
         loop {
             let measured = self.measure();
             for (node, idle) in measured.iter().zip(&self.idle_bytes) {

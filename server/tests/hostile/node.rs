@@ -14,7 +14,7 @@ use ringkeep_server::redis::{Gateway, GatewaySettings};
 use rustix::time::{ClockId, clock_gettime};
 
 use crate::requests::Port;
-use crate::{ALLOCATOR, PATIENCE};
+use crate::{ALLOCATOR, TIMEOUT};
 
 /// Marks the lines of a node among those of the test harness.
 const MARK: &str = "node says: ";
@@ -117,9 +117,9 @@ fn serve() {
     let settings = settings(path.into(), seeds.split_terminator(',').map(str::to_owned).collect());
     let runtime = tokio::runtime::Builder::new_multi_thread().worker_threads(1).enable_all().build().unwrap();
     let env = Env::system(runtime.handle().clone()).unwrap();
-    let (tokens, handshake) = (settings.tls.tokens.clone(), PATIENCE);
+    let (tokens, handshake) = (settings.tls.tokens.clone(), TIMEOUT);
     let (node, page) = runtime.block_on(ringkeep_admin::open(settings, env.clone())).unwrap();
-    runtime.block_on(node.ready(Some(PATIENCE))).unwrap();
+    runtime.block_on(node.ready(Some(TIMEOUT))).unwrap();
     let redis = GatewaySettings {
         tokens,
         handshake,
@@ -149,7 +149,7 @@ fn serve() {
         if line.unwrap() == "compact" {
             node.engine().flush().unwrap();
             node.engine().reclaim().unwrap();
-            let deadline = env.deadline(PATIENCE);
+            let deadline = env.deadline(TIMEOUT);
             while node.engine().stats().runs > 1 {
                 assert!(!deadline.passed(), "the tables were not compacted");
                 std::thread::sleep(Duration::from_millis(10));

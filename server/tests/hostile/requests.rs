@@ -192,7 +192,7 @@ impl Generator {
                 (*route, *key, *need, *timeout_ms) =
                     (self.route("eventual"), self.key(), RequestedLevel::Default, 60_000);
             }
-            Request::Write { change, .. } => *change = ringkeep_wire::Change::Value(self.argument()),
+            Request::Write { change, .. } => *change = ringkeep_wire::Mutation::Value(self.argument()),
             Request::Scan {
                 bucket, epoch, after, end, prefix, items_max, need, timeout_ms, sloppy, ..
             } => {

@@ -4,7 +4,7 @@
 
 use bytes::Bytes;
 use ringkeep_base::{ClusterId, Epoch, NodeNumber};
-use ringkeep_membership::chain::{Chain, Change, Decree, admit};
+use ringkeep_membership::chain::{Chain, Decree, TopologyChange, admit};
 use ringkeep_membership::consensus::{Ballot, Promise, Proposer, Step};
 use ringkeep_ring::{BucketSettings, Member, Replicas, Topology};
 use stateright::{Checker, HasDiscoveries, Model, Property};
@@ -88,10 +88,10 @@ impl World {
         let first =
             Topology::found(ClusterId([1; 16]), [2; 16], 1, bucket("default"), members, true).unwrap();
         let changes = [
-            Change::Leave("node0".to_owned()),
-            Change::Leave("node1".to_owned()),
-            Change::CreateBucket(bucket("one")),
-            Change::CreateBucket(bucket("other")),
+            TopologyChange::Leave("node0".to_owned()),
+            TopologyChange::Leave("node1".to_owned()),
+            TopologyChange::CreateBucket(bucket("one")),
+            TopologyChange::CreateBucket(bucket("other")),
         ];
         let mut world = Self { flaw, topologies: vec![first], proposals: Vec::new() };
         while let Some(topology) = world.topologies.get(world.proposals.len()).cloned() {

@@ -22,7 +22,7 @@ use crate::{Failure, value_of};
 
 const PORT: u16 = 7400;
 /// Polling interval.
-pub const LOOK: Duration = Duration::from_millis(20);
+pub const POLL_INTERVAL: Duration = Duration::from_millis(20);
 /// Number of polls before a wait fails.
 pub const LOOKS_MAX: u32 = 6_000;
 /// Records that a member copies at least per polling interval while it has other requests.
@@ -255,7 +255,7 @@ pub fn wait(
         if others.is_empty() {
             return Ok(());
         }
-        std::thread::sleep(LOOK);
+        std::thread::sleep(POLL_INTERVAL);
     }
     Err(format!("the members do not {what}: {others:?}").into())
 }

@@ -26,7 +26,7 @@ pub const EVENTUAL: &str = "eventual";
 /// The time that a replica gets to close.
 pub const GRACE: Duration = Duration::from_secs(25);
 /// How long anything may take that must end by itself.
-const PATIENCE: Duration = Duration::from_secs(300);
+const TIMEOUT: Duration = Duration::from_secs(300);
 
 #[derive(Debug, Default)]
 struct Replica {
@@ -188,7 +188,7 @@ impl Deployment {
     /// # Panics
     /// If that takes more than five simulated minutes.
     pub async fn ready(&self, replica: u32) {
-        if let Err(error) = self.node(replica).ready(Some(PATIENCE)).await {
+        if let Err(error) = self.node(replica).ready(Some(TIMEOUT)).await {
             let mut views = String::new();
             for other in self.running() {
                 views += &format!("\nm{other}: {:?}", self.node(other).status().await);

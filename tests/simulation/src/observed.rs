@@ -15,7 +15,7 @@ use ringkeep_base::error::{Error, ErrorKind};
 use ringkeep_base::settings::Durability;
 use ringkeep_causality::{Clock, Collect, collectable, decode};
 use ringkeep_ring::Topology;
-use ringkeep_storage::engine::{HANGING, Lost, Older};
+use ringkeep_storage::engine::{HANG_TIMEOUT, Lost, Older};
 use ringkeep_storage::key::{DATA, meta_key, split_data_key};
 use ringkeep_storage::{Batch, Cached, Engine, EngineStats, Lsn, MemoryEngine, Opening, Operation, ScanPage};
 use ringkeep_wire::control::decode_topology;
@@ -76,7 +76,7 @@ pub struct Observed {
     inner: Arc<MemoryEngine>,
     damage: Damage,
     faults: Arc<DiskFaults>,
-    /// Whether an fsync has been running for `HANGING`.
+    /// Whether an fsync has been running for `HANG_TIMEOUT`.
     hangs: AtomicBool,
     listener: Option<Arc<dyn Listener>>,
 }
@@ -155,7 +155,7 @@ impl Engine for Observed {
                 #[expect(clippy::disallowed_methods, reason = "the runtime of a run has simulated time")]
                 tokio::time::sleep(step).await;
                 passed += step;
-                self.hangs.fetch_or(passed >= HANGING, Ordering::Relaxed);
+                self.hangs.fetch_or(passed >= HANG_TIMEOUT, Ordering::Relaxed);
             }
             self.hangs.store(false, Ordering::Relaxed);
             self.inner.synced(lsn).await
@@ -164,7 +164,7 @@ impl Engine for Observed {
 
     fn is_hanging(&self) -> bool {
         // The callers that noticed it may have given up before the disk answered again.
-        self.hangs.load(Ordering::Relaxed) && self.faults.sync_takes() >= HANGING
+        self.hangs.load(Ordering::Relaxed) && self.faults.sync_takes() >= HANG_TIMEOUT
     }
 
     fn durability(&self) -> Durability {

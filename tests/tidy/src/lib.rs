@@ -9,7 +9,7 @@ pub mod text;
 pub use source::{Finding, Language, Source};
 
 /// All rules, in the order in which their findings are listed.
-pub const RULES: [fn(&Source) -> Vec<Finding>; 11] = [
+pub const RULES: [fn(&Source) -> Vec<Finding>; 10] = [
     functions::function_length,
     text::header,
     text::unfinished,

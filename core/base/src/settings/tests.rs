@@ -86,7 +86,7 @@ fn every_setting_is_described() {
     let groups = Settings::default().groups();
     let described: BTreeSet<_> =
         groups.iter().flat_map(|group| &group.settings).map(|setting| setting.name.clone()).collect();
-    let known: BTreeSet<_> = Draft::default().names().into_iter().collect();
+    let known: BTreeSet<_> = SettingsBuilder::default().names().into_iter().collect();
     assert_eq!(described, known);
 }
 
@@ -130,11 +130,11 @@ fn python_and_node_declare_every_setting() {
 fn no_setting_shows_a_secret_that_was_given_as_its_value() {
     let token = "0123456789abcdef".repeat(4);
     let key = "-----BEGIN KEY-----\nhidden0123456789abcdef\n-----END KEY-----\n";
-    for name in crate::Draft::default().names() {
+    for name in crate::SettingsBuilder::default().names() {
         for secret in [&token, key, "ringkeep://a:1?token=0123456789abcdef"] {
-            let mut draft = crate::Draft::default();
-            draft.set_text("", &name, secret);
-            let shown = format!("{:?} {:?}", draft.clone().checked(), draft.settings());
+            let mut builder = crate::SettingsBuilder::default();
+            builder.set_text("", &name, secret);
+            let shown = format!("{:?} {:?}", builder.clone().checked(), builder.settings());
             assert!(!shown.contains("0123456789abcdef"), "{shown}");
         }
     }

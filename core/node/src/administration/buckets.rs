@@ -11,7 +11,7 @@ use super::repairing::{no_bucket_named, share};
 use ringkeep_base::env::Deadline;
 use ringkeep_base::error::Result;
 use ringkeep_base::ids::{Epoch, NodeNumber};
-use ringkeep_membership::chain::Change;
+use ringkeep_membership::chain::TopologyChange;
 use ringkeep_peers::{TopologySource, ask_member, no_cluster};
 use ringkeep_ring::BucketSettings;
 use ringkeep_wire::control::{self, Kind, proto};
@@ -47,7 +47,7 @@ impl Administration {
     /// `NoSuchBucket`, `InvalidArgument` for the default bucket, and errors of `propose`.
     pub(super) async fn drop_bucket_body(self: &Arc<Self>, name: &str, deadline: Deadline) -> Result<Body> {
         let bucket = self.bucket_by_name(name, deadline).await?.id;
-        let epoch = self.agreement.propose(&Change::DropBucket(bucket), deadline).await?.epoch;
+        let epoch = self.agreement.propose(&TopologyChange::DropBucket(bucket), deadline).await?.epoch;
         let admin = Arc::clone(self);
         Ok(body(async move |progress| admin.await_sweeps(epoch, &progress).await))
     }

@@ -10,16 +10,16 @@ use super::repairing::share;
 use ringkeep_base::env::Deadline;
 use ringkeep_base::error::{Error, ErrorKind, Result};
 use ringkeep_base::ids::NodeNumber;
-use ringkeep_membership::chain::Change;
+use ringkeep_membership::chain::TopologyChange;
 use ringkeep_peers::{TopologySource, no_cluster};
 use ringkeep_ring::Topology;
 
 /// Maximum number of partitions that an error lists.
 const PARTITIONS_NAMED: usize = 16;
 /// How soon the process of an ephemeral node usually ends after it was asked to leave.
-const STOPPED_WITHIN: Duration = Duration::from_secs(10);
+const STOP_TIME: Duration = Duration::from_secs(10);
 /// Polling interval for progress.
-const LOOK: Duration = Duration::from_millis(50);
+const POLL_INTERVAL: Duration = Duration::from_millis(50);
 
 impl Administration {
     /// Has the voters agree that a member leaves, by default this node. The returned job waits until it has
@@ -36,7 +36,7 @@ impl Administration {
         // An ephemeral node leaves as it does when it closes, because all others may be doing the same.
         let is_ephemeral = id == self.id && self.settings.ephemeral;
         if !is_ephemeral {
-            let after = self.agreement.propose_new(&Change::Leave(id.clone()), deadline).await?;
+            let after = self.agreement.propose_new(&TopologyChange::Leave(id.clone()), deadline).await?;
             if id != self.id {
                 return Ok(self.taken_over_body(&id, &after));
             }
@@ -61,7 +61,7 @@ impl Administration {
     /// Keeps the other members from handing their data to this one, which is about to be stopped.
     async fn stay_closing(self: Arc<Self>) {
         let _closing = self.topology.standing.announce_closing();
-        self.env.sleep(STOPPED_WITHIN).await;
+        self.env.sleep(STOP_TIME).await;
     }
 
     /// Has the voters agree to remove a dead member. The returned job waits until others hold its partitions.
@@ -83,7 +83,7 @@ impl Administration {
         if !force {
             self.check_removal(&id).await?;
         }
-        let after = self.agreement.propose_new(&Change::Remove(id.clone()), deadline).await?;
+        let after = self.agreement.propose_new(&TopologyChange::Remove(id.clone()), deadline).await?;
         Ok(self.taken_over_body(&id, &after))
     }
 
@@ -135,7 +135,7 @@ impl Administration {
                 return Ok(());
             }
             tell(progress, &topology, number, whole, "taken over");
-            self.env.sleep(LOOK).await;
+            self.env.sleep(POLL_INTERVAL).await;
         }
         Err(Error::new(
             ErrorKind::Closed,

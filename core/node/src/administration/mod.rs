@@ -25,7 +25,7 @@ use ringkeep_base::env::{Deadline, Env};
 use ringkeep_base::error::{Error, Result};
 use ringkeep_base::settings::Settings;
 use ringkeep_base::watched::Watched;
-use ringkeep_membership::chain::Change;
+use ringkeep_membership::chain::TopologyChange;
 use ringkeep_peers::{AdminOperation, JobId, JobReport, JobWatch, Peers, TopologySource, no_cluster};
 use ringkeep_storage::Engine;
 use ringkeep_wire::Connection;
@@ -103,16 +103,16 @@ impl Administration {
         self.jobs.check_limit(&self.env)?;
         let work = match operation {
             AdminOperation::CreateBucket(settings) => {
-                self.agreement.propose(&Change::CreateBucket(settings), deadline).await?;
+                self.agreement.propose(&TopologyChange::CreateBucket(settings), deadline).await?;
                 return self.ended_job(kind);
             }
             AdminOperation::AlterBucket { name, changes } => {
                 self.bucket_by_name(&name, deadline).await?;
-                self.agreement.propose(&Change::AlterBucket { name, changes }, deadline).await?;
+                self.agreement.propose(&TopologyChange::AlterBucket { name, changes }, deadline).await?;
                 return self.ended_job(kind);
             }
             AdminOperation::AlterMember { node_id, capacity, location } => {
-                self.agreement.propose(&Change::Alter(node_id, capacity, location), deadline).await?;
+                self.agreement.propose(&TopologyChange::Alter(node_id, capacity, location), deadline).await?;
                 return self.ended_job(kind);
             }
             AdminOperation::Recover {} => {

@@ -10,7 +10,7 @@ use super::jobs::{Body, Progress, body};
 use ringkeep_base::env::Deadline;
 use ringkeep_base::error::{Error, ErrorKind, Result};
 use ringkeep_base::ids::{BucketId, NodeNumber, PartitionId};
-use ringkeep_membership::chain::Change;
+use ringkeep_membership::chain::TopologyChange;
 use ringkeep_peers::{AdminOperation, JobReport, TopologySource, ask_about_job};
 use ringkeep_ring::{Kind as BucketKind, Topology};
 use ringkeep_wire::control::{Kind, proto};
@@ -100,7 +100,7 @@ impl Administration {
             return Ok(());
         }
         let deadline = self.env.deadline(self.settings.timeout());
-        self.agreement.propose(&Change::AcceptLoss, deadline).await.map(drop)
+        self.agreement.propose(&TopologyChange::AcceptLoss, deadline).await.map(drop)
     }
 
     /// Starts a member's part, or asks for its progress. Failures are shown in the detail, and retried.

@@ -18,7 +18,7 @@ use crate::lifecycle::Serving;
 use ringkeep_base::error::{Error, ErrorKind, Result};
 use ringkeep_base::ids::{BucketId, PartitionId, Time, TraceId};
 use ringkeep_causality::encoding;
-use ringkeep_membership::chain::Change;
+use ringkeep_membership::chain::TopologyChange;
 use ringkeep_peers::{Caller, ScanRequest, TopologySource, current};
 use ringkeep_repair::{Batcher, Delivery};
 use ringkeep_ring::{BucketChanges, Consistency, Kind, Level, Topology};
@@ -30,7 +30,7 @@ use ringkeep_wire::control::decode_topology;
 use ringkeep_wire::{Ingest, RequestedLevel, Route};
 
 /// Number of batches in flight to owners.
-const TOGETHER: usize = 8;
+const CONCURRENCY: usize = 8;
 /// The most records and bytes that are sorted into batches at a time.
 const SORTED: (usize, usize) = (16_384, 4 << 20);
 /// Page size for reading a backup: records, and bytes.
@@ -72,12 +72,13 @@ pub(super) async fn restore(
     let notes = notes(&backups, &newest.topology, core.settings.limits.record_age_ms);
     let mut restored = Restored { notes, ..Restored::default() };
     let latest_ms = backups.iter().map(|backup| Time(backup.manifest.clock).unix_ms()).max();
-    let begin = Change::Restoring(restoring, core.administration.version_floor(latest_ms.unwrap_or(0)));
+    let begin =
+        TopologyChange::Restoring(restoring, core.administration.version_floor(latest_ms.unwrap_or(0)));
     core.agreement.propose(&begin, core.env.deadline(core.settings.timeout())).await?;
     let buckets = make_buckets(core, &newest.topology, &mut restored).await?;
     let deadline = core.env.deadline(core.settings.timeout());
     if !core.topology.sealed() {
-        core.agreement.propose(&Change::Seal, deadline).await?;
+        core.agreement.propose(&TopologyChange::Seal, deadline).await?;
     }
     load(core, &opened, &buckets, &mut restored, on_progress).await?;
     let engines: Vec<&dyn Engine> = opened.iter().map(|one| &one.engine as &dyn Engine).collect();
@@ -86,7 +87,7 @@ pub(super) async fn restore(
     let engine = &core.engine;
     let barrier = engine.apply(Batch::new())?;
     engine.synced(barrier).await?;
-    let end = Change::Restoring(None, Time(0));
+    let end = TopologyChange::Restoring(None, Time(0));
     core.agreement.propose(&end, core.env.deadline(core.settings.timeout())).await?;
     Ok(restored)
 }
@@ -109,13 +110,13 @@ impl Administration {
     ///
     /// # Errors
     /// `ClockSkew` for a backup from the future, whose time would become that of all versions.
-    pub(super) fn restoring(&self, checksum: Option<u64>, taken_ms: u64) -> Result<Change> {
+    pub(super) fn restoring(&self, checksum: Option<u64>, taken_ms: u64) -> Result<TopologyChange> {
         let ahead_ms = taken_ms.saturating_sub(self.env.unix_ms());
         if ahead_ms > self.settings.limits.clock_skew_ms {
             let text = format!("the backup is {ahead_ms} ms ahead of the cluster's clock. Check NTP");
             return Err(Error::new(ErrorKind::ClockSkew, text));
         }
-        Ok(Change::Restoring(checksum, self.version_floor(taken_ms)))
+        Ok(TopologyChange::Restoring(checksum, self.version_floor(taken_ms)))
     }
 
     /// A time above all versions that the old cluster may have issued since its backup. Its clocks may have been
@@ -173,14 +174,14 @@ async fn make_buckets(
         let here = core.topology.current().ok_or_else(ringkeep_peers::no_cluster)?;
         let deadline = core.env.deadline(core.settings.timeout());
         if here.bucket_named(&bucket_settings.name).is_none() {
-            core.agreement.propose(&Change::CreateBucket(bucket_settings.clone()), deadline).await?;
+            core.agreement.propose(&TopologyChange::CreateBucket(bucket_settings.clone()), deadline).await?;
             restored.buckets += 1;
             continue;
         }
         let (resolver, ttl_ms) = (Some(bucket_settings.resolver), Some(bucket_settings.ttl_ms.unwrap_or(0)));
         let changes = BucketChanges { resolver, ttl_ms, ..BucketChanges::default() };
         core.agreement
-            .propose(&Change::AlterBucket { name: bucket_settings.name.clone(), changes }, deadline)
+            .propose(&TopologyChange::AlterBucket { name: bucket_settings.name.clone(), changes }, deadline)
             .await?;
     }
     let here = core.topology.current().ok_or_else(ringkeep_peers::no_cluster)?;
@@ -253,7 +254,7 @@ async fn send_all(core: &NodeCore, mut records: Vec<MergedRecord>) -> Result<()>
         batches.extend(batcher.add(route, Time::default(), key, record));
     }
     batches.extend(batcher.finish());
-    for batches in batches.chunks(TOGETHER) {
+    for batches in batches.chunks(CONCURRENCY) {
         try_join_all(batches.iter().map(|batch| send(core, batch))).await?;
     }
     Ok(())

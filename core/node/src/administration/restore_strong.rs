@@ -20,7 +20,7 @@ use ringkeep_wire::Expiry;
 use ringkeep_wire::strong::{FoundValue, ShardId, Step};
 
 /// Number of transactions in flight.
-const TOGETHER: usize = 64;
+const CONCURRENCY: usize = 64;
 
 /// The latest replica of each shard, with its engine and the number of backups that have one.
 type Latest<'a> = BTreeMap<ShardId, (&'a dyn Engine, StoredShard, usize)>;
@@ -45,7 +45,7 @@ pub(super) async fn load_strong(
             let Some((last, _)) = page.last() else { break };
             behind = Some(last.clone());
             restored.records += page.len() as u64;
-            for writes in writes_of(core, *bucket, page)?.chunks(TOGETHER) {
+            for writes in writes_of(core, *bucket, page)?.chunks(CONCURRENCY) {
                 let write = async |steps: &Vec<Step>| {
                     let (deadline, trace) = (core.env.deadline(core.settings.timeout()), core.env.trace());
                     core.transact_anywhere(&TransactRequest::new(*bucket, steps.clone(), deadline, trace))

@@ -29,7 +29,7 @@ const PAUSE: Duration = Duration::from_millis(10);
 /// Pause after a failure that a quick retry does not fix, such as a full disk or a port in use.
 const FAILURE_PAUSE: Duration = Duration::from_millis(250);
 /// Time limit for the node's answer to a check that it is there.
-const ANSWER: Duration = Duration::from_secs(1);
+const PROBE_TIMEOUT: Duration = Duration::from_secs(1);
 
 /// The path of the socket through which other processes reach the node of a data directory.
 ///
@@ -246,7 +246,7 @@ impl AttachedCore {
                 Err(error) if is_client && error.kind() == ErrorKind::Closed => {}
                 Err(error) => return Err(error),
                 // The node may have joined its cluster only now.
-                Ok(()) => return self.meet(self.env.deadline(ANSWER)).await,
+                Ok(()) => return self.meet(self.env.deadline(PROBE_TIMEOUT)).await,
             }
             self.env.sleep(PAUSE).await;
         }
@@ -290,7 +290,7 @@ impl AttachedCore {
         };
         if let Err(error) = served {
             // Return the error that prevented the takeover, not one of closing.
-            let _closed = Arc::clone(&node.incarnations).shut_down(ANSWER, None).await;
+            let _closed = Arc::clone(&node.incarnations).shut_down(PROBE_TIMEOUT, None).await;
             return Err(error);
         }
         // Set only once: no takeover follows a successful one.
@@ -300,10 +300,11 @@ impl AttachedCore {
     }
 
     async fn client_answers(&self) -> bool {
-        let answered = self.client.store().backend().clone().status(self.env.deadline(ANSWER)).await.is_ok();
+        let answered =
+            self.client.store().backend().clone().status(self.env.deadline(PROBE_TIMEOUT)).await.is_ok();
         if answered {
             // Without a cluster, the node has no topology yet. `ready` waits for it.
-            let _met = self.meet(self.env.deadline(ANSWER)).await;
+            let _met = self.meet(self.env.deadline(PROBE_TIMEOUT)).await;
             self.found.replace(true);
         }
         answered

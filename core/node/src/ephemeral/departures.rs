@@ -10,7 +10,7 @@ use ringkeep_base::env::Env;
 use ringkeep_base::error::{Error, ErrorKind, Result};
 use ringkeep_base::ids::NodeNumber;
 use ringkeep_base::settings::Settings;
-use ringkeep_membership::chain::Change;
+use ringkeep_membership::chain::TopologyChange;
 use ringkeep_peers::{Peers, TopologySource, no_cluster};
 use ringkeep_ring::moves::{Report, Reports};
 use ringkeep_ring::{Member, Topology, majority};
@@ -110,7 +110,7 @@ impl Departures {
                 None => {
                     self.topology.standing.begin_leave();
                     let deadline = self.env.deadline(self.settings.timeout());
-                    match self.agreement.propose(&Change::Leave(self.id.clone()), deadline).await {
+                    match self.agreement.propose(&TopologyChange::Leave(self.id.clone()), deadline).await {
                         // A member that is down may return, or be removed.
                         Err(error) if !error.retryable() => return Err(error),
                         _ => {}
@@ -153,7 +153,7 @@ impl Departures {
         {
             return;
         }
-        let removal = Change::RemoveAt(member.id.clone(), topology.epoch);
+        let removal = TopologyChange::RemoveAt(member.id.clone(), topology.epoch);
         // If this fails, or the topology has changed, the next round checks again.
         let next = self.agreement.propose(&removal, self.env.deadline(self.settings.timeout())).await;
         if next.is_ok_and(|next| next.is_removed(member.number) || next.is_former(member.number)) {

@@ -20,7 +20,7 @@ use ringkeep_storage::Engine;
 use ringkeep_strong::Lag;
 
 /// How long contact with another cluster counts as a problem. It is renewed as long as the contact continues.
-const FOREIGN_REMEMBERED: Duration = Duration::from_secs(30);
+const FOREIGN_CONTACT_TTL: Duration = Duration::from_secs(30);
 
 /// A certificate with fewer days left is a problem.
 const EXPIRY_DAYS: u64 = 14;
@@ -199,7 +199,7 @@ impl ProblemMonitor {
         }
         let foreign = self.foreign.lock().clone();
         if let Some((address, at)) = foreign
-            && self.env.now().saturating_duration_since(at) < FOREIGN_REMEMBERED
+            && self.env.now().saturating_duration_since(at) < FOREIGN_CONTACT_TTL
         {
             let text = format!(
                 "the node at {address} belongs to another cluster, but was expected in this one: restart one \

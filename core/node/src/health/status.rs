@@ -17,7 +17,7 @@ use ringkeep_ring::{BucketSettings, Departure, Kind, Topology, majority};
 use ringkeep_store::{MemberInfo, Status};
 
 /// How often to check for problems.
-const LOOK: Duration = Duration::from_secs(1);
+const POLL_INTERVAL: Duration = Duration::from_secs(1);
 
 impl NodeCore {
     /// The amount of unfinished work: copies that recover or move, keys that only some owners have collected,
@@ -129,7 +129,7 @@ impl NodeCore {
         while !self.gate.is_closed() {
             self.problems.publish_changes();
             self.latencies.adjust_throttle();
-            self.env.sleep(LOOK).await;
+            self.env.sleep(POLL_INTERVAL).await;
         }
     }
 

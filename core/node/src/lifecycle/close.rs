@@ -11,7 +11,7 @@ use ringkeep_base::error::Result;
 use ringkeep_wire::Serving;
 
 /// How long a closing node waits for peers to read its responses.
-const ANSWERS_TAKEN: Duration = Duration::from_secs(1);
+const DRAIN_TIMEOUT: Duration = Duration::from_secs(1);
 
 /// Set if a closing node hands over its data and leaves. It gives that up if the future ends first.
 pub(crate) type LeaveUntil = Option<BoxFuture<'static, ()>>;
@@ -45,7 +45,7 @@ impl NodeCore {
             tokio::select! {
                 biased;
                 () = until => {}
-                () = self.leave_within(timeout.saturating_sub(ANSWERS_TAKEN.min(timeout / 4))) => {}
+                () = self.leave_within(timeout.saturating_sub(DRAIN_TIMEOUT.min(timeout / 4))) => {}
             }
         }
         self.gate.close();
@@ -53,11 +53,11 @@ impl NodeCore {
         let _drained = deadline.limit(self.gate.empty()).await;
         if let Some(serving) = self.serving.get() {
             // If this fails, the next leaders count from an earlier checkpoint.
-            let limit = deadline.min(self.env.deadline(ANSWERS_TAKEN));
+            let limit = deadline.min(self.env.deadline(DRAIN_TIMEOUT));
             let _stored = limit.limit(serving.strong.checkpoint_locks(u64::MAX)).await;
             let _resigned = limit.limit(serving.strong.resign()).await;
         }
-        let patience = deadline.min(self.env.deadline(ANSWERS_TAKEN));
+        let patience = deadline.min(self.env.deadline(DRAIN_TIMEOUT));
         let _answered = patience.limit(self.answered()).await;
         self.peers.pool().close();
         self.env.stop();
@@ -80,9 +80,9 @@ impl NodeCore {
     /// Ends an incarnation that was superseded, and frees its ports. The engine stays open.
     pub(crate) async fn retire(&self) {
         self.events.end();
-        let _answered = self.env.deadline(ANSWERS_TAKEN).limit(self.answered()).await;
+        let _answered = self.env.deadline(DRAIN_TIMEOUT).limit(self.answered()).await;
         self.stop();
-        let _ended = self.env.deadline(ANSWERS_TAKEN).limit(self.env.drained()).await;
+        let _ended = self.env.deadline(DRAIN_TIMEOUT).limit(self.env.drained()).await;
     }
 
     /// Stops all tasks, without a flush or a graceful disconnect.

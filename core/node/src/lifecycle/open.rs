@@ -26,7 +26,7 @@ use ringkeep_base::events::Events;
 use ringkeep_base::hlc::Hlc;
 use ringkeep_base::settings::Settings;
 use ringkeep_base::throttle::Throttle;
-use ringkeep_membership::chain::Change;
+use ringkeep_membership::chain::TopologyChange;
 use ringkeep_peers::{Check, Introduce, Peers, Pool, Router, TopologySource};
 use ringkeep_replica::{HintLimits, Hints, Lease};
 use ringkeep_ring::{Departure, Location, Topology};
@@ -371,11 +371,12 @@ impl NodeCore {
         self.gate.open();
         let (id, ephemeral) = (&member.id, is_ephemeral(&self.settings));
         if member.versions != self.settings.versions() {
-            self.env
-                .spawn(Arc::clone(&self.joining).tell(Change::Upgrade(id.clone(), self.settings.versions())));
+            self.env.spawn(
+                Arc::clone(&self.joining).tell(TopologyChange::Upgrade(id.clone(), self.settings.versions())),
+            );
         }
         if topology.with_restart(id, ephemeral).is_some() {
-            self.env.spawn(Arc::clone(&self.joining).tell(Change::Restart(id.clone(), ephemeral)));
+            self.env.spawn(Arc::clone(&self.joining).tell(TopologyChange::Restart(id.clone(), ephemeral)));
         } else if topology.departure(id) == Some(Departure::Leaving) {
             self.topology.standing.begin_leave();
         }

@@ -8,7 +8,7 @@ use super::service::closed;
 use crate::NodeCore;
 use ringkeep_base::account;
 use ringkeep_base::error::{Error, ErrorKind, Result};
-use ringkeep_membership::chain::Change;
+use ringkeep_membership::chain::TopologyChange;
 use ringkeep_membership::state::ADDRESS_BYTES_MAX;
 use ringkeep_peers::TopologySource;
 use ringkeep_ring::Member;
@@ -118,10 +118,10 @@ impl NodeCore {
         self.agreement.release_joiner(&id, deadline).await?;
         self.topology.expect_joiner(&id, join.address);
         let (change, action) = if join.replace.is_empty() {
-            (Change::Join(member), None)
+            (TopologyChange::Join(member), None)
         } else {
             let action = format!("replace {} by {id}", join.replace);
-            (Change::Replace(member, join.replace), Some(action))
+            (TopologyChange::Replace(member, join.replace), Some(action))
         };
         let decided = self.agreement.let_in(&change, deadline).await;
         self.topology.forget_joiner(&id);

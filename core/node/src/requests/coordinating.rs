@@ -17,7 +17,7 @@ use ringkeep_base::env::{BoxFuture, Deadline};
 use ringkeep_base::error::{Error, ErrorKind, Result};
 use ringkeep_base::ids::{BucketId, NodeNumber, Time};
 use ringkeep_causality::{CausalContext, Record, encoding};
-use ringkeep_membership::chain::Change;
+use ringkeep_membership::chain::TopologyChange;
 use ringkeep_peers::{
     Caller, ReadRequest, ScanRequest, ScannedPage, TopologySource, TransactRequest, WriteRequest, Written,
     level_of, record_of,
@@ -116,7 +116,7 @@ impl NodeCore {
         let serving = self.serving()?;
         if !self.topology.sealed() {
             // Before there is data, seal the topology. From then on, partitions change owners only by moves.
-            Box::pin(self.agreement.propose(&Change::Seal, request.deadline)).await?;
+            Box::pin(self.agreement.propose(&TopologyChange::Seal, request.deadline)).await?;
         }
         let Serving { coordinator, replica, .. } = serving;
         let role = self.role(request.bucket, &request.key, request.sloppy, from_member)?;
@@ -191,7 +191,7 @@ impl NodeCore {
             return Err(Error::invalid("not a write"));
         };
         self.checks.key(&key)?;
-        if let ringkeep_wire::Change::Value(value) = &change {
+        if let ringkeep_wire::Mutation::Value(value) = &change {
             self.checks.value(value)?;
         }
         let topology = match self.checks.current(route) {

@@ -21,7 +21,7 @@ const BYTES_MAX: usize = 4 << 20;
 /// Maximum number of keys in one answer. Comparing them must not delay other requests.
 const KEYS_MAX: usize = 512;
 /// Maximum number of pages that one answer reads. The node rests in between.
-const LOOKS_MAX: usize = 256;
+const PAGES_MAX: usize = 256;
 /// Time after which an answer with keys ends, so that the rests cause no timeout.
 const LEAVES_TIME_MAX: Duration = Duration::from_millis(50);
 
@@ -88,7 +88,7 @@ impl ReplicaService {
         let regions: BTreeSet<Region> = checked(named)?.into_iter().collect();
         let counts = replica.counts(named.partition);
         let (mut keys, mut bytes) = (Vec::new(), 0);
-        for _ in 0..LOOKS_MAX {
+        for _ in 0..PAGES_MAX {
             let began = self.env.now();
             let page = replica.region_page(named.partition, named.bucket, &regions, &after)?;
             self.throttle.rest(began).await;

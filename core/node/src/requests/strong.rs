@@ -19,7 +19,7 @@ use ringkeep_base::ids::{NodeNumber, PartitionId, Time};
 use ringkeep_base::settings::Durability;
 use ringkeep_causality::Record;
 use ringkeep_coordinator::tally::Coverage;
-use ringkeep_membership::chain::Change;
+use ringkeep_membership::chain::TopologyChange;
 use ringkeep_peers::{
     Caller, LocalReplica, Origin, ScanRequest, ScannedPage, TopologySource, TransactRequest, Transacted,
     record_of,
@@ -53,7 +53,7 @@ impl NodeCore {
         if !request.stale && !self.topology.sealed() {
             // Before there is data, seal the topology. From then on, partitions change owners only
             // by moves.
-            Box::pin(self.agreement.propose(&Change::Seal, request.deadline)).await?;
+            Box::pin(self.agreement.propose(&TopologyChange::Seal, request.deadline)).await?;
         }
         let answer = |message: Request| -> BoxFuture<'_, Result<Response>> {
             Box::pin(async move {
@@ -305,7 +305,7 @@ pub(crate) fn operation(steps: &[Step]) -> Operation {
 /// Maximum size of one member's page, in bytes.
 const PAGE_BYTES_MAX: u32 = 4 << 20;
 /// Number of shards for which leaders are elected concurrently.
-const TOGETHER: usize = 32;
+const CONCURRENCY: usize = 32;
 
 impl NodeCore {
     /// Lists a page of a strong bucket. Every member lists the shards that it leads, and this node
@@ -317,7 +317,7 @@ impl NodeCore {
         }
         if !self.topology.sealed() {
             // Owners can only tell that a shard is unused once they change by moves alone.
-            Box::pin(self.agreement.propose(&Change::Seal, request.deadline)).await?;
+            Box::pin(self.agreement.propose(&TopologyChange::Seal, request.deadline)).await?;
         }
         loop {
             let topology = self.topology.current().ok_or_else(ringkeep_peers::no_cluster)?;
@@ -328,7 +328,7 @@ impl NodeCore {
             }
             account::check_room()?;
             // Run an empty transaction on each missing shard, which elects a leader.
-            for some in missing.chunks(TOGETHER) {
+            for some in missing.chunks(CONCURRENCY) {
                 let lead = some.iter().map(|partition| {
                     let (bucket, deadline, trace) = (request.bucket, request.deadline, request.trace);
                     TransactRequest {

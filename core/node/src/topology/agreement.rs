@@ -16,7 +16,7 @@ use ringkeep_base::env::{Deadline, Env};
 use ringkeep_base::error::{Error, ErrorKind, Result};
 use ringkeep_base::ids::{Epoch, NodeNumber};
 use ringkeep_base::settings::Settings;
-use ringkeep_membership::chain::{Change, Decree};
+use ringkeep_membership::chain::{Decree, TopologyChange};
 use ringkeep_membership::consensus::Ballot;
 use ringkeep_peers::{Peers, TopologySource, no_cluster};
 use ringkeep_ring::moves::{Report, Reports};
@@ -27,9 +27,9 @@ use ringkeep_wire::{Request, Response};
 /// Pause after a failed attempt, times a random number from 1 to 4, so that competing proposers separate.
 const PAUSE: Duration = Duration::from_millis(25);
 /// Pause before new voters are asked again whether they have the new topology.
-const CONFIRMING: Duration = Duration::from_millis(50);
+const CONFIRM_INTERVAL: Duration = Duration::from_millis(50);
 /// The most members to which one node sends a new topology. It reaches 4,096 members in three steps.
-const GROUPS: usize = 16;
+const FANOUT: usize = 16;
 
 /// Changes the topology by agreement of the voters.
 pub(crate) struct Agreement {
@@ -64,14 +64,15 @@ impl Agreement {
     /// # Errors
     /// `InvalidArgument` if the topology does not allow the change. `QuorumUnavailable` or `Timeout` if no
     /// majority of the voters is reachable; the change may still happen later.
-    pub(crate) async fn propose(&self, change: &Change, deadline: Deadline) -> Result<Arc<Topology>> {
+    pub(crate) async fn propose(&self, change: &TopologyChange, deadline: Deadline) -> Result<Arc<Topology>> {
         // One proposal at a time: a hundred concurrent first writes then need only one seal.
         let _turn = deadline.limit(self.proposing.lock()).await?;
         let (mut outbid, mut maybe_applied) = (Ballot::default(), false);
         loop {
             let topology = self.topology.current().ok_or_else(no_cluster)?;
             let Some(next) = change.apply(&topology)? else { return Ok(topology) };
-            if matches!(change, Change::Leave(_)) || next.relocating.len() > topology.relocating.len() {
+            if matches!(change, TopologyChange::Leave(_)) || next.relocating.len() > topology.relocating.len()
+            {
                 let checked = self.check_leave(&next).await;
                 checked.map_err(|error| error.maybe_applied_if(maybe_applied))?;
             }
@@ -114,7 +115,11 @@ impl Agreement {
     }
 
     /// Proposes a change, but rejects a departure that was already requested.
-    pub(crate) async fn propose_new(&self, change: &Change, deadline: Deadline) -> Result<Arc<Topology>> {
+    pub(crate) async fn propose_new(
+        &self,
+        change: &TopologyChange,
+        deadline: Deadline,
+    ) -> Result<Arc<Topology>> {
         let topology = self.topology.current().ok_or_else(no_cluster)?;
         change.check_new(&topology)?;
         self.propose(change, deadline).await
@@ -128,14 +133,14 @@ impl Agreement {
                 && topology.member_with_id(id).is_some_and(|member| !topology.lists(member.number))
         };
         if self.topology.current().is_some_and(|topology| leaves(&topology)) {
-            self.propose(&Change::Remove(id.to_owned()), deadline).await?;
+            self.propose(&TopologyChange::Remove(id.to_owned()), deadline).await?;
         }
         Ok(())
     }
 
     /// Makes a joining node a member. It takes the place of a lost member if it asks to.
-    pub(crate) async fn let_in(&self, change: &Change, deadline: Deadline) -> Result<Arc<Topology>> {
-        if let Change::Replace(_, lost) = change {
+    pub(crate) async fn let_in(&self, change: &TopologyChange, deadline: Deadline) -> Result<Arc<Topology>> {
+        if let TopologyChange::Replace(_, lost) = change {
             self.check_replaceable(lost, deadline).await?;
         }
         self.propose_new(change, deadline).await
@@ -277,7 +282,7 @@ impl Agreement {
         let is_other = |node: &NodeNumber| Some(*node) != self.topology.number();
         let recipients: Vec<_> = recipients.into_iter().filter(is_other).collect();
         let deadline = self.env.deadline(self.settings.timeout());
-        for group in recipients.chunks(recipients.len().div_ceil(GROUPS).max(1)) {
+        for group in recipients.chunks(recipients.len().div_ceil(FANOUT).max(1)) {
             let healthy = group.iter().find(|node| self.peers.is_healthy(**node));
             let Some(first) = healthy.or(group.first()) else { continue };
             let recipients = group.iter().filter(|node| *node != first).map(|node| node.0).collect();
@@ -339,7 +344,7 @@ impl Agreement {
             self.until_stored(&next, deadline).await?;
         }
         for member in lost {
-            let removed = self.propose(&Change::Remove(member.id.clone()), deadline).await;
+            let removed = self.propose(&TopologyChange::Remove(member.id.clone()), deadline).await;
             removed.map_err(|error| error.maybe_applied_if(true))?;
         }
         Ok(())
@@ -360,7 +365,7 @@ impl Agreement {
                     format!("only {there} of {} new voters have confirmed the change", next.voters.len());
                 return Err(Error::new(ErrorKind::Timeout, text).maybe_applied_if(true));
             }
-            self.env.sleep(CONFIRMING).await;
+            self.env.sleep(CONFIRM_INTERVAL).await;
         }
     }
 

@@ -29,13 +29,13 @@ use ringkeep_wire::control::{self, Kind, decode_topology, encode_topology};
 use ringkeep_wire::{Request, Response};
 
 /// How long to ignore a member's claim of an epoch that no member could provide.
-const DISBELIEF: Duration = Duration::from_secs(30);
+const IGNORE_CLAIM_TIME: Duration = Duration::from_secs(30);
 /// How long to ignore requests with an epoch that no member could provide, or a later one.
-const DOUBT: Duration = Duration::from_secs(1);
+const IGNORE_EPOCH_TIME: Duration = Duration::from_secs(1);
 /// Time limit for fetching the topology from one member.
-const FETCH: Duration = Duration::from_millis(500);
+const FETCH_TIMEOUT: Duration = Duration::from_millis(500);
 /// No honest request is this many epochs ahead of its receiver.
-const FAR: u64 = 64;
+const EPOCHS_AHEAD_MAX: u64 = 64;
 
 const TOPOLOGY: &str = "topology/current";
 
@@ -339,14 +339,14 @@ impl NodeTopology {
             let deadline = topology.env.deadline(topology.timeout);
             if let Some(address) = from.and_then(|from| topology.peers.address(from)) {
                 // If it fails, the other members are asked.
-                let _fetched = topology.fetch_from(&address, topology.env.deadline(FETCH)).await;
+                let _fetched = topology.fetch_from(&address, topology.env.deadline(FETCH_TIMEOUT)).await;
             }
             // No member that has it may be reachable. The next gossip tries again.
             let _fetched = topology.refresh(epoch, deadline).await;
             topology.fetching.store(false, Ordering::Release);
             let behind = topology.current().is_none_or(|current| current.epoch < epoch);
             if let (true, Some(from)) = (behind, from) {
-                let until = topology.env.deadline(DISBELIEF);
+                let until = topology.env.deadline(IGNORE_CLAIM_TIME);
                 topology.disbelieved.lock().insert(from, (epoch, until));
                 topology.rejections.report(
                     "gossip_epoch",
@@ -406,8 +406,8 @@ impl NodeTopology {
         let _fetched = self.refresh(epoch, patience()).await;
         let Some(current) = self.current().filter(|current| current.epoch < epoch) else { return };
         // A hostile peer could name a lower epoch each time, so all distant epochs are treated alike.
-        let far = Epoch { number: current.epoch.number.saturating_add(FAR), ..current.epoch };
-        *self.unheard_of.lock() = Some((epoch.min(far), self.env.deadline(DOUBT)));
+        let far = Epoch { number: current.epoch.number.saturating_add(EPOCHS_AHEAD_MAX), ..current.epoch };
+        *self.unheard_of.lock() = Some((epoch.min(far), self.env.deadline(IGNORE_EPOCH_TIME)));
         self.rejections.report(
             "request_epoch",
             None,
@@ -432,7 +432,7 @@ impl TopologySource for NodeTopology {
                 {
                     return Ok(());
                 }
-                let attempt = deadline.min(self.env.deadline(FETCH));
+                let attempt = deadline.min(self.env.deadline(FETCH_TIMEOUT));
                 if let Err(error) = self.fetch_from(&address, attempt).await {
                     last_error = Some(error);
                 }

@@ -20,7 +20,7 @@ use ringkeep_base::env::{BoxFuture, Env};
 use ringkeep_base::error::{Error, ErrorKind, Result, reasons};
 use ringkeep_base::ids::NodeNumber;
 use ringkeep_base::settings::Settings;
-use ringkeep_membership::chain::{Change, Founders};
+use ringkeep_membership::chain::{Founders, TopologyChange};
 use ringkeep_membership::consensus::Ballot;
 use ringkeep_peers::{Peers, TopologySource};
 use ringkeep_ring::Topology;
@@ -37,7 +37,7 @@ const LOOKUP_INTERVAL: Duration = Duration::from_millis(500);
 const FIRST_WARNING: Duration = Duration::from_secs(2);
 const WARNING_INTERVAL: Duration = Duration::from_secs(30);
 /// Pause between attempts to tell the cluster what has changed with this node's start.
-const TELLING: Duration = Duration::from_millis(500);
+const ANNOUNCE_INTERVAL: Duration = Duration::from_millis(500);
 
 /// Makes this node a member.
 pub(crate) struct Joining {
@@ -290,9 +290,10 @@ impl Joining {
     }
 
     /// Proposes what has changed with this node's start. Retries until that succeeds, or the node closes.
-    pub(crate) fn tell(self: Arc<Self>, change: Change) -> BoxFuture<'static, ()> {
+    pub(crate) fn tell(self: Arc<Self>, change: TopologyChange) -> BoxFuture<'static, ()> {
         Box::pin(async move {
-            let is_late = || matches!(change, Change::Restart(..)) && self.topology.standing.is_leaving();
+            let is_late =
+                || matches!(change, TopologyChange::Restart(..)) && self.topology.standing.is_leaving();
             while !self.gate.is_closed() && !is_late() {
                 let deadline = self.env.deadline(self.settings.timeout());
                 if self.agreement.propose(&change, deadline).await.is_ok() {
@@ -300,7 +301,7 @@ impl Joining {
                 }
                 // No majority of the voters is reachable yet. Or the cluster uses a newer version by
                 // now, which stops this node.
-                self.env.sleep(TELLING).await;
+                self.env.sleep(ANNOUNCE_INTERVAL).await;
             }
         })
     }

@@ -13,31 +13,31 @@ use crate::lifecycle::{NodeContext, ShutdownGate};
 use ringkeep_base::env::Env;
 use ringkeep_base::error::{Error, ErrorKind, Result};
 use ringkeep_base::ids::{Epoch, NodeNumber, PartitionId};
-use ringkeep_membership::chain::Change;
+use ringkeep_membership::chain::TopologyChange;
 use ringkeep_peers::{Peers, TopologySource, no_cluster};
 use ringkeep_ring::moves::{Report, Reports};
 use ringkeep_ring::{Departure, Topology};
 use ringkeep_wire::control::{self, Kind, proto};
 
-/// First pause after a step of the moves. It doubles up to `LOOK`, because small partitions are copied at once.
-const LOOK_MIN: Duration = Duration::from_millis(5);
+/// First pause after a step of the moves. It doubles up to `POLL_INTERVAL`, because small partitions are copied at once.
+const POLL_INTERVAL_MIN: Duration = Duration::from_millis(5);
 /// Polling interval while partitions move.
-const LOOK: Duration = Duration::from_millis(50);
+const POLL_INTERVAL: Duration = Duration::from_millis(50);
 /// Minimum time between steps while other partitions are still being copied, or while any member has requests.
 /// Each step costs every voter several disk syncs, which delay other writes.
-const GATHERING: Duration = Duration::from_secs(2);
+const STEP_INTERVAL_MIN: Duration = Duration::from_secs(2);
 /// Polling interval of a voter that has taken over from the first one.
-const LOOK_LATER: Duration = Duration::from_millis(500);
+const BACKUP_POLL_INTERVAL: Duration = Duration::from_millis(500);
 /// Polling interval while nothing moves. Each poll also checks whether this node is still a member.
-const IDLE: Duration = Duration::from_millis(100);
+const IDLE_POLL_INTERVAL: Duration = Duration::from_millis(100);
 /// Time limit for progress reports. Slower members are asked again in the next round.
-const PATIENCE: Duration = Duration::from_millis(500);
+const REPORT_TIMEOUT: Duration = Duration::from_millis(500);
 /// Time without progress after which the next voter also drives the moves. The current driver may be cut off
 /// from some members.
-const STALLED: Duration = Duration::from_secs(5);
+const STALL_TIMEOUT: Duration = Duration::from_secs(5);
 /// How long partitions wait for a member that went down while copying them. Members that only restart get
 /// this time. After it, the partitions return to their present owners.
-const AWAITED: Duration = Duration::from_secs(30);
+const RESTART_GRACE: Duration = Duration::from_secs(30);
 
 /// Members that are down and delay moves, each with the start of the wait.
 #[derive(Default)]
@@ -52,7 +52,7 @@ impl Awaited {
     ) -> BTreeSet<PartitionId> {
         self.0.retain(|node, _| held_up.contains_key(node));
         let mut too_long =
-            |node| now.saturating_duration_since(*self.0.entry(node).or_insert(now)) >= AWAITED;
+            |node| now.saturating_duration_since(*self.0.entry(node).or_insert(now)) >= RESTART_GRACE;
         held_up
             .into_iter()
             .filter(|(node, _)| too_long(*node))
@@ -95,11 +95,11 @@ impl Moves {
     /// Drives the moves while it is this node's turn. Runs until the node closes.
     pub(crate) async fn run(self: Arc<Self>) {
         let (mut proposed, mut seen) = (self.env.now(), (Epoch::default(), self.env.now()));
-        let (mut awaited, mut pause) = (Awaited::default(), LOOK_MIN);
+        let (mut awaited, mut pause) = (Awaited::default(), POLL_INTERVAL_MIN);
         while !self.gate.is_closed() {
             let topology = self.topology.current();
             let Some(topology) = topology.filter(|topology| !self.must_stop(topology)) else {
-                self.env.sleep(IDLE).await;
+                self.env.sleep(IDLE_POLL_INTERVAL).await;
                 continue;
             };
             // Starts the clock for members that have just gone missing.
@@ -112,8 +112,8 @@ impl Moves {
                 self.fill_seats(&topology).await;
             }
             let still = self.env.now().saturating_duration_since(seen.1);
-            if !topology.is_moving() || turn.is_none_or(|turn| still < STALLED * turn) {
-                self.env.sleep(IDLE).await;
+            if !topology.is_moving() || turn.is_none_or(|turn| still < STALL_TIMEOUT * turn) {
+                self.env.sleep(IDLE_POLL_INTERVAL).await;
                 continue;
             }
             let reports = self.ask_moves(&topology).await;
@@ -121,17 +121,17 @@ impl Moves {
             advance.abandon = topology.stranded(&reports);
             advance.abandon.extend(awaited.in_vain(topology.held_up(&reports), self.env.now()));
             let is_due = topology.is_whole(&advance) && !reports.values().any(|report| report.busy);
-            let is_recent = self.env.now().saturating_duration_since(proposed) < GATHERING;
+            let is_recent = self.env.now().saturating_duration_since(proposed) < STEP_INTERVAL_MIN;
             let gathers = is_recent && !is_due && advance.abandon.is_empty();
             if advance.is_empty() || gathers {
-                self.env.sleep(if turn == Some(0) { pause } else { LOOK_LATER }).await;
-                pause = LOOK.min(pause * 2);
+                self.env.sleep(if turn == Some(0) { pause } else { BACKUP_POLL_INTERVAL }).await;
+                pause = POLL_INTERVAL.min(pause * 2);
                 continue;
             }
             let step = topology.with_advance(&advance);
-            (proposed, pause) = (self.env.now(), LOOK_MIN);
+            (proposed, pause) = (self.env.now(), POLL_INTERVAL_MIN);
             let deadline = self.env.deadline(self.timeout);
-            match self.agreement.propose(&Change::Advance(advance), deadline).await {
+            match self.agreement.propose(&TopologyChange::Advance(advance), deadline).await {
                 // A voter that took over continues until another one makes progress.
                 Ok(next)
                     if step.is_some_and(|step| (step.epoch, &step.moves) == (next.epoch, &next.moves)) =>
@@ -140,7 +140,7 @@ impl Moves {
                 }
                 Ok(_) => {}
                 // No majority of the voters is reachable. Moves wait, and data is served as before.
-                Err(_) => self.env.sleep(IDLE).await,
+                Err(_) => self.env.sleep(IDLE_POLL_INTERVAL).await,
             }
         }
     }
@@ -150,7 +150,7 @@ impl Moves {
         let up = topology.members.keys().copied().filter(|node| self.peers.is_healthy(*node)).collect();
         let deadline = self.env.deadline(self.timeout);
         // Without a majority the voters stay the same. The next poll tries again.
-        let _agreed = self.agreement.propose(&Change::Vote(up), deadline).await;
+        let _agreed = self.agreement.propose(&TopologyChange::Vote(up), deadline).await;
     }
 
     /// Waits until this node is no longer a member. Calls `look` with each topology on the way.
@@ -162,7 +162,7 @@ impl Moves {
             }
             look(&topology);
             let deadline = self.env.deadline(Duration::from_secs(1));
-            self.env.sleep(LOOK).await;
+            self.env.sleep(POLL_INTERVAL).await;
             // A node that has handed over everything may not hear of the final epoch, so it asks.
             if !self.topology.number().is_some_and(|number| topology.lists(number)) {
                 let next = Epoch { number: topology.epoch.number + 1, ..topology.epoch };
@@ -216,7 +216,7 @@ impl Moves {
         let is_asked = |node: &NodeNumber| !topology.is_removed(*node) && !self.peers.is_down(*node);
         let asked: Vec<NodeNumber> = topology.members_in_moves().into_iter().filter(is_asked).collect();
         let mut reports =
-            self.agreement.reach(asked.into_iter(), topology.epoch, self.env.deadline(PATIENCE)).await;
+            self.agreement.reach(asked.into_iter(), topology.epoch, self.env.deadline(REPORT_TIMEOUT)).await;
         reports.values_mut().for_each(|report| report.busy &= !self.hurries);
         reports
     }

@@ -30,7 +30,7 @@ const ROUND: &str = "paxos/round";
 /// Ballot rounds that a proposer reserves on disk at once. Most ballots then need no sync of their own.
 const ROUNDS_RESERVED: u64 = 1_000;
 /// How long the founders wait for those beyond a majority, so that the first epoch includes all of them.
-const FOUNDING_PATIENCE: Duration = Duration::from_secs(2);
+const FOUNDING_GRACE: Duration = Duration::from_secs(2);
 
 /// A voter, and how to reach it.
 #[derive(Clone, Debug)]
@@ -155,7 +155,7 @@ impl Paxos {
         let is_unanimous = self.is_under_name && decree.epoch == FIRST;
         let quorum = if is_unanimous { voters.len() } else { majority(voters.len()) };
         let mut replies = self.ask_voters(voters, &prepare, deadline);
-        let patience = self.env.deadline(FOUNDING_PATIENCE).min(deadline);
+        let patience = self.env.deadline(FOUNDING_GRACE).min(deadline);
         let founding = self.topology.current().is_none();
         let (mut promises, mut founders) = (Vec::new(), Vec::new());
         let mut reasons = String::new();

@@ -27,7 +27,7 @@ const SKIPPED: &str = "node/skipped";
 /// which a web server may make more often than `remove_after_ms`.
 const MISSED: &str = "node/missed";
 /// For this long after its start, a node may take a dead member for up, because others pass on its last heartbeat.
-const SETTLING: Duration = Duration::from_secs(5);
+const STARTUP_GRACE: Duration = Duration::from_secs(5);
 
 #[derive(Debug, Default)]
 pub(crate) struct Standing {
@@ -131,7 +131,7 @@ impl NodeTopology {
         absent.extend(self.peers.unreached().into_iter().filter(is_member));
         let (mut missed, now) = (self.standing.missed.lock(), self.env.now());
         let is_inherited =
-            |(since, earlier): &(Instant, Duration)| !earlier.is_zero() && now < *since + SETTLING;
+            |(since, earlier): &(Instant, Duration)| !earlier.is_zero() && now < *since + STARTUP_GRACE;
         missed.retain(|node, entry| absent.contains(node) || is_inherited(entry));
         let time = |node| {
             let (since, earlier) = *missed.entry(node).or_insert((now, Duration::ZERO));

@@ -28,11 +28,11 @@ use ringkeep_storage::key::{HINTS, after, hint_key, prefix_bounds, split_hint_ke
 use ringkeep_storage::{Batch, Engine};
 
 /// Pause after the disk refused a write, for example because it is full.
-const REST: Duration = Duration::from_secs(1);
+const ERROR_PAUSE: Duration = Duration::from_secs(1);
 /// The memory of a hint without its key.
 const HINT_BYTES: u64 = 128;
 /// Changes stored per batch: few enough not to delay other writers.
-const CHANGES: usize = 1_024;
+const BATCH_CHANGES: usize = 1_024;
 
 impl HintLimits {
     /// Takes the limits from the settings.
@@ -318,7 +318,7 @@ impl Hints {
         loop {
             self.changed.notified().await;
             while self.store().is_err() {
-                self.env.sleep(REST).await;
+                self.env.sleep(ERROR_PAUSE).await;
             }
         }
     }
@@ -372,7 +372,7 @@ impl State {
 
     /// Takes some entries that may differ on disk, with a batch that corrects them.
     fn take_changes(&mut self) -> (Batch, Vec<Bytes>) {
-        let taken: Vec<Bytes> = self.dirty.iter().take(CHANGES).cloned().collect();
+        let taken: Vec<Bytes> = self.dirty.iter().take(BATCH_CHANGES).cloned().collect();
         let mut batch = Batch::new();
         for key in &taken {
             self.dirty.remove(key);

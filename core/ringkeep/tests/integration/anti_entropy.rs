@@ -15,7 +15,7 @@ use ringkeep_storage::{MemoryDisk, MemoryEngine};
 use ringkeep_testing::stranger;
 use ringkeep_wire::{Limits, MemoryNetwork, Request, Response, Route};
 
-const PATIENCE: Duration = Duration::from_secs(300);
+const TIMEOUT: Duration = Duration::from_secs(300);
 const PARTITIONS: u32 = 16;
 
 /// Three nodes in virtual time that run anti-entropy at this interval.
@@ -38,7 +38,7 @@ impl Ring {
         for number in 0..3 {
             self.disks.push(MemoryDisk::new());
             let node = self.open(number).await;
-            node.ready(Some(PATIENCE)).await.unwrap();
+            node.ready(Some(TIMEOUT)).await.unwrap();
             self.nodes.push(node);
         }
         self.nodes[0].default_bucket().put("first", "write").w(3).await.unwrap();
@@ -67,7 +67,7 @@ impl Ring {
     }
 
     async fn until(&self, what: &str, mut holds: impl FnMut() -> bool) {
-        let deadline = self.env.deadline(PATIENCE);
+        let deadline = self.env.deadline(TIMEOUT);
         while !holds() {
             assert!(!deadline.passed(), "timeout: {what}");
             self.env.sleep(Duration::from_millis(20)).await;
@@ -93,7 +93,7 @@ impl Ring {
             let record = stranger::record(number, Bytes::from(format!("value {number}")));
             let captured = Time::from_unix_ms(self.env.unix_ms());
             let apply = Request::Apply { route, key, captured, record };
-            let applied = connection.call(&apply, self.env.deadline(PATIENCE)).await.unwrap();
+            let applied = connection.call(&apply, self.env.deadline(TIMEOUT)).await.unwrap();
             assert!(matches!(applied, Response::Applied { .. }), "{applied:?}");
         }
     }
@@ -181,9 +181,9 @@ fn metrics_show_that_a_member_was_not_compared_for_long() {
         assert!(ring.metric(0, "replicas_out_of_sync") > 0);
 
         let node = ring.open(2).await;
-        node.ready(Some(PATIENCE)).await.unwrap();
+        node.ready(Some(TIMEOUT)).await.unwrap();
         ring.nodes[2] = node;
-        repair.wait(Some(PATIENCE)).await.unwrap();
+        repair.wait(Some(TIMEOUT)).await.unwrap();
         ring.until("all replicas were compared", || is_fresh(&ring)).await;
         ring.settle().await;
         assert_eq!((ring.metric(0, "comparisons_pending"), ring.metric(0, "replicas_out_of_sync")), (0, 0));
@@ -271,7 +271,7 @@ fn a_node_that_was_killed_compares_by_roots_after_building_its_trees() {
         ring.disks[2].kill();
         ring.env.sleep(Duration::from_secs(1)).await;
         let node = ring.open(2).await;
-        node.ready(Some(PATIENCE)).await.unwrap();
+        node.ready(Some(TIMEOUT)).await.unwrap();
         ring.nodes[2] = node;
         ring.settle().await;
         assert!(ring.metric(2, "merkle_trees_built") > 0, "trees do not survive a kill");

@@ -112,7 +112,7 @@ async fn a_client_is_ready_only_if_the_node_is() {
     let directory = tempfile::tempdir().unwrap();
     let path = Some(directory.path().to_owned());
     let cluster = Cluster::start(ClusterOptions { path, ..crate::eventual_cluster() }).await.unwrap();
-    cluster.settle(crate::PATIENCE).await.unwrap();
+    cluster.settle(crate::TIMEOUT).await.unwrap();
     for index in 0..3 {
         cluster.kill(index).await.unwrap();
     }

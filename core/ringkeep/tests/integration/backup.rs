@@ -82,7 +82,7 @@ async fn restore_with(
     on_progress: &(dyn Fn(u64, u64) + Send + Sync),
 ) -> Result<Restored> {
     let env = Env::system(tokio::runtime::Handle::current())?;
-    let deadline = env.deadline(crate::PATIENCE);
+    let deadline = env.deadline(crate::TIMEOUT);
     loop {
         match node.restore(backups, on_progress).await {
             Err(error) if error.kind() == ErrorKind::ClockSkew && !deadline.passed() => {
@@ -148,7 +148,7 @@ async fn an_interrupted_restore_is_reported_and_can_be_repeated() {
     }
     new.kill(1).await.unwrap();
     new.restart(1).await.unwrap();
-    new.settle(crate::PATIENCE).await.unwrap();
+    new.settle(crate::TIMEOUT).await.unwrap();
     let node = new.node(1).unwrap();
     let is_reported = async || {
         let status = node.status().await.unwrap();
@@ -177,12 +177,12 @@ async fn two_of_three_backups_restore_a_strong_bucket_with_its_latest_writes() {
     }
     accounts.incr("visits", 1).await.unwrap();
     let backups = [0, 1].map(|index| directory.path().join(format!("backup-{index}")));
-    old.settle(crate::PATIENCE).await.unwrap();
+    old.settle(crate::TIMEOUT).await.unwrap();
     node.backup(&backups[0], QUIET).await.unwrap();
     // The first backup lacks these writes. There is none of the third node.
     accounts.delete("key:0").await.unwrap();
     accounts.incr("visits", 40).await.unwrap();
-    old.settle(crate::PATIENCE).await.unwrap();
+    old.settle(crate::TIMEOUT).await.unwrap();
     old.node(1).unwrap().backup(&backups[1], QUIET).await.unwrap();
     old.close().await.unwrap();
 

@@ -4,7 +4,7 @@
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 
-use crate::PATIENCE;
+use crate::TIMEOUT;
 use bytes::Bytes;
 use ringkeep::{Env, Error, ErrorKind, Node, ScanOptions, Store};
 use ringkeep_ring::{BucketChanges, BucketSettings, Level, Replicas, Resolver};
@@ -37,7 +37,7 @@ async fn with_carts(size: usize, path: Option<std::path::PathBuf>) -> Cluster {
     let node = cluster.node(0).unwrap();
     node.create_bucket(carts()).await.unwrap();
     fill(node.store(), "old").await;
-    cluster.settle(PATIENCE).await.unwrap();
+    cluster.settle(TIMEOUT).await.unwrap();
     cluster
 }
 
@@ -52,7 +52,7 @@ async fn a_dropped_bucket_is_gone_for_everyone_and_a_new_one_starts_empty() {
     let token = late.bucket("carts").read("key:001").await.unwrap().context().clone();
     let held: Vec<f64> = (0..3).map(|index| bytes_of(&cluster.node(index).unwrap())).collect();
     let job = client.drop_bucket("carts").await.unwrap();
-    job.wait(Some(PATIENCE)).await.unwrap();
+    job.wait(Some(TIMEOUT)).await.unwrap();
     assert!((job.progress() - 1.0).abs() < f64::EPSILON);
     for (index, held) in held.into_iter().enumerate() {
         let node = cluster.node(index).unwrap();
@@ -95,8 +95,8 @@ async fn a_member_that_was_away_removes_what_it_held_and_brings_nothing_back() {
     assert_eq!(shown(node.store()).await, 0);
     node.bucket("carts").put("new", "one").await.unwrap();
     cluster.restart(2).await.unwrap();
-    job.wait(Some(PATIENCE)).await.unwrap();
-    cluster.settle(PATIENCE).await.unwrap();
+    job.wait(Some(TIMEOUT)).await.unwrap();
+    cluster.settle(TIMEOUT).await.unwrap();
     for index in 0..3 {
         let node = cluster.node(index).unwrap();
         assert_eq!(shown(node.store()).await, 1, "node {index}");
@@ -114,10 +114,10 @@ async fn canceling_a_drop_ends_the_wait_and_not_the_drop() {
     cluster.kill(2).await.unwrap();
     let job = node.drop_bucket("carts").await.unwrap();
     job.cancel().await.unwrap();
-    assert_eq!(kind(job.wait(Some(PATIENCE)).await), ErrorKind::Canceled);
+    assert_eq!(kind(job.wait(Some(TIMEOUT)).await), ErrorKind::Canceled);
     assert_eq!(kind(node.bucket("carts").get("key:001").await), ErrorKind::NoSuchBucket);
     cluster.restart(2).await.unwrap();
-    cluster.settle(PATIENCE).await.unwrap();
+    cluster.settle(TIMEOUT).await.unwrap();
     let back = cluster.node(2).unwrap();
     assert_eq!(kind(back.bucket("carts").get("key:001").await), ErrorKind::NoSuchBucket);
     cluster.close().await.unwrap();
@@ -143,8 +143,8 @@ async fn fallbacks_free_the_space_of_a_dropped_bucket() {
         assert_eq!(kind(job.wait(Some(Duration::from_millis(20))).await), ErrorKind::Timeout);
     }
     cluster.restart(4).await.unwrap();
-    job.wait(Some(PATIENCE)).await.unwrap();
-    cluster.settle(PATIENCE).await.unwrap();
+    job.wait(Some(TIMEOUT)).await.unwrap();
+    cluster.settle(TIMEOUT).await.unwrap();
     cluster.close().await.unwrap();
 }
 
@@ -195,7 +195,7 @@ async fn on_disk_a_start_finishes_what_a_drop_began_and_the_space_comes_back() {
     let cluster = with_carts(3, Some(directory.path().to_owned())).await;
     let node = cluster.node(0).unwrap();
     fill(node.store(), &"x".repeat(10_000)).await;
-    cluster.settle(PATIENCE).await.unwrap();
+    cluster.settle(TIMEOUT).await.unwrap();
     cluster.kill(2).await.unwrap();
     let full: Vec<f64> = (0..2).map(|index| disk_of(&cluster.node(index).unwrap())).collect();
     let job = node.drop_bucket("carts").await.unwrap();
@@ -203,14 +203,14 @@ async fn on_disk_a_start_finishes_what_a_drop_began_and_the_space_comes_back() {
     cluster.kill(1).await.unwrap();
     cluster.restart(1).await.unwrap();
     cluster.restart(2).await.unwrap();
-    job.wait(Some(PATIENCE)).await.unwrap();
+    job.wait(Some(TIMEOUT)).await.unwrap();
     node.create_bucket(carts()).await.unwrap();
-    cluster.settle(PATIENCE).await.unwrap();
+    cluster.settle(TIMEOUT).await.unwrap();
     for index in 0..3 {
         assert_eq!(shown(cluster.node(index).unwrap().store()).await, 0, "node {index}");
     }
     let env = Env::system(tokio::runtime::Handle::current()).unwrap();
-    let deadline = env.deadline(PATIENCE);
+    let deadline = env.deadline(TIMEOUT);
     for (index, full) in full.into_iter().enumerate() {
         while disk_of(&cluster.node(index).unwrap()) > full / 4.0 {
             assert!(!deadline.passed(), "node {index} has not freed its disk space");

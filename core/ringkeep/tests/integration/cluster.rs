@@ -33,7 +33,7 @@ async fn a_cluster_of_three_continues_without_one_node_and_readmits_it() {
     assert!(matches!(error.kind(), ErrorKind::QuorumUnavailable | ErrorKind::Timeout), "{error}");
     assert!(error.maybe_applied());
     cluster.restart(0).await.unwrap();
-    cluster.settle(crate::PATIENCE).await.unwrap();
+    cluster.settle(crate::TIMEOUT).await.unwrap();
     let back = cluster.node(0).unwrap();
     let value = back.default_bucket().get("while away").r(1).await.unwrap();
     assert_eq!(value, Some(Bytes::from("x")));
@@ -82,7 +82,7 @@ async fn members_that_all_come_back_at_other_addresses_find_each_other() {
             node.ready(None).await.unwrap();
             addresses.push(node.address().unwrap().to_owned());
         }
-        let patience = env().deadline(crate::PATIENCE);
+        let patience = env().deadline(crate::TIMEOUT);
         while let Err(error) = first.default_bucket().put("k", value).w(3).await {
             assert!(!patience.passed(), "{error}");
         }

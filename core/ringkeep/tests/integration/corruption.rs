@@ -8,7 +8,7 @@ use std::fs;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
-use crate::PATIENCE;
+use crate::TIMEOUT;
 use bytes::Bytes;
 use ringkeep::{Env, ErrorKind, Node, Settings};
 use ringkeep_base::BucketId;
@@ -47,7 +47,7 @@ fn metric(node: &Node, name: &str) -> f64 {
 }
 
 async fn until(what: &str, mut holds: impl FnMut() -> bool) {
-    let (env, deadline) = (env(), env().deadline(PATIENCE));
+    let (env, deadline) = (env(), env().deadline(TIMEOUT));
     while !holds() {
         assert!(!deadline.passed(), "timeout: {what}");
         env.sleep(Duration::from_millis(5)).await;
@@ -56,7 +56,7 @@ async fn until(what: &str, mut holds: impl FnMut() -> bool) {
 
 /// The damage events of a node, once it has handled all damage that it found.
 async fn damage_events(node: &Node) -> Vec<String> {
-    let (env, deadline) = (env(), env().deadline(PATIENCE));
+    let (env, deadline) = (env(), env().deadline(TIMEOUT));
     loop {
         let request = EventsRequest { after: Some(0), max: 1_024, ..EventsRequest::default() };
         let events = node.events_page(request).await.unwrap().events.into_iter();
@@ -112,7 +112,7 @@ async fn a_damaged_copy_is_never_served_and_whole_again_by_itself() {
     for number in 0..KEYS {
         cluster.node(0).unwrap().default_bucket().put(key(number), value(number)).w(3).await.unwrap();
     }
-    cluster.settle(PATIENCE).await.unwrap();
+    cluster.settle(TIMEOUT).await.unwrap();
     let (mut damages, mut round, mut of) = (0.0, 0, usize::MAX);
     while round < flips(6).min(of) {
         // Every start has a new number, so that no older copy of the node's files passes for the current one.
@@ -134,7 +134,7 @@ async fn a_damaged_copy_is_never_served_and_whole_again_by_itself() {
             assert_eq!(found, Some(value(number)), "key {number}, {at}");
         }
         damage_events(&node).await;
-        cluster.settle(PATIENCE).await.unwrap_or_else(|error| panic!("{error}, {at}"));
+        cluster.settle(TIMEOUT).await.unwrap_or_else(|error| panic!("{error}, {at}"));
         until("no copy is in doubt", || metric(&node, "replicas_out_of_sync") == 0.0).await;
         for number in 0..KEYS {
             let own = node.default_bucket().get(key(number)).r(1).await.unwrap();
@@ -203,7 +203,7 @@ impl Lone {
 
 /// Reads a key until its copy counts again. Until then, reads can fail.
 async fn read(node: &Node, number: u64, at: &str) -> Option<Bytes> {
-    let (env, deadline) = (env(), env().deadline(PATIENCE));
+    let (env, deadline) = (env(), env().deadline(TIMEOUT));
     loop {
         match node.default_bucket().get(key(number)).await {
             Ok(found) => return found,

@@ -4,7 +4,7 @@ use std::path::Path;
 
 use ringkeep::{Attached, Client, Env, Node, Settings};
 
-use crate::{PATIENCE, patient, until};
+use crate::{TIMEOUT, patient, until};
 
 fn env() -> Env {
     Env::system(tokio::runtime::Handle::current()).unwrap()
@@ -34,19 +34,19 @@ async fn the_node_leaves_with_the_last_attached_process_and_joins_again_at_the_n
     let attach =
         async || Attached::open(settings(&folder.path().join("shared"), Some(&first)), env()).await.unwrap();
     let workers = [attach().await, attach().await, attach().await];
-    workers[2].ready(Some(PATIENCE)).await.unwrap();
+    workers[2].ready(Some(TIMEOUT)).await.unwrap();
     let both = vec![first.id(), workers[0].node_id().unwrap()];
-    workers[0].close(Some(PATIENCE)).await.unwrap();
-    workers[1].ready(Some(PATIENCE)).await.unwrap();
+    workers[0].close(Some(TIMEOUT)).await.unwrap();
+    workers[1].ready(Some(TIMEOUT)).await.unwrap();
     assert_eq!(ids(&first), both, "a recycled worker must not end the membership");
-    let closed = tokio::join!(workers[1].close(Some(PATIENCE)), workers[2].close(Some(PATIENCE)));
+    let closed = tokio::join!(workers[1].close(Some(TIMEOUT)), workers[2].close(Some(TIMEOUT)));
     closed.0.and(closed.1).unwrap();
     until(first.env(), "the node has left", || ids(&first) == [first.id()]).await;
 
     let again = attach().await;
-    again.ready(Some(PATIENCE)).await.unwrap();
+    again.ready(Some(TIMEOUT)).await.unwrap();
     assert!(!both.contains(&again.node_id().unwrap()) && ids(&first).len() == 2);
-    first.close(Some(PATIENCE)).await.unwrap();
+    first.close(Some(TIMEOUT)).await.unwrap();
     assert_eq!(again.default_bucket().get("key").await.unwrap().unwrap(), "value");
 }
 
@@ -56,17 +56,17 @@ async fn a_removed_node_joins_again_while_its_processes_keep_their_handles() {
     let attach =
         async || Attached::open(settings(&folder.path().join("shared"), Some(&first)), env()).await.unwrap();
     let workers = [attach().await, attach().await];
-    workers[1].ready(Some(PATIENCE)).await.unwrap();
+    workers[1].ready(Some(TIMEOUT)).await.unwrap();
     let (id, address) = (workers[0].node_id().unwrap(), workers[0].address());
-    first.remove(&id, true).await.unwrap().wait(Some(PATIENCE)).await.unwrap();
+    first.remove(&id, true).await.unwrap().wait(Some(TIMEOUT)).await.unwrap();
     until(first.env(), "it has joined again", || ids(&first).len() == 2 && !ids(&first).contains(&id)).await;
     for worker in &workers {
-        worker.ready(Some(PATIENCE)).await.unwrap();
+        worker.ready(Some(TIMEOUT)).await.unwrap();
         worker.default_bucket().incr("count", 1).await.unwrap();
     }
     assert!(workers[1].node().is_none(), "the directory must stay locked");
     assert_eq!(workers[0].address(), address);
-    first.close(Some(PATIENCE)).await.unwrap();
+    first.close(Some(TIMEOUT)).await.unwrap();
     assert_eq!(workers[1].default_bucket().incr("count", 1).await.unwrap(), 3);
 }
 
@@ -77,7 +77,7 @@ async fn a_node_on_all_addresses_takes_the_one_from_which_it_reaches_its_seeds()
     let settings =
         Settings { listen, insecure: true, ..settings(&folder.path().join("second"), Some(&first)) };
     let second = Node::open(settings, env()).await.unwrap();
-    second.ready(Some(PATIENCE)).await.unwrap();
+    second.ready(Some(TIMEOUT)).await.unwrap();
     assert!(second.address().unwrap().starts_with("127.0.0.1:"));
 }
 
@@ -98,12 +98,12 @@ async fn a_process_that_attaches_while_the_last_one_closes_keeps_the_node_in_the
     let path = folder.path().join("shared");
     let attach = async || Attached::open(settings(&path, Some(&first)), env()).await.unwrap();
     let old = attach().await;
-    old.ready(Some(PATIENCE)).await.unwrap();
+    old.ready(Some(TIMEOUT)).await.unwrap();
     let id = old.node_id();
     // Each future takes or drops its lock when it is first polled.
-    let (closed, new) = tokio::join!(biased; old.close(Some(PATIENCE)), attach());
+    let (closed, new) = tokio::join!(biased; old.close(Some(TIMEOUT)), attach());
     closed.unwrap();
-    new.ready(Some(PATIENCE)).await.unwrap();
+    new.ready(Some(TIMEOUT)).await.unwrap();
     assert_eq!(new.node_id(), id);
 }
 
@@ -115,7 +115,7 @@ async fn a_client_does_not_take_another_cluster_at_its_address_for_its_own() {
     let client = Client::connect(&uri, env()).await.unwrap();
     first.close(None).await.unwrap();
     let other = Settings { listen, ..settings(&folder.path().join("other"), None) };
-    let deadline = client.env().deadline(PATIENCE);
+    let deadline = client.env().deadline(TIMEOUT);
     let _other = loop {
         match Node::open(other.clone(), env()).await {
             Ok(node) => break node,
@@ -123,6 +123,6 @@ async fn a_client_does_not_take_another_cluster_at_its_address_for_its_own() {
         }
         client.env().sleep(std::time::Duration::from_millis(10)).await;
     };
-    let refused = client.ready(Some(PATIENCE)).await.unwrap_err();
+    let refused = client.ready(Some(TIMEOUT)).await.unwrap_err();
     assert!(refused.message().contains("now lead to another one"), "{refused}");
 }

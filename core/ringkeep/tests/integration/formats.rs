@@ -129,7 +129,7 @@ async fn make(directory: &Path) {
     let cluster = cluster.await.unwrap();
     let node = cluster.node(0).unwrap();
     fill(&node).await;
-    cluster.settle(crate::PATIENCE).await.unwrap();
+    cluster.settle(crate::TIMEOUT).await.unwrap();
     cluster.kill(2).await.unwrap();
     change(&node).await;
     cluster.close().await.unwrap();

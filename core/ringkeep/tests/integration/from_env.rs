@@ -2,7 +2,7 @@
 
 use std::path::Path;
 
-use crate::PATIENCE;
+use crate::TIMEOUT;
 use ringkeep::{Env, Store, StoreSettings, Variables};
 
 async fn open(path: &Path, variables: &[(&str, &str)]) -> Store {
@@ -10,7 +10,7 @@ async fn open(path: &Path, variables: &[(&str, &str)]) -> Store {
     let variables = Variables::new(always.iter().chain(variables).copied());
     let env = Env::system(tokio::runtime::Handle::current()).unwrap();
     let store = StoreSettings::new(Some(path), &variables).unwrap().open(env).await.unwrap();
-    store.ready(Some(PATIENCE)).await.unwrap();
+    store.ready(Some(TIMEOUT)).await.unwrap();
     store
 }
 

@@ -3,7 +3,7 @@
 
 use std::sync::Arc;
 
-use crate::{PATIENCE, until};
+use crate::{TIMEOUT, until};
 use bytes::Bytes;
 use ringkeep::{Env, ErrorKind, Node};
 use ringkeep_base::ids::{BucketId, NodeNumber, PartitionId, Time, TraceId};
@@ -23,7 +23,7 @@ async fn three() -> (Cluster, Env) {
     options.settings.repair.anti_entropy_interval_ms = 0;
     let cluster = Cluster::start(options).await.unwrap();
     cluster.node(0).unwrap().default_bucket().put("first", "write").w(3).await.unwrap();
-    cluster.settle(PATIENCE).await.unwrap();
+    cluster.settle(TIMEOUT).await.unwrap();
     (cluster, Env::system(tokio::runtime::Handle::current()).unwrap())
 }
 
@@ -44,7 +44,7 @@ async fn a_killed_owner_gets_each_key_that_it_missed_by_a_hint() {
     let pending = status.members.iter().map(|member| (member.id == third, member.hints_pending));
     assert_eq!(pending.filter(|(is_third, _)| *is_third).collect::<Vec<_>>(), [(true, KEYS)]);
     cluster.restart(2).await.unwrap();
-    cluster.settle(PATIENCE).await.unwrap();
+    cluster.settle(TIMEOUT).await.unwrap();
     assert_eq!((metric(&holder, "hints_delivered"), metric(&holder, "hints_pending")), (KEYS, 0));
     assert_eq!(metric(&holder, "anti_entropy_compared"), compared, "the holder compared no copy");
     let back = cluster.node(2).unwrap();
@@ -65,7 +65,7 @@ async fn an_overwritten_key_has_one_hint_which_delivers_the_latest_value() {
     }
     until(&env, "the key has a hint", || metric(&holder, "hints_pending") == 1).await;
     cluster.restart(2).await.unwrap();
-    cluster.settle(PATIENCE).await.unwrap();
+    cluster.settle(TIMEOUT).await.unwrap();
     assert_eq!(metric(&holder, "hints_delivered"), 1);
     let value = cluster.node(2).unwrap().default_bucket().get("key").r(1).await.unwrap();
     assert_eq!(value, Some(Bytes::from("value 19")));
@@ -82,7 +82,7 @@ async fn a_record_that_an_owner_refuses_does_not_hold_up_the_others_in_its_batch
     let third = cluster.join(strict).await.unwrap();
     let (holder, env) = (cluster.node(0).unwrap(), Env::system(tokio::runtime::Handle::current()).unwrap());
     holder.default_bucket().put("first", "write").await.unwrap();
-    cluster.settle(PATIENCE).await.unwrap();
+    cluster.settle(TIMEOUT).await.unwrap();
     let before = metric(&holder, "hints_delivered");
     cluster.kill(third).await.unwrap();
     for key in ["a", &"b".repeat(65), "c"] {
@@ -100,7 +100,7 @@ async fn a_settled_cluster_has_no_write_that_is_still_on_its_way() {
     let [writer, reader] = [0, 2].map(|index| cluster.node(index).unwrap().default_bucket());
     for key in (0..20).map(|number| format!("key:{number}")) {
         writer.put(key.clone(), "value").w(1).await.unwrap();
-        cluster.settle(PATIENCE).await.unwrap();
+        cluster.settle(TIMEOUT).await.unwrap();
         assert!(reader.get(key).r(1).await.unwrap().is_some());
     }
     cluster.close().await.unwrap();
@@ -122,7 +122,7 @@ impl Peer {
     }
 
     async fn call(&self, request: Request) -> Response {
-        self.connection.call(&request, self.env.deadline(PATIENCE)).await.unwrap()
+        self.connection.call(&request, self.env.deadline(TIMEOUT)).await.unwrap()
     }
 }
 

@@ -2,7 +2,7 @@
 
 use std::sync::Arc;
 
-use crate::{PATIENCE, until};
+use crate::{TIMEOUT, until};
 use bytes::Bytes;
 use ringkeep::{Env, ErrorKind, Node, Settings};
 use ringkeep_base::ids::{Actor, BucketId, CopyNumber, Dot, Epoch, NodeNumber, Time, TraceId};
@@ -13,7 +13,7 @@ use ringkeep_testing::{Cluster, Logged, stranger};
 use ringkeep_wire::control::{self, Kind, proto};
 use ringkeep_wire::merkle::MerkleRequest;
 use ringkeep_wire::{
-    Change, Connection, Expiry, Hello, Ingest, Limits, Request, RequestedLevel, Response, Role, Route,
+    Connection, Expiry, Hello, Ingest, Limits, Mutation, Request, RequestedLevel, Response, Role, Route,
     Shipment, ShippedRecord, TcpTransport,
 };
 
@@ -59,7 +59,7 @@ impl Liar {
     }
 
     async fn tell(&self, kind: Kind) -> Kind {
-        let deadline = self.env.deadline(PATIENCE);
+        let deadline = self.env.deadline(TIMEOUT);
         let response =
             self.connection.call(&Request::Control(control::encode(kind)), deadline).await.unwrap();
         match response {
@@ -74,7 +74,7 @@ impl Liar {
         let (key, topology) = (Bytes::from_static(b"k"), node.topology().unwrap());
         let route = route_of(&topology, topology.epoch, &key);
         let read = Request::Read { route, key, need: RequestedLevel::Count(1), timeout_ms: 5_000 };
-        match self.connection.call(&read, self.env.deadline(PATIENCE)).await.unwrap() {
+        match self.connection.call(&read, self.env.deadline(TIMEOUT)).await.unwrap() {
             Response::Record { now, .. } => now,
             other => panic!("{other:?}"),
         }
@@ -194,7 +194,7 @@ async fn a_hello_of_an_earlier_or_impossible_start_is_turned_away() {
     cluster.restart(2).await.unwrap();
     cluster.kill(1).await.unwrap();
     cluster.restart(1).await.unwrap();
-    cluster.settle(PATIENCE).await.unwrap();
+    cluster.settle(TIMEOUT).await.unwrap();
     crate::until_healthy(&node).await;
     cluster.close().await.unwrap();
 }
@@ -249,7 +249,7 @@ fn asked_under(epoch: Epoch, topology: &Topology, now: Time) -> [Vec<Request>; 2
         Request::Write {
             route,
             key: key.clone(),
-            change: Change::Value(Bytes::from_static(b"late")),
+            change: Mutation::Value(Bytes::from_static(b"late")),
             expires: Expiry::Never,
             context: None,
             need,
@@ -310,7 +310,7 @@ async fn every_request_with_an_old_epoch_gets_the_new_one() {
     let (now, topology) = (client.clock(&node).await, node.topology().unwrap());
     for (from, requests) in [client, member].into_iter().zip(asked_under(Epoch::default(), &topology, now)) {
         for request in requests {
-            let answer = from.connection.call(&request, env.deadline(PATIENCE)).await.unwrap();
+            let answer = from.connection.call(&request, env.deadline(TIMEOUT)).await.unwrap();
             let is_stale = matches!(answer, Response::StaleEpoch { epoch } if epoch == topology.epoch);
             assert!(is_stale, "{:?}: {answer:?}", request.kind());
         }
@@ -328,7 +328,7 @@ async fn a_removed_member_without_a_number_has_no_rights_of_members() {
     let topology = node.topology().unwrap();
     let [_, requests] = asked_under(topology.epoch, &topology, Time::from_unix_ms(env.unix_ms()));
     for request in requests {
-        let answer = removed.connection.call(&request, env.deadline(PATIENCE)).await.unwrap();
+        let answer = removed.connection.call(&request, env.deadline(TIMEOUT)).await.unwrap();
         let error = answer.into_result().unwrap_err();
         assert_eq!(error.kind(), ErrorKind::InvalidArgument, "{:?}: {error}", request.kind());
     }
@@ -353,7 +353,7 @@ async fn a_write_from_a_clock_a_century_ahead_is_refused() {
         }
         _ => None,
     });
-    let answer = client.connection.call(&ahead.unwrap(), env.deadline(PATIENCE)).await.unwrap();
+    let answer = client.connection.call(&ahead.unwrap(), env.deadline(TIMEOUT)).await.unwrap();
     let error = answer.into_result().unwrap_err();
     assert!(error.kind() == ErrorKind::ClockSkew && !error.maybe_applied(), "{error}");
     // If a context with a clock in the year 2126 were accepted, the key could never be written again.
@@ -368,7 +368,7 @@ async fn a_write_from_a_clock_a_century_ahead_is_refused() {
         }
         _ => None,
     });
-    let answer = client.connection.call(&seen.unwrap(), env.deadline(PATIENCE)).await.unwrap();
+    let answer = client.connection.call(&seen.unwrap(), env.deadline(TIMEOUT)).await.unwrap();
     assert_eq!(answer.into_result().unwrap_err().kind(), ErrorKind::ClockSkew);
     assert!(counted(&node, "write_clock") >= 2.0);
     assert_eq!(node.default_bucket().get("k").await.unwrap().unwrap(), "v");
@@ -384,7 +384,7 @@ async fn a_record_from_a_clock_a_century_ahead_does_not_change_other_clocks() {
     let route = route_of(&topology, topology.epoch, &key);
     let record = stranger::record_at(now.unix_ms() + CENTURY_MS, Bytes::from_static(b"of 2126"));
     let apply = Request::Apply { route, key, captured: now, record };
-    let answer = member.connection.call(&apply, env.deadline(PATIENCE)).await.unwrap();
+    let answer = member.connection.call(&apply, env.deadline(TIMEOUT)).await.unwrap();
     assert!(matches!(answer, Response::Applied { .. }), "{answer:?}");
     assert_eq!(counted(&node, "record_clock"), 1.0);
     assert!(member.clock(&node).await.unix_ms() < now.unix_ms() + 60_000);
@@ -411,7 +411,7 @@ async fn an_unrelated_change_aborts_no_read_and_no_write_of_the_epoch_before() {
     for (from, requests) in [client, member].into_iter().zip(asked_under(before.epoch, &before, now)) {
         // Garbage collection is the exception: it needs one epoch throughout, and starts again.
         for request in requests.iter().filter(|request| !matches!(request, Request::Collect { .. })) {
-            let answer = from.connection.call(request, env.deadline(PATIENCE)).await.unwrap();
+            let answer = from.connection.call(request, env.deadline(TIMEOUT)).await.unwrap();
             let stale = matches!(answer, Response::StaleEpoch { .. } | Response::NotOwner { .. });
             assert!(!stale, "{:?}: {answer:?}", request.kind());
         }
@@ -428,7 +428,7 @@ async fn requests_with_an_unknown_epoch_are_checked_only_once() {
     let [_, requests] = asked_under(Epoch { era: 0, number: 1 << 40 }, &topology, now);
     let began = env.now();
     for request in &requests {
-        member.connection.call(request, env.deadline(PATIENCE)).await.unwrap();
+        member.connection.call(request, env.deadline(TIMEOUT)).await.unwrap();
     }
     // The node checks such an epoch again after a second.
     let (checks, seconds) = (counted(&node, "request_epoch"), began.elapsed().as_secs_f64());
@@ -447,7 +447,7 @@ async fn a_record_shipped_for_an_unknown_member_is_not_confirmed() {
     let (owners, record) = (vec![NodeNumber(99)], stranger::record(1, Bytes::from_static(b"foreign")));
     let shipped = ShippedRecord { route, captured: now, owners, key, record };
     let ship = Request::Ship(Shipment::pack(&[shipped]).unwrap());
-    let answer = member.connection.call(&ship, env.deadline(PATIENCE)).await.unwrap();
+    let answer = member.connection.call(&ship, env.deadline(TIMEOUT)).await.unwrap();
     let Response::Shipped { confirmed, .. } = answer else { panic!("{answer:?}") };
     assert_eq!((confirmed, counted(&node, "unknown_member")), (vec![0], 1.0));
     assert_eq!(node.default_bucket().get("k").await.unwrap().unwrap(), "v");

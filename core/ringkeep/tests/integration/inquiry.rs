@@ -4,7 +4,7 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicU32, Ordering};
 use std::time::Duration;
 
-use crate::PATIENCE;
+use crate::TIMEOUT;
 use bytes::Bytes;
 use ringkeep::{ClusterEvent, Error, ErrorKind, EventsRequest, Explanation, Result, Store};
 use ringkeep_ring::{BucketSettings, Replicas, Resolver};
@@ -63,7 +63,7 @@ async fn explain_names_the_leader_of_a_strong_key() {
     let cluster = Cluster::start(crate::strong_cluster()).await.unwrap();
     let client = cluster.client().await.unwrap();
     client.default_bucket().put("k", "v").await.unwrap();
-    cluster.settle(PATIENCE).await.unwrap();
+    cluster.settle(TIMEOUT).await.unwrap();
     let found = client.default_bucket().explain("k").await.unwrap();
     assert_eq!((reads(&found), found.reads[0].r), (vec!["value"], 2));
     let mut roles: Vec<_> = found.replicas.iter().map(|replica| replica.role.as_str()).collect();
@@ -114,7 +114,7 @@ async fn explain_shows_pending_hints_for_an_unreachable_owner() {
     let away = cluster.node(2).unwrap().id();
     cluster.kill(2).await.unwrap();
     carts.put("k", "w").await.unwrap();
-    let deadline = node.env().deadline(PATIENCE);
+    let deadline = node.env().deadline(TIMEOUT);
     while owed(&carts.explain("k").await.unwrap()) == 0 {
         assert!(!deadline.passed(), "the owner has no hints for the missed writes");
     }
@@ -126,7 +126,7 @@ async fn explain_shows_pending_hints_for_an_unreachable_owner() {
         assert_eq!(owed(&asked.bucket("carts").explain("other").await.unwrap()), 0);
     }
     cluster.restart(2).await.unwrap();
-    cluster.settle(PATIENCE).await.unwrap();
+    cluster.settle(TIMEOUT).await.unwrap();
     assert_eq!(owed(&carts.explain("k").await.unwrap()), 0);
     cluster.close().await.unwrap();
 }
@@ -162,7 +162,7 @@ async fn explain_refuses_bad_keys_and_unknown_buckets() {
 async fn until(store: &Store, make: impl AsyncFnOnce() -> Result<()>, kind: &str) -> Result<ClusterEvent> {
     let mut events = store.events().await?;
     make().await?;
-    let deadline = store.env().deadline(PATIENCE);
+    let deadline = store.env().deadline(TIMEOUT);
     let found = deadline.limit(async {
         loop {
             let event = events.next().await?;
@@ -197,7 +197,7 @@ async fn a_client_continues_to_read_events_from_another_member() {
         let nodes = cluster.nodes();
         let asked = nodes.iter().position(|node| node.as_ref().is_some_and(|node| node.id() == id)).unwrap();
         let mut events = client.events().await.unwrap();
-        let deadline = client.env().deadline(PATIENCE);
+        let deadline = client.env().deadline(TIMEOUT);
         let mut find = async |kind: &str| loop {
             let event = deadline.limit(events.next()).await.unwrap().unwrap();
             if event.kind == kind {
@@ -256,7 +256,7 @@ async fn writes_on_both_sides_of_a_split_become_siblings_after_it_heals() {
     // The partition does not affect clients.
     assert_eq!(client.status().await.unwrap().members.len(), 3);
     cluster.heal();
-    cluster.settle(PATIENCE).await.unwrap();
+    cluster.settle(TIMEOUT).await.unwrap();
     for index in 0..3 {
         let entry = cluster.node(index).unwrap().bucket("carts").read("k").r(1).await.unwrap();
         let mut values: Vec<_> = entry.siblings().iter().map(|value| value.bytes.clone()).collect();
@@ -304,7 +304,7 @@ async fn a_client_takes_little_memory_by_waiting_for_events() {
     let transport = TcpTransport::new(node.env(), Limits::default());
     let hello = Hello { role: Role::Client, ..stranger::hello(&node).unwrap() };
     let connection = stranger::dial(node.env(), &transport, &node, hello).await.unwrap();
-    let deadline = node.env().deadline(PATIENCE);
+    let deadline = node.env().deadline(TIMEOUT);
     let fetch = |source: String| {
         let (after, max, wait_ms, since_ms) = (Some(u64::MAX), 1, 10_000, 0);
         let fetch = proto::FetchEvents { after, max, wait_ms, source, since_ms };

@@ -3,7 +3,7 @@
 
 use std::time::Duration;
 
-use crate::PATIENCE;
+use crate::TIMEOUT;
 use bytes::Bytes;
 use ringkeep::{ErrorKind, Node, Settings};
 use ringkeep_node::verify_backup;
@@ -17,7 +17,7 @@ const KEYS: u32 = 64;
 async fn three() -> Cluster {
     let cluster = Cluster::start(crate::eventual_cluster()).await.unwrap();
     cluster.node(0).unwrap().default_bucket().put("first", "write").w(3).await.unwrap();
-    cluster.settle(PATIENCE).await.unwrap();
+    cluster.settle(TIMEOUT).await.unwrap();
     cluster
 }
 
@@ -43,12 +43,12 @@ async fn a_repair_compares_at_every_member_and_ends_whole() {
     for store in [cluster.node(1).unwrap().store().clone(), cluster.client().await.unwrap().store().clone()] {
         let job = store.repair(None).await.unwrap();
         assert_eq!(job.report().kind, "repair");
-        job.wait(Some(PATIENCE)).await.unwrap();
+        job.wait(Some(TIMEOUT)).await.unwrap();
         assert!((job.progress() - 1.0).abs() < f64::EPSILON);
         // A finished job keeps its outcome.
         job.cancel().await.unwrap();
         let again = store.job(job.id()).await.unwrap();
-        again.wait(Some(PATIENCE)).await.unwrap();
+        again.wait(Some(TIMEOUT)).await.unwrap();
     }
     for (index, before) in before.into_iter().enumerate() {
         assert!(compared(index) > before, "node {index} compared nothing");
@@ -77,7 +77,7 @@ async fn a_client_has_a_member_leave_and_follows_it_to_the_end() {
     let operation = AdminOperation::Leave { node_id: Some(leaver.id()) };
     let job = cluster.client().await.unwrap().start_job(operation).await.unwrap();
     assert_eq!(job.report().kind, "leave");
-    job.wait(Some(PATIENCE)).await.unwrap();
+    job.wait(Some(TIMEOUT)).await.unwrap();
     cluster.kill(3).await.unwrap();
     cluster.close().await.unwrap();
 }
@@ -92,7 +92,7 @@ async fn a_repair_waits_for_a_member_that_is_away_and_says_so() {
     detail_with(&job, "does not answer").await;
     assert!(job.progress() < 1.0);
     cluster.restart(2).await.unwrap();
-    job.wait(Some(PATIENCE)).await.unwrap();
+    job.wait(Some(TIMEOUT)).await.unwrap();
     let back = cluster.node(2).unwrap();
     let value = back.default_bucket().get("while away").r(1).await.unwrap();
     assert_eq!(value, Some(Bytes::from("x")), "the repair has not restored the value");
@@ -110,7 +110,7 @@ async fn a_job_that_is_canceled_ends_for_everyone_who_watches_it() {
         let watched = client.job(job.id()).await.unwrap();
         watched.cancel().await.unwrap();
         for job in [job, watched] {
-            let ended = job.wait(Some(PATIENCE)).await.unwrap_err();
+            let ended = job.wait(Some(TIMEOUT)).await.unwrap_err();
             assert_eq!(ended.kind(), ErrorKind::Canceled, "{ended}");
         }
     }
@@ -146,9 +146,9 @@ async fn a_job_is_lost_with_its_member_and_the_wait_names_it() {
     let job = client.job(started.id()).await.unwrap();
     let name = format!("n{}", job.id().node);
     cluster.kill(1).await.unwrap();
-    let own = started.wait(Some(PATIENCE)).await.unwrap_err();
+    let own = started.wait(Some(TIMEOUT)).await.unwrap_err();
     assert_eq!(own.kind(), ErrorKind::Closed, "{own}");
-    let lost = job.wait(Some(PATIENCE)).await.unwrap_err();
+    let lost = job.wait(Some(TIMEOUT)).await.unwrap_err();
     assert_eq!((lost.kind(), lost.maybe_applied()), (ErrorKind::QuorumUnavailable, true), "{lost}");
     assert!(lost.message().contains(&name), "{lost}");
     // After a restart, the node has forgotten the jobs of its previous run.
@@ -170,7 +170,7 @@ async fn a_wait_ends_with_its_store_and_the_job_goes_on_without_its_handle() {
     assert_eq!(wait.await.unwrap_err().kind(), ErrorKind::Closed);
     cluster.restart(2).await.unwrap();
     let other = cluster.client().await.unwrap();
-    other.job(id).await.unwrap().wait(Some(PATIENCE)).await.unwrap();
+    other.job(id).await.unwrap().wait(Some(TIMEOUT)).await.unwrap();
     cluster.close().await.unwrap();
 }
 
@@ -182,7 +182,7 @@ async fn four(path: Option<&std::path::Path>) -> Cluster {
     for key in 0..KEYS {
         cluster.node(0).unwrap().default_bucket().put(format!("key:{key}"), "value").w(3).await.unwrap();
     }
-    cluster.settle(PATIENCE).await.unwrap();
+    cluster.settle(TIMEOUT).await.unwrap();
     cluster
 }
 
@@ -207,11 +207,11 @@ async fn a_leave_ends_once_all_data_is_handed_over() {
     assert_eq!(job.report().kind, "leave");
     let again = leaver.start_job(AdminOperation::Leave { node_id: None }).await.unwrap_err();
     assert!(matches!(again.kind(), ErrorKind::InvalidArgument | ErrorKind::Closed), "{again}");
-    job.wait(Some(PATIENCE)).await.unwrap();
+    job.wait(Some(TIMEOUT)).await.unwrap();
     assert!((job.progress() - 1.0).abs() < f64::EPSILON);
     assert_eq!(leaver.default_bucket().get("key:0").await.unwrap_err().kind(), ErrorKind::Closed);
     let stays = cluster.node(0).unwrap();
-    stays.moved(PATIENCE).await.unwrap();
+    stays.moved(TIMEOUT).await.unwrap();
     cluster.kill(3).await.unwrap();
     served_without(&stays, &leaver.id()).await;
     cluster.close().await.unwrap();
@@ -233,9 +233,9 @@ async fn a_remove_ends_once_others_have_taken_over_the_partitions() {
     assert_eq!(job.report().kind, "remove");
     let again = node.remove(&lost, false).await.unwrap_err();
     assert_eq!(again.kind(), ErrorKind::InvalidArgument, "{again}");
-    job.wait(Some(PATIENCE)).await.unwrap();
+    job.wait(Some(TIMEOUT)).await.unwrap();
     assert!((job.progress() - 1.0).abs() < f64::EPSILON);
-    node.moved(PATIENCE).await.unwrap();
+    node.moved(TIMEOUT).await.unwrap();
     served_without(&node, &lost).await;
     cluster.close().await.unwrap();
 }
@@ -258,10 +258,10 @@ async fn a_remove_that_is_canceled_stops_waiting_and_the_member_stays_removed() 
     cluster.kill(away).await.unwrap();
     let job = node.remove(&lost, false).await.unwrap();
     job.cancel().await.unwrap();
-    assert_eq!(job.wait(Some(PATIENCE)).await.unwrap_err().kind(), ErrorKind::Canceled);
+    assert_eq!(job.wait(Some(TIMEOUT)).await.unwrap_err().kind(), ErrorKind::Canceled);
     assert!(job.progress() < 1.0);
     cluster.restart(away).await.unwrap();
-    node.moved(PATIENCE).await.unwrap();
+    node.moved(TIMEOUT).await.unwrap();
     served_without(&node, &lost).await;
     cluster.close().await.unwrap();
 }
@@ -277,7 +277,7 @@ async fn a_backup_is_a_node_s_own_and_is_whole_when_its_job_has_ended() {
     assert_eq!(refused.kind(), ErrorKind::InvalidArgument, "{refused}");
     assert!(!path.exists());
     let job = node.start_job(backup()).await.unwrap();
-    job.wait(Some(PATIENCE)).await.unwrap();
+    job.wait(Some(TIMEOUT)).await.unwrap();
     assert!((job.progress() - 1.0).abs() < f64::EPSILON);
     let manifest = verify_backup(&path, &|_, _| {}).await.unwrap();
     assert_eq!(manifest.id, node.id());

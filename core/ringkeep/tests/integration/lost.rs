@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use crate::PATIENCE;
+use crate::TIMEOUT;
 use ringkeep::{Env, ErrorKind, EventsRequest, Node, Settings};
 use ringkeep_testing::{Cluster, ClusterOptions};
 
@@ -13,7 +13,7 @@ async fn wait_for_note(node: &Node, text: &str) {
             node.env().sleep(Duration::from_millis(10)).await;
         }
     };
-    assert!(node.env().deadline(PATIENCE).limit(looked).await.is_ok(), "{:?}", node.status().await);
+    assert!(node.env().deadline(TIMEOUT).limit(looked).await.is_ok(), "{:?}", node.status().await);
 }
 
 /// Waits until a node has published an event of this kind whose detail starts with a text.
@@ -28,7 +28,7 @@ async fn until_published(node: &Node, kind: &str, text: &str) {
             node.env().sleep(Duration::from_millis(10)).await;
         }
     };
-    assert!(node.env().deadline(PATIENCE).limit(looked).await.is_ok(), "no event {kind} {text}");
+    assert!(node.env().deadline(TIMEOUT).limit(looked).await.is_ok(), "no event {kind} {text}");
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
@@ -37,7 +37,7 @@ async fn the_last_replica_is_given_up_only_with_force() {
     let cluster = Cluster::start(options).await.unwrap();
     let (node, lost) = (cluster.node(0).unwrap(), cluster.node(2).unwrap().id());
     node.default_bucket().put("k", "v").await.unwrap();
-    cluster.settle(PATIENCE).await.unwrap();
+    cluster.settle(TIMEOUT).await.unwrap();
 
     let error = node.remove(&lost, false).await.unwrap_err();
     assert!(error.message().contains("is running"), "{error}");
@@ -46,19 +46,19 @@ async fn the_last_replica_is_given_up_only_with_force() {
     assert_eq!(error.kind(), ErrorKind::InvalidArgument);
     assert!(error.message().contains("the reachable members may lack data"), "{error}");
 
-    node.remove(&lost, true).await.unwrap().wait(Some(PATIENCE)).await.unwrap();
+    node.remove(&lost, true).await.unwrap().wait(Some(TIMEOUT)).await.unwrap();
     wait_for_note(&node, "lost all replicas").await;
     assert!(node.metrics().get("partitions_lost").copied() > Some(0.0));
-    node.moved(PATIENCE).await.unwrap();
+    node.moved(TIMEOUT).await.unwrap();
     let is_reported = || node.metrics().get("problem_data_lost").copied() == Some(1.0);
     assert!(is_reported());
     assert_eq!(node.status().await.unwrap().health, "degraded");
     until_published(&node, "problem_began", "data_lost").await;
 
     // The operator has dealt with the loss once everything that is left was repaired.
-    node.repair(Some("default")).await.unwrap().wait(Some(PATIENCE)).await.unwrap();
+    node.repair(Some("default")).await.unwrap().wait(Some(TIMEOUT)).await.unwrap();
     assert!(is_reported());
-    node.repair(None).await.unwrap().wait(Some(PATIENCE)).await.unwrap();
+    node.repair(None).await.unwrap().wait(Some(TIMEOUT)).await.unwrap();
     assert!(!is_reported());
     crate::until_healthy(&node).await;
     until_published(&node, "problem_ended", "data_lost").await;
@@ -71,7 +71,7 @@ async fn a_strong_bucket_outlives_its_majority_once_that_is_removed_by_force() {
     let node = cluster.node(0).unwrap();
     let lost = [1, 2].map(|index| cluster.node(index).unwrap().id());
     node.default_bucket().put("k", "v").await.unwrap();
-    cluster.settle(PATIENCE).await.unwrap();
+    cluster.settle(TIMEOUT).await.unwrap();
     cluster.kill(1).await.unwrap();
     cluster.kill(2).await.unwrap();
     node.recover().await.unwrap();
@@ -88,7 +88,7 @@ async fn a_strong_bucket_outlives_its_majority_once_that_is_removed_by_force() {
             node.env().sleep(Duration::from_millis(10)).await;
         }
     };
-    assert!(node.env().deadline(PATIENCE).limit(left).await.is_ok(), "{:?}", node.status().await);
+    assert!(node.env().deadline(TIMEOUT).limit(left).await.is_ok(), "{:?}", node.status().await);
     assert_eq!(node.default_bucket().get("k").await.unwrap().as_deref(), Some(&b"v"[..]));
     node.default_bucket().put("k", "w").await.unwrap();
     cluster.close().await.unwrap();
@@ -103,7 +103,7 @@ async fn a_damaged_replica_does_not_count_as_the_last_copy() {
         for number in 0..50 {
             cluster.node(0).unwrap().default_bucket().put(format!("k{number}"), "v").await.unwrap();
         }
-        cluster.settle(PATIENCE).await.unwrap();
+        cluster.settle(TIMEOUT).await.unwrap();
         let lost = cluster.node(1).unwrap().id();
         cluster.kill(1).await.unwrap();
         cluster.kill(0).await.unwrap();
@@ -125,7 +125,7 @@ async fn strong_keys_that_lost_every_copy_can_be_written_again() {
         node.default_bucket().put(key.clone(), "v").await.unwrap();
     }
     cluster.kill(2).await.unwrap();
-    node.remove(&lost, true).await.unwrap().wait(Some(PATIENCE)).await.unwrap();
+    node.remove(&lost, true).await.unwrap().wait(Some(TIMEOUT)).await.unwrap();
     let mut kept = 0;
     for key in keys {
         kept += usize::from(node.default_bucket().get(key.clone()).await.unwrap().is_some());
@@ -147,7 +147,7 @@ fn listen(address: &str) -> Settings {
 /// have it for a moment.
 async fn create(settings: Settings) -> Node {
     let settings = Settings { create: true, ..settings };
-    let deadline = env().deadline(PATIENCE);
+    let deadline = env().deadline(TIMEOUT);
     loop {
         match Node::open(settings.clone(), env()).await {
             Err(error) if error.is_taken() && !deadline.passed() => {}
@@ -163,7 +163,7 @@ async fn a_founder_that_creates_a_second_cluster_is_reported() {
     let address = founder.address().unwrap().to_owned();
     let other =
         Node::open(Settings { seeds: vec![address.clone()], ..listen("127.0.0.1:0") }, env()).await.unwrap();
-    other.ready(Some(PATIENCE)).await.unwrap();
+    other.ready(Some(TIMEOUT)).await.unwrap();
     founder.close(None).await.unwrap();
 
     // A service manager restarts it with the same settings. It was in memory, so its data is gone.
@@ -204,8 +204,8 @@ async fn missing_copies_are_a_problem_until_they_are_there() {
     assert!(!missing(), "with one member, no copy is missing");
     cluster.join(crate::eventual()).await.unwrap();
     assert!(missing());
-    cluster.settle(PATIENCE).await.unwrap();
-    node.moved(PATIENCE).await.unwrap();
+    cluster.settle(TIMEOUT).await.unwrap();
+    node.moved(TIMEOUT).await.unwrap();
     assert!(!missing());
     cluster.close().await.unwrap();
 }
@@ -215,7 +215,7 @@ async fn a_node_is_ready_once_it_reaches_a_quorum_for_every_key() {
     let directory = tempfile::tempdir().unwrap();
     let path = Some(directory.path().to_owned());
     let cluster = Cluster::start(ClusterOptions { path, ..crate::eventual_cluster() }).await.unwrap();
-    cluster.settle(PATIENCE).await.unwrap();
+    cluster.settle(TIMEOUT).await.unwrap();
     for index in 0..3 {
         cluster.kill(index).await.unwrap();
     }
@@ -224,7 +224,7 @@ async fn a_node_is_ready_once_it_reaches_a_quorum_for_every_key() {
     let error = first.ready(Some(Duration::from_millis(200))).await.unwrap_err();
     assert_eq!(error.kind(), ErrorKind::Timeout, "{error}");
     cluster.restart(1).await.unwrap();
-    first.ready(Some(PATIENCE)).await.unwrap();
+    first.ready(Some(TIMEOUT)).await.unwrap();
     first.default_bucket().put("k", "v").await.unwrap();
     cluster.close().await.unwrap();
 }

@@ -50,7 +50,7 @@ fn the_readme_shows_the_sample_that_is_compiled() {
 }
 
 /// Time limit for everything that a test waits for. A busy machine can be many times slower than usual.
-const PATIENCE: Duration = Duration::from_secs(180);
+const TIMEOUT: Duration = Duration::from_secs(180);
 
 /// Settings with fast gossip, and with long time limits, because a busy machine can stand still for seconds.
 /// The limits delay no test: requests to nodes that are killed or cut off fail at once.
@@ -79,7 +79,7 @@ fn strong_cluster() -> ClusterOptions {
 
 /// Waits until a condition holds.
 async fn until(env: &Env, what: &str, mut holds: impl FnMut() -> bool) {
-    let deadline = env.deadline(PATIENCE);
+    let deadline = env.deadline(TIMEOUT);
     while !holds() {
         assert!(!deadline.passed(), "timeout: {what}");
         env.sleep(Duration::from_millis(10)).await;
@@ -94,5 +94,5 @@ async fn until_healthy(node: &Node) {
             node.env().sleep(Duration::from_millis(10)).await;
         }
     };
-    assert!(node.env().deadline(PATIENCE).limit(healthy).await.is_ok(), "{:?}", node.status().await);
+    assert!(node.env().deadline(TIMEOUT).limit(healthy).await.is_ok(), "{:?}", node.status().await);
 }

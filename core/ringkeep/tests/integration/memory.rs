@@ -3,13 +3,13 @@
 use ringkeep::{Bucket, ErrorKind, Node, Settings};
 use ringkeep_testing::{Cluster, ClusterOptions};
 
-use crate::PATIENCE;
+use crate::TIMEOUT;
 
 const MEMORY_BYTES: u64 = 32 << 20;
 const VALUE_BYTES: usize = 50_000;
 
 fn small(settings: Settings) -> Settings {
-    let timeout_ms = u64::try_from(PATIENCE.as_millis()).unwrap();
+    let timeout_ms = u64::try_from(TIMEOUT.as_millis()).unwrap();
     Settings { memory_bytes: MEMORY_BYTES, partitions: 8, timeout_ms, ..settings }
 }
 
@@ -66,7 +66,7 @@ async fn full_followers_do_not_block_the_deletes_of_a_larger_leader() {
     for _ in 0..2 {
         cluster.join(small(Settings::default())).await.unwrap();
     }
-    cluster.settle(PATIENCE).await.unwrap();
+    cluster.settle(TIMEOUT).await.unwrap();
     let (bucket, follower) = (cluster.node(0).unwrap().default_bucket(), cluster.node(1).unwrap());
     let stored = fill(&bucket, &follower).await;
     // Each shard gets further writes, also those that the large node leads.

@@ -1,7 +1,7 @@
 //! Moving partitions that contain data, on real nodes on loopback. Nodes join, leave, are replaced, or are
 //! killed during a move. Clients keep reading and writing, and no acknowledged write is lost.
 
-use crate::PATIENCE;
+use crate::TIMEOUT;
 use ringkeep::{AdminOperation, ErrorKind};
 use ringkeep_base::settings::Settings;
 use ringkeep_base::{BucketId, NodeNumber, PartitionId};
@@ -19,7 +19,7 @@ mod world {
     use std::sync::atomic::{AtomicBool, Ordering};
     use std::time::Duration;
 
-    use crate::PATIENCE;
+    use crate::TIMEOUT;
     use ringkeep::{Bucket, Env, ErrorKind, Node, Result, ScanOptions};
     use ringkeep_base::BucketId;
     use ringkeep_base::settings::Settings;
@@ -32,9 +32,9 @@ mod world {
         Env::system(tokio::runtime::Handle::current()).unwrap()
     }
 
-    /// Waits for a future, up to `PATIENCE`.
+    /// Waits for a future, up to `TIMEOUT`.
     pub(super) async fn within<T>(wanted: impl Future<Output = T>) -> Result<T> {
-        env().deadline(PATIENCE).limit(wanted).await
+        env().deadline(TIMEOUT).limit(wanted).await
     }
 
     pub(super) fn settings() -> Settings {
@@ -204,7 +204,7 @@ mod world {
             _ => cluster.restart(victim).await.unwrap(),
         }
         has_moved(&cluster, 4).await;
-        cluster.settle(PATIENCE).await.unwrap();
+        cluster.settle(TIMEOUT).await.unwrap();
         all_there(&kv, &written, 3).await;
         for at in 0..50 {
             assert!(kv.get(format!("meanwhile:{at}")).r(3).await.unwrap().is_some());
@@ -226,7 +226,7 @@ async fn a_fourth_node_joins_three_with_data_and_nothing_is_lost_or_unavailable(
     let member = topology.member_with_id(&cluster.node(joined).unwrap().id()).unwrap();
     assert_eq!(topology.share(member.number), 0.25);
     let all = written.into_iter().chain(loaded).collect();
-    cluster.settle(PATIENCE).await.unwrap();
+    cluster.settle(TIMEOUT).await.unwrap();
     all_there(&cluster.node(joined).unwrap().default_bucket(), &all, 3).await;
     // No node keeps copies of partitions that moved away from it.
     let held: f64 = cluster.nodes().iter().flatten().map(|node| node.metrics()["replicas_held"]).sum();
@@ -245,7 +245,7 @@ async fn a_node_that_leaves_hands_over_what_it_holds_and_is_refused_afterwards()
     let load = Load::start(cluster.node(1).unwrap().default_bucket());
     let leaver = cluster.node(3).unwrap();
     let leave = leaver.start_job(AdminOperation::Leave { node_id: None }).await.unwrap();
-    leave.wait(Some(PATIENCE)).await.unwrap();
+    leave.wait(Some(TIMEOUT)).await.unwrap();
     assert_eq!(leaver.default_bucket().get("key:0").await.unwrap_err().kind(), ErrorKind::Closed);
     cluster.kill(3).await.unwrap();
     has_moved(&cluster, 3).await;
@@ -275,7 +275,7 @@ async fn partitions_move_if_two_members_are_in_one_zone() {
     let (loaded, failures) = load.end().await;
     assert_eq!(failures, Vec::<String>::new());
     assert!(!node.ring().unwrap().iter().any(both), "no key has two of its owners in one zone");
-    cluster.settle(PATIENCE).await.unwrap();
+    cluster.settle(TIMEOUT).await.unwrap();
     all_there(&node.default_bucket(), &written.into_iter().chain(loaded).collect(), 3).await;
     cluster.close().await.unwrap();
 }
@@ -409,7 +409,7 @@ async fn the_replica_count_can_change_under_load_while_a_node_joins() {
     assert!(operator.moving().unwrap() > 0 && operator.status().await.unwrap().partitions_moving > 0);
     let joined = cluster.join(settings()).await.unwrap();
     has_moved(&cluster, 6).await;
-    cluster.settle(PATIENCE).await.unwrap();
+    cluster.settle(TIMEOUT).await.unwrap();
     all_there(&cluster.node(joined).unwrap().bucket("other"), &written, 5).await;
     assert_eq!(kv.put("wide", "value").w(5).await.unwrap().owners(), 5);
 

@@ -86,7 +86,7 @@ async fn member(first: Option<&Node>, pause_switch: &PauseSwitch) -> Node {
     let (clock, seed) = (Arc::new(SystemClock), u64::from(first.is_none()));
     let env = Env::new(tokio::runtime::Handle::current(), clock, seed, String::new());
     let node = Node::open(settings, env.with_pause_switch(pause_switch.clone())).await.unwrap();
-    node.ready(Some(crate::PATIENCE)).await.unwrap();
+    node.ready(Some(crate::TIMEOUT)).await.unwrap();
     node
 }
 
@@ -96,7 +96,7 @@ async fn large_records_that_wait_for_other_owners_have_a_memory_limit() {
     let first = member(None, &PauseSwitch::default()).await;
     let _second = member(Some(&first), &paused).await;
     let db = first.default_bucket();
-    db.put("large", vec![7; 5_000_000]).w(2).timeout(crate::PATIENCE).await.unwrap();
+    db.put("large", vec![7; 5_000_000]).w(2).timeout(crate::TIMEOUT).await.unwrap();
     paused.begin();
     let read = |ms| db.get("large").r(2).timeout(Duration::from_millis(ms)).into_future();
     let refused = async {

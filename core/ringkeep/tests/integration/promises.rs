@@ -99,7 +99,7 @@ async fn close_releases_all_locks_and_ends_the_waiting() {
     assert_eq!(waited.unwrap_err().kind(), ErrorKind::Closed);
     assert!(kept.check().is_err());
     for key in ["kept", "dropped"] {
-        other.lock(key).wait(crate::PATIENCE).await.unwrap();
+        other.lock(key).wait(crate::TIMEOUT).await.unwrap();
     }
 }
 
@@ -108,7 +108,7 @@ async fn close_releases_all_locks_and_ends_the_waiting() {
 async fn the_later_write_wins_within_one_millisecond() {
     let cluster = Cluster::start(crate::strong_cluster()).await.unwrap();
     cluster.node(0).unwrap().create_bucket(BucketSettings::eventual("b", Replicas::Count(3))).await.unwrap();
-    cluster.settle(crate::PATIENCE).await.unwrap();
+    cluster.settle(crate::TIMEOUT).await.unwrap();
     let bucket = |index: usize| cluster.node(index % 3).unwrap().bucket("b");
     for number in 0..1_500 {
         let key = format!("k{number}");

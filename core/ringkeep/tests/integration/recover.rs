@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use crate::PATIENCE;
+use crate::TIMEOUT;
 use ringkeep::{Env, ErrorKind};
 use ringkeep_base::settings::Settings;
 use ringkeep_ring::{BucketSettings, Replicas};
@@ -19,7 +19,7 @@ async fn until(what: &str, mut is: impl FnMut() -> bool) {
             env.sleep(Duration::from_millis(10)).await;
         }
     };
-    assert!(env.deadline(PATIENCE).limit(looked).await.is_ok(), "{what}");
+    assert!(env.deadline(TIMEOUT).limit(looked).await.is_ok(), "{what}");
 }
 
 #[tokio::test(flavor = "multi_thread")]
@@ -30,7 +30,7 @@ async fn two_of_five_nodes_serve_again_after_the_voters_are_rebuilt() {
     for at in 0..50 {
         one.default_bucket().put(format!("key:{at}"), format!("value:{at}")).await.unwrap();
     }
-    cluster.settle(PATIENCE).await.unwrap();
+    cluster.settle(TIMEOUT).await.unwrap();
     let refused = one.recover().await.unwrap_err();
     assert_eq!(refused.kind(), ErrorKind::InvalidArgument, "{refused}");
     assert!(refused.message().contains("5 of 5 voters"), "{refused}");
@@ -61,7 +61,7 @@ async fn two_of_five_nodes_serve_again_after_the_voters_are_rebuilt() {
     until("the lost member adopts the new era", || back.topology().unwrap().epoch > era).await;
     let members = || cluster.node(0).unwrap().topology().unwrap();
     until("the moves end", || members().members.len() == 4 && !members().is_moving()).await;
-    cluster.settle(PATIENCE).await.unwrap();
+    cluster.settle(TIMEOUT).await.unwrap();
     for at in 0..50 {
         let found = back.default_bucket().get(format!("key:{at}")).r(4).await.unwrap();
         assert_eq!(found.as_deref(), Some(format!("value:{at}").as_bytes()), "{at}");
@@ -71,7 +71,7 @@ async fn two_of_five_nodes_serve_again_after_the_voters_are_rebuilt() {
         let removed = cluster.node(3).unwrap().default_bucket();
         let env = Env::system(tokio::runtime::Handle::current()).expect("the test runs on a runtime");
         let turned_away = async { while removed.get("key:0").await.is_ok() {} };
-        env.deadline(PATIENCE).limit(turned_away).await.unwrap();
+        env.deadline(TIMEOUT).limit(turned_away).await.unwrap();
     }
     assert_eq!(members().members.len(), 4);
 }
@@ -97,7 +97,7 @@ async fn a_client_has_a_member_that_lives_rebuild_the_voters() {
     for lost in &lost {
         client.remove(lost, true).await.unwrap();
     }
-    client.moved(PATIENCE).await.unwrap();
+    client.moved(TIMEOUT).await.unwrap();
     assert_eq!(client.topology().unwrap().members.len(), 1);
     assert_eq!(client.default_bucket().get("key").await.unwrap().as_deref(), Some(&b"value"[..]));
 }

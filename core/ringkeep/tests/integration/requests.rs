@@ -9,10 +9,10 @@ use ringkeep_ring::{BucketSettings, Replicas};
 use ringkeep_testing::{Cluster, ClusterOptions, stranger};
 use ringkeep_wire::strong::{RequestId, Step};
 use ringkeep_wire::{
-    Change, Connection, Expiry, Hello, Limits, Request, RequestedLevel, Role, Route, TcpTransport,
+    Connection, Expiry, Hello, Limits, Mutation, Request, RequestedLevel, Role, Route, TcpTransport,
 };
 
-use crate::PATIENCE;
+use crate::TIMEOUT;
 
 async fn dial(node: &Node, role: Role) -> Arc<Connection> {
     let transport = TcpTransport::new(node.env(), Limits::default());
@@ -40,7 +40,8 @@ async fn a_request_for_the_other_kind_of_bucket_is_refused() {
     node.create_bucket(BucketSettings::eventual("carts", Replicas::Count(1))).await.unwrap();
     let (strong, key, need) = (route(&node, "default"), bytes::Bytes::from("k"), RequestedLevel::Default);
     let (value, expires, timeout_ms) = (bytes::Bytes::from("hidden"), Expiry::Never, 60_000);
-    let (change, floor, record) = (Change::Value(value.clone()), Time(0), stranger::record(1, value.clone()));
+    let (change, floor, record) =
+        (Mutation::Value(value.clone()), Time(0), stranger::record(1, value.clone()));
     let captured = Time::from_unix_ms(node.env().unix_ms());
     let put = transact(route(&node, "carts"), Step::Put { key: key.clone(), expires, value });
     let write = Request::Write {
@@ -60,7 +61,7 @@ async fn a_request_for_the_other_kind_of_bucket_is_refused() {
     {
         let connection = dial(&node, role).await;
         for request in requests {
-            let answer = connection.call(request, node.env().deadline(PATIENCE)).await.unwrap();
+            let answer = connection.call(request, node.env().deadline(TIMEOUT)).await.unwrap();
             let error = answer.into_result().unwrap_err();
             assert_eq!((error.kind(), error.maybe_applied()), (ErrorKind::InvalidArgument, false), "{error}");
             assert!(error.message().contains("this request needs"), "{error}");
@@ -78,8 +79,7 @@ async fn a_request_above_a_limit_of_the_node_fails_with_this_limit() {
     let node = cluster.node(0).unwrap();
     let connection = dial(&node, Role::Client).await;
     let put = Step::Put { key: "k".into(), expires: Expiry::Never, value: vec![0; 2 << 20].into() };
-    let answer =
-        connection.call(&transact(route(&node, "default"), put), node.env().deadline(PATIENCE)).await;
+    let answer = connection.call(&transact(route(&node, "default"), put), node.env().deadline(TIMEOUT)).await;
     let error = answer.unwrap().into_result().unwrap_err();
     assert!(error.kind() == ErrorKind::InvalidArgument && error.message().contains("frame_bytes"), "{error}");
     let client = cluster.client().await.unwrap();

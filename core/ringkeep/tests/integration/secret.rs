@@ -1,7 +1,7 @@
 //! TLS from a shared secret: members and clients that have it connect, others get the reason, and a rotation
 //! keeps all of them connected.
 
-use crate::PATIENCE;
+use crate::TIMEOUT;
 use ringkeep::{Client, Env, ErrorKind, Node, Result, Secret, Settings};
 
 const OLD: &str = "old-0123456789abcdef0123456789abcdef";
@@ -20,7 +20,7 @@ async fn member(secret: &str, seed: Option<&Node>) -> Node {
         ..crate::eventual()
     };
     let node = Node::open(settings, env()).await.unwrap();
-    node.ready(Some(PATIENCE)).await.unwrap();
+    node.ready(Some(TIMEOUT)).await.unwrap();
     node
 }
 
@@ -52,7 +52,7 @@ async fn a_client_without_the_secret_is_refused() {
     let node = member(OLD, None).await;
     // The first client rejects the node. The second accepts it, and is rejected.
     for secret in [NEW.to_owned(), format!("{NEW},{OLD}")] {
-        let patience = env().deadline(PATIENCE);
+        let patience = env().deadline(TIMEOUT);
         loop {
             // On a busy machine, the handshake may exceed its time limit.
             let refused = client(&node, &format!("secret={secret}")).await.unwrap_err();

@@ -2,7 +2,7 @@
 
 use std::path::Path;
 
-use crate::{PATIENCE, until};
+use crate::{TIMEOUT, until};
 use ringkeep::{Env, Node, Receipt, Result, Settings};
 use ringkeep_testing::{Cluster, ClusterOptions};
 
@@ -31,7 +31,7 @@ fn bytes_below(directory: &Path) -> u64 {
 /// Repeats a write until all owners have stored it. They refuse records that are older than a second, so a
 /// write fails if the machine stands still for that long.
 async fn stored<W: IntoFuture<Output = Result<Receipt>>>(env: &Env, write: impl Fn() -> W) {
-    let deadline = env.deadline(PATIENCE);
+    let deadline = env.deadline(TIMEOUT);
     while let Err(error) = write().await {
         assert!(!deadline.passed(), "{error}");
     }

@@ -6,7 +6,7 @@ use ringkeep::{Bucket, BucketSettings, Node, Replicas, Result, ScanOptions, Sett
 use ringkeep_storage::key::meta_bounds;
 use ringkeep_testing::{Cluster, ClusterOptions};
 
-const PATIENCE: Duration = Duration::from_secs(60);
+const TIMEOUT: Duration = Duration::from_secs(60);
 
 async fn ring() -> Cluster {
     let settings = Settings { partitions: 16, ..Settings::default() };
@@ -27,7 +27,7 @@ fn shards(node: &Node) -> usize {
 async fn a_scan_leaves_no_state_in_empty_shards() {
     let cluster = ring().await;
     let nodes = [0, 1, 2].map(|index| cluster.node(index).unwrap());
-    cluster.settle(PATIENCE).await.unwrap();
+    cluster.settle(TIMEOUT).await.unwrap();
     nodes[0].default_bucket().put("k", "v").await.unwrap();
     for node in &nodes {
         assert_eq!(count(&node.default_bucket(), "").await.unwrap(), 1);
@@ -43,7 +43,7 @@ async fn a_scan_of_one_tag_needs_no_other_partition() {
     let (node, once) = (cluster.node(0).unwrap(), || Replicas::Count(1));
     node.create_bucket(BucketSettings::named("strong", once())).await.unwrap();
     node.create_bucket(BucketSettings::eventual("eventual", once())).await.unwrap();
-    cluster.settle(PATIENCE).await.unwrap();
+    cluster.settle(TIMEOUT).await.unwrap();
     let (topology, mut tags) = (node.topology().unwrap(), Vec::new());
     let dead = topology.members.values().find(|member| member.id == cluster.node(2).unwrap().id()).unwrap();
     for name in ["strong", "eventual"] {

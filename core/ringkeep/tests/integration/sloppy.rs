@@ -20,7 +20,7 @@ mod five {
         let cluster = Cluster::start(options).await.unwrap();
         // The first write fixes the owners.
         cluster.node(0).unwrap().default_bucket().put("first", "write").await.unwrap();
-        cluster.settle(crate::PATIENCE).await.unwrap();
+        cluster.settle(crate::TIMEOUT).await.unwrap();
         let topology = cluster.node(0).unwrap().topology().unwrap();
         let bucket = topology.bucket_named("default").unwrap();
         let partition = topology.partition_of(bucket.id, KEY.as_bytes());
@@ -88,7 +88,7 @@ async fn a_sloppy_write_is_taken_while_owners_are_away_and_reaches_them_all() {
     assert_eq!((through_client.owners(), through_client.fallbacks()), (1, 2));
     cluster.restart(order[1]).await.unwrap();
     cluster.restart(order[2]).await.unwrap();
-    cluster.settle(crate::PATIENCE).await.unwrap();
+    cluster.settle(crate::TIMEOUT).await.unwrap();
     strictly_everywhere(&cluster, &order[..3], KEY, "by a client").await;
     for index in [order[3], order[4]] {
         let node = cluster.node(index).unwrap();
@@ -124,7 +124,7 @@ async fn a_fallback_coordinates_when_every_owner_is_away() {
     for owner in &order[..3] {
         cluster.restart(*owner).await.unwrap();
     }
-    cluster.settle(crate::PATIENCE).await.unwrap();
+    cluster.settle(crate::TIMEOUT).await.unwrap();
     strictly_everywhere(&cluster, &order[..3], KEY, "last").await;
     cluster.close().await.unwrap();
 }
@@ -149,7 +149,7 @@ async fn a_fallback_killed_while_it_drains_loses_nothing() {
     for node in &order {
         cluster.restart(*node).await.unwrap();
     }
-    cluster.settle(crate::PATIENCE).await.unwrap();
+    cluster.settle(crate::TIMEOUT).await.unwrap();
     strictly_everywhere(&cluster, &order[..3], KEY, "kept").await;
     assert_eq!(fallback_replicas(&cluster.node(order[3]).unwrap()), 0.0);
     // A later write to the fallback starts a new copy, without data of the old one.
@@ -191,7 +191,7 @@ async fn a_full_fallback_refuses_sloppy_writes_and_no_others() {
         cluster.restart(*owner).await.unwrap();
     }
     fallback.put(KEY, large.clone()).await.unwrap();
-    cluster.settle(crate::PATIENCE).await.unwrap();
+    cluster.settle(crate::TIMEOUT).await.unwrap();
     strictly_everywhere(&cluster, &order[..3], KEY, &large).await;
     cluster.close().await.unwrap();
 }
@@ -211,7 +211,7 @@ async fn a_sloppy_scan_lists_what_fallbacks_hold_and_a_strict_one_does_not() {
     for owner in &order[..3] {
         cluster.restart(*owner).await.unwrap();
     }
-    cluster.settle(crate::PATIENCE).await.unwrap();
+    cluster.settle(crate::TIMEOUT).await.unwrap();
     let strict = ScanOptions { prefix: Bytes::from(KEY), ..ScanOptions::default() };
     assert_eq!(kv.count(strict).await.unwrap(), 1);
     assert_eq!(kv.count(sloppy).await.unwrap(), 1);

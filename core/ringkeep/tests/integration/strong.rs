@@ -121,7 +121,7 @@ async fn one_replica_answers_reads_that_may_be_out_of_date() {
     let client = cluster.client().await.unwrap();
     let (node, bucket) = (cluster.node(0).unwrap(), client.default_bucket());
     bucket.put("k", "v").await.unwrap();
-    cluster.settle(crate::PATIENCE).await.unwrap();
+    cluster.settle(crate::TIMEOUT).await.unwrap();
     cluster.kill(1).await.unwrap();
     cluster.kill(2).await.unwrap();
     let error = bucket.get("k").timeout(Duration::from_millis(300)).await.unwrap_err();
@@ -329,7 +329,7 @@ async fn a_lock_becomes_free_if_its_caller_gives_up_while_it_is_taken() {
             tokio::task::yield_now().await;
         }
         drop(taking);
-        let next = jobs.lock("report").wait(crate::PATIENCE).await.unwrap();
+        let next = jobs.lock("report").wait(crate::TIMEOUT).await.unwrap();
         next.release().await.unwrap();
     }
 }

@@ -6,7 +6,7 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::time::Duration;
 
-use crate::PATIENCE;
+use crate::TIMEOUT;
 use rcgen::{BasicConstraints, CertificateParams, IsCa, Issuer, KeyPair, date_time_ymd};
 use ringkeep::{Client, Env, ErrorKind, Node, Result, Settings};
 use ringkeep_base::env::WallClock;
@@ -76,14 +76,14 @@ fn settings(tls: &TlsSettings, seed: Option<&Node>) -> Settings {
 
 async fn member(tls: &TlsSettings, seed: Option<&Node>) -> Node {
     let node = Node::open(settings(tls, seed), env()).await.unwrap();
-    node.ready(Some(PATIENCE)).await.unwrap();
+    node.ready(Some(TIMEOUT)).await.unwrap();
     node
 }
 
 /// Opens a node and waits until it reports this reason why the seed does not admit it.
 async fn turned_away(tls: &TlsSettings, seed: &Node, reason: &str) {
     let node = Node::open(settings(tls, Some(seed)), env()).await.unwrap();
-    let patience = env().deadline(PATIENCE);
+    let patience = env().deadline(TIMEOUT);
     loop {
         let error = node.ready(Some(Duration::from_secs(1))).await.unwrap_err();
         if error.message().contains(reason) {
@@ -358,7 +358,7 @@ async fn a_token_cannot_use_the_request_ids_of_another() {
         let id = RequestId { token: 0, client: 77, slot: 0, number }.with_token(Some("shop"));
         let origin = Some(Origin { id, again, seen: ringkeep_base::ids::Time(0) });
         let steps = vec![Step::Add { key: "n".into(), expires: ringkeep_wire::Expiry::Never, by: 1 }];
-        let new = TransactRequest::new(bucket, steps, env().deadline(PATIENCE), env().trace());
+        let new = TransactRequest::new(bucket, steps, env().deadline(TIMEOUT), env().trace());
         Arc::clone(client.store().backend()).transact(TransactRequest { origin, ..new }).await
     };
     add("shop", 1, false).await.unwrap();
@@ -373,7 +373,7 @@ async fn a_token_cannot_use_the_request_ids_of_another() {
 
 async fn ask_for_status(connection: &Connection) -> Result<Response> {
     let status = Request::Control(control::encode(Kind::Status(proto::Status::default())));
-    connection.call(&status, env().deadline(PATIENCE)).await.and_then(Response::into_result)
+    connection.call(&status, env().deadline(TIMEOUT)).await.and_then(Response::into_result)
 }
 
 #[tokio::test(flavor = "multi_thread")]
@@ -397,7 +397,7 @@ async fn a_revoked_token_stops_working_on_open_connections() {
     let changed = tokens.with_extension("new");
     fs::write(&changed, entry("shop", "reader", "")).unwrap();
     fs::rename(&changed, &tokens).unwrap();
-    let patience = env().deadline(PATIENCE);
+    let patience = env().deadline(TIMEOUT);
     let refused = loop {
         match shop.default_bucket().put("k", "w").await {
             Err(error) if error.kind() == ErrorKind::Unauthorized => break error,
@@ -439,7 +439,7 @@ async fn a_token_that_is_limited_later_sees_no_details_of_events_on_open_connect
     let changed = tokens.with_extension("new");
     fs::write(&changed, entry("look", "reader", "buckets = [\"carts\"]\n")).unwrap();
     fs::rename(&changed, &tokens).unwrap();
-    let patience = env().deadline(PATIENCE);
+    let patience = env().deadline(TIMEOUT);
     while look.default_bucket().get("k").await.is_ok() {
         assert!(!patience.passed(), "the token is not limited");
     }
@@ -471,12 +471,12 @@ async fn an_older_tls_and_a_handshake_that_stalls_are_let_go() {
         stream.write_all(bytes).await.unwrap();
         let mut answer = Vec::new();
         // The connection may end in any way.
-        let read = env().deadline(PATIENCE).limit(stream.read_to_end(&mut answer)).await;
+        let read = env().deadline(TIMEOUT).limit(stream.read_to_end(&mut answer)).await;
         assert!(read.is_ok(), "the connection is still open");
         answer
     };
     // On a busy machine, the time for the handshake may be over before the answer.
-    let (mut answer, patience) = (greeted(&hello).await, env().deadline(PATIENCE));
+    let (mut answer, patience) = (greeted(&hello).await, env().deadline(TIMEOUT));
     while answer.is_empty() && !patience.passed() {
         answer = greeted(&hello).await;
     }

@@ -94,7 +94,7 @@ async fn a_request_has_one_id_at_every_node() {
     let cluster = Cluster::start(crate::eventual_cluster()).await.unwrap();
     let newest = client(&cluster, 2).await;
     newest.default_bucket().put("first", "write").await.unwrap();
-    cluster.settle(crate::PATIENCE).await.unwrap();
+    cluster.settle(crate::TIMEOUT).await.unwrap();
 
     spans.traces.lock().clear();
     newest.default_bucket().put("key", "value").w(3).await.unwrap();
@@ -153,7 +153,7 @@ async fn a_long_scan_fetches_its_next_page_while_the_application_reads_one() {
             tokio::task::yield_now().await;
         }
     };
-    tokio::time::timeout(crate::PATIENCE, fetched_ahead).await.unwrap();
+    tokio::time::timeout(crate::TIMEOUT, fetched_ahead).await.unwrap();
     while let Some(item) = scan.next().await.unwrap() {
         seen.push(item.key);
     }

@@ -12,7 +12,7 @@ use ringkeep_base::error::{Error, ErrorKind, Result};
 use ringkeep_base::settings::Durability;
 
 /// Pause after a failed flush or compaction. Also the time until freed disk space is noticed.
-pub(super) const RETRY: Duration = Duration::from_millis(250);
+pub(super) const RETRY_PAUSE: Duration = Duration::from_millis(250);
 /// Level-0 runs at which flushes wait for compaction, because each run slows down reads.
 const RUNS_SLOW: usize = 16;
 /// Level-0 runs at which flushes stop. Tables with 256 runs could not be opened.
@@ -51,7 +51,7 @@ fn flush_body(shared: &Shared) {
         shared.log.reserve.relieve(&flushed);
         if let Err(error) = flushed {
             shared.record_failure(Some(error));
-            shared.rest(RETRY);
+            shared.rest(RETRY_PAUSE);
         }
     }
 }
@@ -73,7 +73,7 @@ fn wait_for_merges(shared: &Shared) -> bool {
             shared.record_failure(Some(Error::new(ErrorKind::Io, message)));
         }
         shared.request_merge();
-        shared.rest(RETRY);
+        shared.rest(RETRY_PAUSE);
     }
 }
 
@@ -94,7 +94,7 @@ fn merge_body(shared: &Shared) {
         shared.log.reserve.relieve(&merged);
         shared.set_merge_failed(merged.is_err());
         if merged.is_err() {
-            shared.rest(RETRY);
+            shared.rest(RETRY_PAUSE);
         }
     }
 }

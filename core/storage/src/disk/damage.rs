@@ -6,7 +6,7 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 
-use super::background::RETRY;
+use super::background::RETRY_PAUSE;
 use super::salvage::SalvagedTable;
 use super::shared::{Shared, Status};
 use super::view::{range as entries_of, without};
@@ -163,7 +163,7 @@ impl Shared {
             if !done.as_ref().is_err_and(is_temporary) || self.progress().stop {
                 return done;
             }
-            self.rest(RETRY);
+            self.rest(RETRY_PAUSE);
         }
     }
 

@@ -26,7 +26,7 @@ pub(super) const OWNER: &str = "OWNER";
 /// the holder is alive.
 static TAKING: Mutex<()> = Mutex::new(());
 /// Time limit for that. In a forked child, the thread that held `TAKING` may not exist.
-const WRITTEN: Duration = Duration::from_secs(5);
+const WRITE_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// A locked directory. Dropping it releases the lock.
 #[derive(Debug)]
@@ -43,7 +43,7 @@ impl Lock {
     pub(super) fn take(path: &Path) -> Result<Self> {
         let context = || format!("data directory {} cannot be written", path.display());
         let fault = |error| Error::io(context(), error);
-        let _turn = TAKING.try_lock_for(WRITTEN);
+        let _turn = TAKING.try_lock_for(WRITE_TIMEOUT);
         let mut lock = open(path, LOCK).map_err(fault)?;
         let is_free = try_lock(flock(&lock, FlockOperation::NonBlockingLockExclusive)).map_err(fault)?;
         if !is_free && holder(&mut lock) == Some(std::process::id()) {

@@ -21,7 +21,7 @@ use crate::engine::{Batch, Lsn};
 use ringkeep_base::error::{Error, ErrorKind, Result};
 
 /// How long a sync waits for as many waiters as the previous one had: at most one fast fdatasync.
-const GATHER: Duration = Duration::from_micros(100);
+const GROUP_COMMIT_WAIT: Duration = Duration::from_micros(100);
 /// The most bytes that wait in the buffer. If the disk turns out to be full, they must fit into its reserve.
 const BUFFERED_BYTES_MAX: usize = 64 << 10;
 
@@ -333,7 +333,7 @@ impl Log {
         // wait for another fdatasync.
         if waiting.waiters.len() < before && !waiting.stop {
             waiting.wanted = before;
-            let _late = self.wake.wait_for(&mut waiting, GATHER);
+            let _late = self.wake.wait_for(&mut waiting, GROUP_COMMIT_WAIT);
         }
         waiting.wanted = waiting.waiters.len();
         !waiting.stop

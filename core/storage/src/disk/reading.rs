@@ -4,11 +4,11 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 
 /// Mean above which threads that serve other requests should delegate reads. Delegating costs about 20 µs.
-const SLOW: Duration = Duration::from_micros(400);
+const SLOW_READ: Duration = Duration::from_micros(400);
 /// Limit for one sample, so that a single slow read delegates about a dozen later reads, not hundreds.
 const COUNTED_MAX: Duration = Duration::from_millis(20);
 /// While sample and mean are below this many nanoseconds, nothing is stored: fast reads must not contend.
-const QUICK: u64 = 50_000;
+const FAST_READ_NS: u64 = 50_000;
 /// Each sample has a weight of 1/8.
 const PART: u64 = 8;
 
@@ -18,7 +18,7 @@ pub(super) struct Reading(AtomicU64);
 
 impl Reading {
     pub(super) fn is_slow(&self) -> bool {
-        u128::from(self.0.load(Ordering::Relaxed)) > SLOW.as_nanos()
+        u128::from(self.0.load(Ordering::Relaxed)) > SLOW_READ.as_nanos()
     }
 
     /// Runs a read and records its duration.
@@ -34,7 +34,7 @@ impl Reading {
         let took = u64::try_from(took.min(COUNTED_MAX).as_nanos()).unwrap_or(u64::MAX);
         // Concurrent updates may lose a sample, which is harmless.
         let mean = self.0.load(Ordering::Relaxed);
-        if mean.max(took) < QUICK {
+        if mean.max(took) < FAST_READ_NS {
             return;
         }
         self.0.store(mean - mean / PART + took / PART, Ordering::Relaxed);

@@ -13,7 +13,7 @@ use super::tables::Tables;
 use crate::unreadable::is_unreadable;
 
 /// The longest time for a pass over all tables.
-const PASS: Duration = Duration::from_secs(24 * 60 * 60);
+const PASS_TIME_MAX: Duration = Duration::from_secs(24 * 60 * 60);
 /// The least bytes that a step reads. Small databases are checked more often.
 const STEP_BYTES_MIN: u64 = 1 << 20;
 /// The file with the position, in the table folder.
@@ -37,7 +37,7 @@ impl Scrub {
     /// Reads the share of one `TICK`. Returns the number of a table that seems damaged.
     pub(super) fn step(&mut self, tables: &Tables) -> Option<u64> {
         let (view, before) = (tables.view(), self.checked);
-        let mut left = (view.bytes / (PASS.as_secs() / TICK.as_secs())).max(STEP_BYTES_MIN);
+        let mut left = (view.bytes / (PASS_TIME_MAX.as_secs() / TICK.as_secs())).max(STEP_BYTES_MIN);
         let mut damaged = None;
         while left > 0 && damaged.is_none() {
             let begun = self.begun.as_ref().and_then(|(id, ..)| view.iter().find(|table| table.id() == *id));

@@ -31,7 +31,7 @@ const SEALED_MAX: usize = 3;
 /// Log size that also seals a memtable, as a multiple of `memtable_bytes`. Overwrites grow only the log.
 const LOG_FACTOR: u64 = 2;
 /// How long a writer waits for a flush before it fails with `Overloaded`.
-const STALL: Duration = Duration::from_secs(10);
+const STALL_TIMEOUT: Duration = Duration::from_secs(10);
 /// Log files that may remain after a start. More are flushed, as each slows the next start.
 const SEGMENTS_MAX: usize = 8;
 /// Replayed keys that are sorted at a time.
@@ -291,8 +291,9 @@ impl Shared {
                 return Err(error.clone());
             }
             self.check_open()?;
-            if self.changed.wait_for(&mut progress, STALL).timed_out() {
-                let message = format!("the disk does not keep up: no memtable was flushed for {STALL:?}");
+            if self.changed.wait_for(&mut progress, STALL_TIMEOUT).timed_out() {
+                let message =
+                    format!("the disk does not keep up: no memtable was flushed for {STALL_TIMEOUT:?}");
                 return Err(Error::new(ErrorKind::Overloaded, message));
             }
         }

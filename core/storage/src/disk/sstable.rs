@@ -143,7 +143,7 @@ impl TableFiles {
 }
 
 /// A table that is being written.
-struct Draft {
+struct OpenTable {
     writer: Writer,
     bytes: u64,
     tombstone_bytes: u64,
@@ -154,7 +154,7 @@ pub(super) struct RunWriter<'a> {
     files: &'a TableFiles,
     depth: u8,
     table_bytes: u64,
-    open: Option<Draft>,
+    open: Option<OpenTable>,
     unfinished: Option<PathBuf>,
     tables: Vec<Arc<Sstable>>,
 }
@@ -162,8 +162,8 @@ pub(super) struct RunWriter<'a> {
 impl RunWriter<'_> {
     /// Adds an entry after all earlier ones.
     pub(super) fn write(&mut self, (key, value): Entry) -> Result<()> {
-        let draft = match &mut self.open {
-            Some(draft) => draft,
+        let table = match &mut self.open {
+            Some(table) => table,
             none => {
                 let id = self.files.new_id();
                 let path = self.unfinished.insert(self.files.path(id)).clone();
@@ -172,25 +172,25 @@ impl RunWriter<'_> {
                     // A large level has more filters and indexes than the cache can hold.
                     writer = writer.use_partitioned_index().use_partitioned_filter();
                 }
-                none.insert(Draft { writer, bytes: 0, tombstone_bytes: 0 })
+                none.insert(OpenTable { writer, bytes: 0, tombstone_bytes: 0 })
             }
         };
-        draft.bytes += (key.len() + value.as_ref().map_or(0, Bytes::len)) as u64;
+        table.bytes += (key.len() + value.as_ref().map_or(0, Bytes::len)) as u64;
         // The order of the runs says which version is the newest, so entries need no sequence numbers.
         let item = if let Some(value) = value {
             InternalValue::from_components(key, value, 0, ValueType::Value)
         } else {
-            draft.tombstone_bytes += key.len() as u64;
+            table.tombstone_bytes += key.len() as u64;
             InternalValue::new_tombstone(key, 0)
         };
-        draft.writer.write(item).map_err(write_error)?;
-        if draft.bytes >= self.table_bytes { self.end_table() } else { Ok(()) }
+        table.writer.write(item).map_err(write_error)?;
+        if table.bytes >= self.table_bytes { self.end_table() } else { Ok(()) }
     }
 
     fn end_table(&mut self) -> Result<()> {
-        let Some(draft) = self.open.take() else { return Ok(()) };
-        if let Some((id, checksum)) = draft.writer.finish().map_err(write_error)? {
-            let listed = Listed { garbage: draft.tombstone_bytes, ..Listed::new(id, checksum.into_u128()) };
+        let Some(table) = self.open.take() else { return Ok(()) };
+        if let Some((id, checksum)) = table.writer.finish().map_err(write_error)? {
+            let listed = Listed { garbage: table.tombstone_bytes, ..Listed::new(id, checksum.into_u128()) };
             self.tables.push(self.files.open(&listed, self.depth)?);
         }
         self.unfinished = None;

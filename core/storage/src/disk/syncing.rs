@@ -3,7 +3,7 @@
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Instant;
 
-use crate::engine::HANGING;
+use crate::engine::HANG_TIMEOUT;
 
 /// When the running sync began.
 #[derive(Debug)]
@@ -34,6 +34,6 @@ impl SyncTimer {
     /// Whether the running sync takes too long.
     pub(super) fn is_hanging(&self) -> bool {
         let began = self.began.load(Ordering::Acquire);
-        began > 0 && u128::from(self.now().saturating_sub(began)) >= HANGING.as_millis()
+        began > 0 && u128::from(self.now().saturating_sub(began)) >= HANG_TIMEOUT.as_millis()
     }
 }

@@ -16,7 +16,9 @@ use super::{STANDARD_STREAM, aside, deadline, majority, retry, share, topology_a
 use crate::entry::Value;
 use crate::job::{Progress, closed};
 use crate::options::expiry;
-use crate::{AdminOperation, Bucket, ScanOptions, Store, TOGETHER, Ttl, WriteOptions, group_steps, strong};
+use crate::{
+    AdminOperation, Bucket, CONCURRENCY, ScanOptions, Store, Ttl, WriteOptions, group_steps, strong,
+};
 use ringkeep_base::error::{Error, Result};
 use ringkeep_peers::{TransactRequest, no_cluster};
 use ringkeep_ring::{BucketChanges, BucketSettings, Kind, Resolver, Topology};
@@ -25,7 +27,7 @@ use ringkeep_wire::strong::Step;
 /// Bytes of the file that are loaded at a time.
 const CHUNK_BYTES: u64 = 2 << 20;
 /// The share of the progress that the check of the file has.
-const CHECKED: f64 = 0.1;
+const CHECK_SHARE: f64 = 0.1;
 
 /// A key with its values, and the index of its bucket in the file.
 struct Item {
@@ -60,7 +62,7 @@ pub(super) async fn restore(store: Store, path: PathBuf, progress: Progress) -> 
             load(&store, bucket.ok_or_else(changed)?, items).await?;
         }
         keys += items.len();
-        let done = CHECKED + (1.0 - CHECKED) * share(reader.bytes, bytes);
+        let done = CHECK_SHARE + (1.0 - CHECK_SHARE) * share(reader.bytes, bytes);
         progress.set(done, format!("{keys} keys from {} bytes", reader.bytes));
     }
     if reader.contents.checksum != checksum {
@@ -99,7 +101,7 @@ fn check_file(path: &Path, limits: &Bucket, progress: &Progress) -> Result<(File
         if reader.bytes - reported >= CHUNK_BYTES {
             reported = reader.bytes;
             let done = if is_seekable { share(reported, metadata.len()) } else { 0.0 };
-            progress.set(CHECKED * done, format!("{reported} bytes are checked"));
+            progress.set(CHECK_SHARE * done, format!("{reported} bytes are checked"));
             if progress.has_ended() {
                 return Err(closed());
             }
@@ -216,7 +218,7 @@ fn read_chunk(mut reader: FileReader, contents: &Contents, now_ms: u64) -> Resul
 async fn load(store: &Store, settings: &BucketSettings, items: &[Item]) -> Result<()> {
     let bucket = &store.bucket(&settings.name);
     if settings.kind == Kind::Eventual {
-        for items in items.chunks(TOGETHER) {
+        for items in items.chunks(CONCURRENCY) {
             try_join_all(items.iter().map(|item| retry(store, || put(bucket, settings.resolver, item))))
                 .await?;
         }
@@ -235,7 +237,7 @@ async fn load(store: &Store, settings: &BucketSettings, items: &[Item]) -> Resul
         let request = TransactRequest::new(resolved.id, steps.clone(), deadline(store), store.env().trace());
         strong::transact(bucket, resolved, request)
     };
-    for groups in group_steps(&topology, resolved.id, steps.into_iter()).chunks(TOGETHER) {
+    for groups in group_steps(&topology, resolved.id, steps.into_iter()).chunks(CONCURRENCY) {
         try_join_all(groups.iter().map(|steps| retry(store, || write(steps)))).await?;
     }
     Ok(())

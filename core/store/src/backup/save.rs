@@ -14,7 +14,7 @@ use super::{Retries, STANDARD_STREAM, aside, deadline, majority, retry, share, t
 use crate::entry::Value;
 use crate::export::exported;
 use crate::job::Progress;
-use crate::{Replacement, ScanOptions, Store, TOGETHER};
+use crate::{CONCURRENCY, Replacement, ScanOptions, Store};
 use ringkeep_base::error::{Error, ErrorKind, Result};
 use ringkeep_base::ids::Time;
 use ringkeep_peers::TransactRequest;
@@ -57,7 +57,7 @@ pub(super) async fn save(store: Store, path: PathBuf, progress: Progress) -> Res
             backup.done += share(1, topology.buckets.len() as u64);
             continue;
         }
-        for partitions in partitions.chunks(TOGETHER) {
+        for partitions in partitions.chunks(CONCURRENCY) {
             let shards =
                 partitions.iter().map(|partition| ShardId { partition: *partition, bucket: bucket.id });
             let shards: Vec<_> = shards.collect();

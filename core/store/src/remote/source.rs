@@ -22,7 +22,7 @@ use ringkeep_wire::{Hello, Request, Response};
 /// Pause between rounds over all addresses.
 const ROUND_PAUSE: Duration = Duration::from_millis(50);
 /// Initial timeout per address, so that one hung member does not delay the client for long.
-const MOMENT: Duration = Duration::from_millis(500);
+const FIRST_TIMEOUT: Duration = Duration::from_millis(500);
 /// Pause after an empty page of events. On busy connections, members do not wait for events.
 const EVENTS_PAUSE: Duration = Duration::from_millis(100);
 
@@ -93,7 +93,7 @@ impl FetchedTopology {
     async fn ask(&self, kind: &Kind, deadline: Deadline) -> Result<Kind> {
         let mut moment = match kind {
             Kind::Explain(_) => deadline.remaining() / 2,
-            _ => MOMENT,
+            _ => FIRST_TIMEOUT,
         };
         let mut reason = Reason::default();
         loop {

@@ -5,7 +5,7 @@ use std::time::Duration;
 use crate::Defaults;
 use ringkeep_base::error::{Error, Result};
 use ringkeep_base::settings::{Secret, TlsSettings, parse_address, parse_pairs};
-use ringkeep_base::{Draft, Variables};
+use ringkeep_base::{SettingsBuilder, Variables};
 use ringkeep_wire::Token;
 
 const SCHEME: &str = "ringkeep://";
@@ -93,9 +93,9 @@ impl ConnectOptions {
     /// # Errors
     /// `InvalidArgument` for an unknown variable or an invalid value.
     pub fn with_variables(mut self, variables: &Variables) -> Result<Self> {
-        let mut draft = Draft::default();
-        variables.apply(&mut draft);
-        let settings = draft.settings()?;
+        let mut builder = SettingsBuilder::default();
+        variables.apply(&mut builder);
+        let settings = builder.settings()?;
         if self.defaults.timeout.is_none() && variables.get("timeout_ms").is_some() {
             self.defaults.timeout = Some(crate::check_timeout(settings.timeout())?);
         }

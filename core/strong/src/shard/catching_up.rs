@@ -7,7 +7,7 @@ use super::State;
 use crate::backlog::{self, Backlog};
 use crate::catch_up;
 use crate::changed::ChangedKeys;
-use crate::keys::{self, Notes};
+use crate::keys::{self, HardState};
 use ringkeep_base::error::Result;
 use ringkeep_base::ids::Time;
 use ringkeep_storage::engine::{Batch, Engine};
@@ -53,14 +53,14 @@ impl State {
                 let position = Position { term: update.term, version: update.version };
                 let sections = advance(reported.sections, to, position);
                 let mut batch = self.page_batch(id, update);
-                batch.put(keys::sections(id, self.notes.generation), Section::encode_all(&sections));
+                batch.put(keys::sections(id, self.hard_state.generation), Section::encode_all(&sections));
                 self.written = Some(engine.apply(batch)?);
                 self.sections.clone_from(&sections);
                 (sections, to.clone())
             }
             (None, _) if self.is_partial() => (self.sections.clone(), Bytes::new()),
             (None, _) => {
-                let is_readable = self.notes.replica_state != ReplicaState::Incomplete;
+                let is_readable = self.hard_state.replica_state != ReplicaState::Incomplete;
                 let position =
                     Some(update.since).filter(|since| is_readable && self.backlog.since(*since).is_some());
                 if position.is_none() && is_readable && update.since != Position::default() {
@@ -71,7 +71,7 @@ impl State {
         };
         let diverged = sections.last_mut().map(|last| self.diverged(last)).unwrap_or_default();
         let is_new = matches!(&*sections, [one] if one.position.is_none_or(|at| at == Position::default()));
-        let digest = || catch_up::digest((id, self.notes.generation), from, page.urgent, engine);
+        let digest = || catch_up::digest((id, self.hard_state.generation), from, page.urgent, engine);
         let digest = (page.compare || is_new).then(digest).transpose()?;
         // Every change of the replica's data changes this number.
         let token = engine.stats().applied.0 + 1;
@@ -95,7 +95,7 @@ impl State {
     fn page_batch(&self, id: ShardId, update: &Update) -> Batch {
         let mut batch = Batch::new();
         for (key, record) in &update.records {
-            keys::put_record(&mut batch, id, self.notes.generation, key, record.clone());
+            keys::put_record(&mut batch, id, self.hard_state.generation, key, record.clone());
         }
         if update.records.iter().all(|(_, record)| record.is_none()) { batch.freeing_space() } else { batch }
     }
@@ -117,8 +117,8 @@ impl State {
         mut batch: Batch,
         engine: &dyn Engine,
     ) -> Result<()> {
-        let generation = self.notes.generation;
-        let is_damaged = self.notes.replica_state == ReplicaState::Incomplete;
+        let generation = self.hard_state.generation;
+        let is_damaged = self.hard_state.replica_state == ReplicaState::Incomplete;
         if is_damaged || self.backlog.position() != Position::default() {
             (0..backlog::STORED as u64).for_each(|number| batch.delete(keys::batch(id, generation, number)));
         }
@@ -131,15 +131,15 @@ impl State {
         batch.delete(keys::sections(id, generation));
         let void = (is_damaged || self.changed.is_stored())
             .then(|| ChangedKeys::give_up(id, generation, &mut batch));
-        let notes = Notes { replica_state: ReplicaState::Whole, ..self.notes };
-        if notes != self.notes {
-            batch.put(keys::notes(id), notes.encode());
+        let hard_state = HardState { replica_state: ReplicaState::Whole, ..self.hard_state };
+        if hard_state != self.hard_state {
+            batch.put(keys::hard_state(id), hard_state.encode());
         }
         self.written = Some(engine.apply(batch)?);
         self.changed.add(void);
         self.outcomes.replace(&backlog);
         backlog.trim(|_, _| false);
-        (self.notes, self.backlog, self.committed) = (notes, backlog, Time(0));
+        (self.hard_state, self.backlog, self.committed) = (hard_state, backlog, Time(0));
         self.sections.clear();
         self.checkpoints.clear();
         Ok(())

@@ -4,7 +4,7 @@ use bytes::Bytes;
 
 use super::State;
 use crate::backlog;
-use crate::keys::{self, Notes};
+use crate::keys::{self, HardState};
 use ringkeep_base::error::Result;
 use ringkeep_base::planted::{self, Bug};
 use ringkeep_storage::engine::{Batch, Engine, Lsn};
@@ -15,7 +15,7 @@ impl State {
     pub(super) fn follow(&mut self, id: ShardId, update: &Update, engine: &dyn Engine) -> Result<Updated> {
         let position = self.backlog.position();
         let has_it = position.term == update.term && position.version >= update.version;
-        match self.notes.replica_state {
+        match self.hard_state.replica_state {
             _ if self.is_partial() => return Ok(Updated::Behind { ends: Vec::new() }),
             ReplicaState::Incomplete => return Ok(Updated::Behind { ends: Vec::new() }),
             ReplicaState::Whole if has_it => return Ok(Updated::Done),
@@ -27,13 +27,13 @@ impl State {
         }
         let mut batch = Batch::new();
         // The leader has every committed batch. A replica that has caught up with it lacks nothing.
-        let replica_state = if update.latest { ReplicaState::Whole } else { self.notes.replica_state };
-        let notes = Notes { replica_state, ..self.notes };
-        if self.notes != notes {
-            batch.put(keys::notes(id), notes.encode());
+        let replica_state = if update.latest { ReplicaState::Whole } else { self.hard_state.replica_state };
+        let hard_state = HardState { replica_state, ..self.hard_state };
+        if self.hard_state != hard_state {
+            batch.put(keys::hard_state(id), hard_state.encode());
         }
         self.apply(id, update, batch, engine)?;
-        self.notes = notes;
+        self.hard_state = hard_state;
         Ok(if replica_state == ReplicaState::Doubted { Updated::Doubted } else { Updated::Done })
     }
 
@@ -59,7 +59,7 @@ impl State {
 
     /// Stores the records and batches of an update that passed `check`. Removes the batches that it replaces.
     fn apply(&mut self, id: ShardId, update: &Update, mut batch: Batch, engine: &dyn Engine) -> Result<()> {
-        let generation = self.notes.generation;
+        let generation = self.hard_state.generation;
         let taken_back = self.backlog.since(update.since).map_or(0, Iterator::count) as u64;
         let first = self.backlog.next() - taken_back;
         let count = update.batches.len() as u64;
@@ -91,10 +91,10 @@ impl State {
             && update.records.iter().all(|(_, record)| record.is_some());
         let confirms = update.records.is_empty() && position.term == update.term;
         !self.dropped
-            && self.notes.replica_state == ReplicaState::Whole
+            && self.hard_state.replica_state == ReplicaState::Whole
             && !self.is_partial()
             && update.page.is_none()
-            && update.term == self.notes.promised
+            && update.term == self.hard_state.current_term
             && position != Position::default()
             && update.since == position
             && update.committed <= self.committed
@@ -103,7 +103,7 @@ impl State {
 
     /// Adds an update that `continues` the log to an engine batch.
     pub(crate) fn add_update(&self, id: ShardId, update: &Update, batch: &mut Batch) {
-        put_update(id, self.notes.generation, self.backlog.next(), update, batch);
+        put_update(id, self.hard_state.generation, self.backlog.next(), update, batch);
     }
 
     /// Records that an update is stored.

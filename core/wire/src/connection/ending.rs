@@ -8,7 +8,7 @@ use super::Connection;
 use ringkeep_base::error::{Error, ErrorKind};
 
 /// How often a closing connection checks whether its responses have been sent.
-const LOOK: Duration = Duration::from_millis(1);
+const POLL_INTERVAL: Duration = Duration::from_millis(1);
 
 impl Connection {
     /// Accepts no new requests, so that callers reconnect. Closes once all pending requests are answered.
@@ -17,7 +17,7 @@ impl Connection {
             let connection = Arc::clone(self);
             self.env.spawn(async move {
                 while connection.waiting() > 0 {
-                    connection.env.sleep(LOOK).await;
+                    connection.env.sleep(POLL_INTERVAL).await;
                 }
                 connection.finish().await;
             });
@@ -34,7 +34,7 @@ impl Connection {
         while self.open.load(Ordering::Acquire)
             && (self.answering.load(Ordering::Acquire) > 0 || !self.sender.is_idle())
         {
-            self.env.sleep(LOOK).await;
+            self.env.sleep(POLL_INTERVAL).await;
         }
         self.end(None);
     }

@@ -9,7 +9,7 @@ use crate::ingest::Ingest;
 use crate::listing::Listing;
 use crate::merkle::MerkleRequest;
 use crate::message::{
-    Change, EMPTY, Expiry, KEY_BYTES_MAX, POSITION_BYTES_MAX, RequestedLevel, Route, SettledItem,
+    EMPTY, Expiry, KEY_BYTES_MAX, Mutation, POSITION_BYTES_MAX, RequestedLevel, Route, SettledItem,
 };
 use crate::shipment::Shipment;
 use crate::strong::{Ballot, put_updates, read_updates};
@@ -92,8 +92,8 @@ impl Request {
             put_short_bytes(head, context);
         }
         let (tag, value) = match change {
-            Change::Tombstone => (0, &EMPTY),
-            Change::Value(value) => (1, value),
+            Mutation::Tombstone => (0, &EMPTY),
+            Mutation::Value(value) => (1, value),
         };
         head.put_u8(tag);
         value
@@ -235,9 +235,9 @@ impl Request {
             key: reader.short_bytes(KEY_BYTES_MAX)?,
             context: if reader.bool()? { Some(reader.short_bytes(usize::MAX)?) } else { None },
             change: if reader.bool()? {
-                Change::Value(reader.rest(crate::VALUE_BYTES_MAX)?)
+                Mutation::Value(reader.rest(crate::VALUE_BYTES_MAX)?)
             } else {
-                Change::Tombstone
+                Mutation::Tombstone
             },
         })
     }

@@ -33,7 +33,7 @@ use ringkeep_base::settings::{TlsSettings, pem_text};
 const FILE_BYTES_MAX: u64 = 1 << 20;
 
 /// A time after the expiry of any certificate: a thousand years after 1970.
-const FAR: Duration = Duration::from_secs(1_000 * 365 * 86_400);
+const FAR_FUTURE: Duration = Duration::from_secs(1_000 * 365 * 86_400);
 
 /// A TLS connection over TCP.
 pub type Secured = TlsStream<Quiet>;
@@ -109,7 +109,8 @@ impl Files {
             // Peers would refuse the connection with an alert that names no file.
             return Err(fault("cert", cert, &"it has expired"));
         }
-        let expires_ms = expiry(UnixTime::since_unix_epoch(FAR)).map(|expires| expires.as_secs() * 1_000);
+        let expires_ms =
+            expiry(UnixTime::since_unix_epoch(FAR_FUTURE)).map(|expires| expires.as_secs() * 1_000);
         let dialing = dialing.with_client_auth_cert(chain.clone(), secret).map_err(unfit)?;
         Ok(Configs { accepting: Some(Arc::new(accepting)), dialing: Arc::new(dialing), expires_ms })
     }

@@ -99,7 +99,7 @@ fn keys_values_and_times_over_their_limits_are_refused() {
                 *after = vec![0; 4_101].into();
                 true
             }
-            Request::Write { change: crate::Change::Value(value), .. } => {
+            Request::Write { change: crate::Mutation::Value(value), .. } => {
                 *value = vec![0; (8 << 20) + 1].into();
                 true
             }
@@ -342,7 +342,7 @@ async fn a_large_request_of_a_reader_is_answered() {
     let connection = dial(&env, &transport, &address, limits).await;
     for (_, mut request) in samples::requests(TraceId(7)) {
         let Request::Write { change, .. } = &mut request else { continue };
-        *change = crate::Change::Value(vec![0; 8 << 20].into());
+        *change = crate::Mutation::Value(vec![0; 8 << 20].into());
         let error = connection.call(&request, soon(&env)).await.unwrap().into_result().unwrap_err();
         assert_eq!((error.kind(), error.maybe_applied()), (ErrorKind::Unauthorized, false));
     }

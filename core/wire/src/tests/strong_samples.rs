@@ -110,7 +110,7 @@ pub(super) fn responses() -> Vec<(&'static str, Response)> {
     let done = Outcome::Done { version: Some(Time(78)), results: vec![None, found.clone()] };
     let answers = vec![
         Updated::Done,
-        Updated::Refused { promised: TERM },
+        Updated::Refused { current_term: TERM },
         Updated::Behind { ends: vec![at(77)] },
         Updated::Diverged { keys: vec![bytes("user:1")] },
         Updated::CatchingUp(Box::new(Progress {
@@ -131,7 +131,7 @@ pub(super) fn responses() -> Vec<(&'static str, Response)> {
         has_space: true,
         can_lead: true,
         reaches_majority: true,
-        promised: TERM,
+        current_term: TERM,
         position: at(77),
     };
     vec![

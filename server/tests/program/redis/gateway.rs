@@ -12,7 +12,7 @@ use ringkeep_wire::{Token, hash};
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::TcpStream;
 
-pub(super) const PATIENCE: Duration = Duration::from_secs(120);
+pub(super) const TIMEOUT: Duration = Duration::from_secs(120);
 
 pub(super) async fn alone() -> Node {
     let env = Env::system(tokio::runtime::Handle::current()).unwrap();
@@ -135,7 +135,7 @@ async fn every_member_knows_every_gateway_and_the_slots_are_shared() {
         gateways.push(gateway(&cluster.node(index).unwrap()).await);
     }
     let node = cluster.node(0).unwrap();
-    let deadline = node.env().deadline(PATIENCE);
+    let deadline = node.env().deadline(TIMEOUT);
     while node.gateways().len() < 3 {
         assert!(!deadline.passed(), "{:?}", node.gateways());
         node.env().sleep(Duration::from_millis(10)).await;
@@ -150,7 +150,7 @@ async fn every_member_knows_every_gateway_and_the_slots_are_shared() {
     talk.send("CLUSTER INFO\r\nQUIT\r\n").await;
     let info = talk.rest().await;
     assert!(info.contains("cluster_state:ok") && info.contains("cluster_known_nodes:3"), "{info}");
-    gateways[2].close(PATIENCE).await;
+    gateways[2].close(TIMEOUT).await;
     while node.gateways().len() > 2 {
         assert!(!deadline.passed(), "{:?}", node.gateways());
         node.env().sleep(Duration::from_millis(10)).await;
@@ -191,7 +191,7 @@ async fn too_many_clients_are_refused_and_a_place_comes_back() {
     assert_eq!(Talk::to(&gateway).await.rest().await, "-ERR max number of clients reached\r\n");
     first.ask("QUIT\r\n", "+OK\r\n").await;
     assert_eq!(first.rest().await, "");
-    let deadline = node.env().deadline(PATIENCE);
+    let deadline = node.env().deadline(TIMEOUT);
     loop {
         let mut talk = Talk::to(&gateway).await;
         talk.send("PING\r\n").await;
@@ -208,7 +208,7 @@ async fn a_gateway_that_closes_answers_what_was_asked() {
     let (node, gateway) = served().await;
     let mut talk = Talk::to(&gateway).await;
     talk.ask("SET a 1\r\n", "+OK\r\n").await;
-    gateway.close(PATIENCE).await;
+    gateway.close(TIMEOUT).await;
     assert_eq!(talk.rest().await, "", "an idle connection is closed without a message");
     assert!(TcpStream::connect(gateway.address()).await.is_err());
     assert_eq!(node.default_bucket().get("a").await.unwrap().as_deref(), Some(b"1".as_slice()));
@@ -307,7 +307,7 @@ async fn a_stranger_sends_little_and_an_address_has_its_part() {
     let node = alone().await;
     let settings = GatewaySettings {
         clients_per_address_max: 1,
-        handshake: PATIENCE,
+        handshake: TIMEOUT,
         ..GatewaySettings::new("127.0.0.1:0")
     };
     let gateway = guarded(&node, settings).await;
@@ -332,7 +332,7 @@ async fn a_client_may_send_a_whole_pipeline_before_it_reads_the_first_reply() {
     // Both directions carry more than the sockets buffer.
     let command = format!("*3\r\n$6\r\nGETSET\r\n$1\r\nk\r\n$10000\r\n{value}\r\n");
     let env = Env::system(tokio::runtime::Handle::current()).unwrap();
-    env.deadline(PATIENCE)
+    env.deadline(TIMEOUT)
         .limit(talk.send(&command.repeat(COMMANDS)))
         .await
         .expect("the gateway accepts the client");
@@ -402,7 +402,7 @@ async fn a_stranger_that_reads_nothing_is_not_waited_for() {
     let mut talk = Talk::to(&gateway).await;
     let asks = async { while talk.0.write_all(&b"x\n".repeat(50_000)).await.is_ok() {} };
     let env = Env::system(tokio::runtime::Handle::current()).unwrap();
-    env.deadline(PATIENCE).limit(asks).await.expect("the gateway closes the connection");
+    env.deadline(TIMEOUT).limit(asks).await.expect("the gateway closes the connection");
 }
 
 #[tokio::test]
@@ -452,8 +452,8 @@ async fn a_client_that_never_reads_does_not_delay_shutdown() {
     let sends = async { while silent.0.write_all(&b"GET k\r\n".repeat(1_000)).await.is_ok() {} };
     let stops = async {
         gateway.close(Duration::ZERO).await;
-        node.close(Some(2 * PATIENCE)).await
+        node.close(Some(2 * TIMEOUT)).await
     };
     let both = async { tokio::join!(sends, stops).1 };
-    node.env().deadline(PATIENCE).limit(both).await.expect("the node shuts down").unwrap();
+    node.env().deadline(TIMEOUT).limit(both).await.expect("the node shuts down").unwrap();
 }

@@ -9,7 +9,7 @@ use ringkeep_base::env::poll_once;
 use ringkeep_server::redis::{Gateway, GatewaySettings};
 use ringkeep_wire::{Token, hash, principal_at};
 
-use super::gateway::{PATIENCE, Talk, alone, served};
+use super::gateway::{TIMEOUT, Talk, alone, served};
 
 /// Number of operations that the node has carried out.
 fn operations(node: &Node) -> u64 {
@@ -38,7 +38,7 @@ async fn with_tokens(node: &Node) -> Gateway {
     let tokens = tokens.into_temp_path().keep().unwrap();
     let settings = GatewaySettings {
         tokens: Some(tokens.clone()),
-        handshake: PATIENCE,
+        handshake: TIMEOUT,
         ..GatewaySettings::new("127.0.0.1:0")
     };
     let gateway = Gateway::open(node, settings).await.unwrap();
@@ -54,7 +54,7 @@ async fn log_in(gateway: &Gateway, token: &str) -> Talk {
 }
 
 async fn until(node: &Node, what: &str, holds: impl Fn() -> bool) {
-    let deadline = node.env().deadline(PATIENCE);
+    let deadline = node.env().deadline(TIMEOUT);
     while !holds() {
         assert!(!deadline.passed(), "waited in vain until {what}");
         node.env().sleep(Duration::from_millis(5)).await;

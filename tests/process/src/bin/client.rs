@@ -21,7 +21,7 @@ const READERS: usize = 32;
 /// seconds.
 const PAUSE: Duration = Duration::from_millis(10);
 /// Polling interval of `progress`.
-const LOOK: Duration = Duration::from_millis(20);
+const POLL_INTERVAL: Duration = Duration::from_millis(20);
 /// Timeout of a write. Longer than members need to detect a failed member.
 const TIMEOUT: Duration = Duration::from_secs(3);
 /// Number of polls before `progress` fails.
@@ -72,7 +72,7 @@ impl Work {
             if self.count() >= goal {
                 return "progressed".to_owned();
             }
-            self.env.sleep(LOOK).await;
+            self.env.sleep(POLL_INTERVAL).await;
         }
         format!(
             "{} of {goal} writes were acknowledged; the last failure: {}",

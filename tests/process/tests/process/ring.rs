@@ -6,7 +6,7 @@
 
 use ringkeep_process::Failure;
 use ringkeep_process::load::Load;
-use ringkeep_process::member::{LOOK, LOOKS_MAX, Member, languages, start_ring, wait};
+use ringkeep_process::member::{LOOKS_MAX, Member, POLL_INTERVAL, languages, start_ring, wait};
 use ringkeep_process::network::Network;
 use ringkeep_process::program::programs;
 use rustix::process::Signal;
@@ -77,7 +77,7 @@ impl Ring {
                     return Err(format!("machine {} takes the live member {id} for down", member.host).into());
                 }
             }
-            std::thread::sleep(LOOK);
+            std::thread::sleep(POLL_INTERVAL);
         }
         Ok(())
     }
@@ -102,7 +102,7 @@ impl Ring {
             if known {
                 return Ok(began.elapsed().as_secs_f64());
             }
-            std::thread::sleep(LOOK);
+            std::thread::sleep(POLL_INTERVAL);
         }
         Err(format!("nobody finds out that the member on machine {host} is away").into())
     }

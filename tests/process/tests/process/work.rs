@@ -7,7 +7,7 @@ use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 
 use parking_lot::Mutex;
 use ringkeep_process::Failure;
-use ringkeep_process::member::{Answer, LOOK, LOOKS_MAX, Member};
+use ringkeep_process::member::{Answer, LOOKS_MAX, Member, POLL_INTERVAL};
 use ringkeep_simulation::checkers::linearizable::{Operation, Seen, Step, check};
 
 /// Number of tags, each of which is one shard. They are few, so that each is in use when its leader fails.
@@ -273,7 +273,7 @@ impl Work {
                     return Ok(());
                 }
             }
-            std::thread::sleep(LOOK);
+            std::thread::sleep(POLL_INTERVAL);
         }
         let book = self.book.lock();
         let (counted, failure) = (&book.counted, book.failures.last());

@@ -9,13 +9,13 @@ use super::settings::{Settings, TlsSettings, coerce, unknown_name};
 
 /// Settings that are being collected. Not `Debug`, because they may contain secrets.
 #[derive(Clone)]
-pub struct Draft {
+pub struct SettingsBuilder {
     known: Map<String, Value>,
     values: Map<String, Value>,
     faults: Vec<String>,
 }
 
-impl Default for Draft {
+impl Default for SettingsBuilder {
     fn default() -> Self {
         let known = match serde_json::to_value(Settings::default()) {
             Ok(Value::Object(known)) => known,
@@ -25,7 +25,7 @@ impl Default for Draft {
     }
 }
 
-impl Draft {
+impl SettingsBuilder {
     /// The names of all settings. Members of a group have dotted names, such as `tls.cert`.
     #[must_use]
     pub fn names(&self) -> Vec<String> {
@@ -180,33 +180,33 @@ mod tests {
 
     #[test]
     fn a_later_word_replaces_an_earlier_one() {
-        let mut draft = Draft::default();
-        draft.set("file", "n", Value::from(2));
-        draft.set_text("environment", "n", "3");
-        draft.set_text("environment", "seeds", "a:1,b:2");
-        let settings = draft.settings().unwrap();
+        let mut builder = SettingsBuilder::default();
+        builder.set("file", "n", Value::from(2));
+        builder.set_text("environment", "n", "3");
+        builder.set_text("environment", "seeds", "a:1,b:2");
+        let settings = builder.settings().unwrap();
         assert_eq!((settings.n, settings.seeds.len()), (3, 2));
     }
 
     #[test]
     fn the_members_of_a_group_are_set_one_by_one() {
-        let mut draft = Draft::default();
-        draft.set("file", "tls", serde_json::json!({"cert": "old", "key": "k"}));
-        draft.set_text("environment", "tls.cert", "new");
-        draft.set_text("environment", "tls.ca", "a");
-        assert!(draft.names().contains(&"tls.ca".to_owned()));
-        assert!(draft.clone().checked().is_ok());
-        let tls = draft.settings().unwrap().tls;
+        let mut builder = SettingsBuilder::default();
+        builder.set("file", "tls", serde_json::json!({"cert": "old", "key": "k"}));
+        builder.set_text("environment", "tls.cert", "new");
+        builder.set_text("environment", "tls.ca", "a");
+        assert!(builder.names().contains(&"tls.ca".to_owned()));
+        assert!(builder.clone().checked().is_ok());
+        let tls = builder.settings().unwrap().tls;
         assert_eq!((tls.cert, tls.key), (Some("new".into()), Some("k".into())));
     }
 
     #[test]
     fn a_group_without_members_is_refused() {
-        let mut draft = Draft::default();
-        draft.set("f.toml", "tls", Value::from("cert.pem"));
-        draft.set("f.toml", "tls", serde_json::json!({}));
-        draft.set("f.toml", "tls", serde_json::json!({"colour": "red", "ca": 5}));
-        let faults = draft.checked().unwrap_err();
+        let mut builder = SettingsBuilder::default();
+        builder.set("f.toml", "tls", Value::from("cert.pem"));
+        builder.set("f.toml", "tls", serde_json::json!({}));
+        builder.set("f.toml", "tls", serde_json::json!({"colour": "red", "ca": 5}));
+        let faults = builder.checked().unwrap_err();
         let begins = ["f.toml: tls is a group", "f.toml: tls needs", "f.toml: tls.ca:", "f.toml: unknown"];
         assert_eq!(faults.len(), begins.len(), "{faults:?}");
         assert!(faults.iter().zip(begins).all(|(fault, begin)| fault.starts_with(begin)), "{faults:?}");
@@ -214,12 +214,12 @@ mod tests {
 
     #[test]
     fn every_error_names_its_source() {
-        let mut draft = Draft::default();
-        draft.set("f.toml", "colour", Value::from("red"));
-        draft.set("f.toml", "n", Value::from("many"));
-        draft.set_text("RINGKEEP_CREATE", "create", "maybe");
-        draft.set_text("--partitions", "partitions", "100");
-        let faults = draft.checked().unwrap_err();
+        let mut builder = SettingsBuilder::default();
+        builder.set("f.toml", "colour", Value::from("red"));
+        builder.set("f.toml", "n", Value::from("many"));
+        builder.set_text("RINGKEEP_CREATE", "create", "maybe");
+        builder.set_text("--partitions", "partitions", "100");
+        let faults = builder.checked().unwrap_err();
         let begins = ["f.toml: unknown", "f.toml: n:", "RINGKEEP_CREATE: create=", "partitions=100"];
         assert_eq!(faults.len(), begins.len(), "{faults:?}");
         assert!(faults.iter().zip(begins).all(|(fault, begin)| fault.starts_with(begin)), "{faults:?}");
@@ -227,10 +227,10 @@ mod tests {
 
     #[test]
     fn a_fault_of_a_name_hides_none_of_a_range() {
-        let mut draft = Draft::default();
-        draft.set_toml("f.toml", "colour = \"red\"\nn = 9\nattach = true\n");
-        draft.set_json(r#"{"partitions": 100}"#);
-        let error = draft.settings().unwrap_err();
+        let mut builder = SettingsBuilder::default();
+        builder.set_toml("f.toml", "colour = \"red\"\nn = 9\nattach = true\n");
+        builder.set_json(r#"{"partitions": 100}"#);
+        let error = builder.settings().unwrap_err();
         for part in ["f.toml: unknown option \"colour\"", "n=9", "partitions=100"] {
             assert!(error.message().contains(part), "{error}");
         }
@@ -239,9 +239,9 @@ mod tests {
 
     #[test]
     fn a_file_that_is_no_toml_is_not_quoted() {
-        let mut draft = Draft::default();
-        draft.set_toml("f.toml", "n = 1\ntoken = hidden 5\n");
-        let error = draft.settings().unwrap_err();
+        let mut builder = SettingsBuilder::default();
+        builder.set_toml("f.toml", "n = 1\ntoken = hidden 5\n");
+        let error = builder.settings().unwrap_err();
         assert!(error.message().starts_with("f.toml: line 2: "), "{error}");
         assert!(!error.message().contains("hidden"), "{error}");
     }
