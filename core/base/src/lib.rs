@@ -11,6 +11,7 @@ pub mod hlc;
 pub mod ids;
 pub mod latch;
 pub mod pause_switch;
+#[cfg(feature = "planted")]
 pub mod planted;
 pub mod refusals;
 pub mod reread;
@@ -36,3 +37,28 @@ pub use trusted::TrustedClock;
 pub use variables::Variables;
 pub use versions::VersionRange;
 pub use watched::Watched;
+
+/// Plants a bug of `planted::Bug` in the code that follows. Without the Cargo feature `planted`, it expands to nothing.
+///
+/// - `planted!(NoWriteBack => return Ok(record));` runs a statement.
+/// - `planted!(AnyoneLeads => let complete = true);` replaces a variable.
+/// - `planted!(SkipsBatches if is_behind => return Updated::Done);` adds a condition.
+#[cfg(feature = "planted")]
+#[macro_export]
+macro_rules! planted {
+    ($bug:ident $(if $condition:expr)? => let $name:ident = $wrong:expr) => {
+        let $name = if $crate::planted::is($crate::planted::Bug::$bug) $(&& $condition)? { $wrong } else { $name };
+    };
+    ($bug:ident $(if $condition:expr)? => $wrong:expr) => {
+        if $crate::planted::is($crate::planted::Bug::$bug) $(&& $condition)? {
+            $wrong;
+        }
+    };
+}
+
+/// Marks a bug that tests plant. This build contains none.
+#[cfg(not(feature = "planted"))]
+#[macro_export]
+macro_rules! planted {
+    ($($bug:tt)*) => {};
+}

@@ -1,11 +1,24 @@
-//! Bug bank: faults that the simulation plants, one at a time, to prove that its checkers find them. A fault
-//! acts only on the thread that planted it and only with debug assertions. Release builds contain none.
+//! The bugs that the simulation plants, one at a time, to prove that its checkers find them. They exist
+//! only with the Cargo feature `planted`, and act only on the thread that planted them.
 
 use std::cell::Cell;
 
-/// A fault that can be planted.
-#[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub enum Bug {
+macro_rules! bugs {
+    ($($(#[$doc:meta])* $bug:ident,)*) => {
+        /// A bug that can be planted.
+        #[derive(Clone, Copy, PartialEq, Eq, Debug)]
+        pub enum Bug {
+            $($(#[$doc])* $bug,)*
+        }
+
+        impl Bug {
+            /// All bugs.
+            pub const ALL: &[Self] = &[$(Self::$bug,)*];
+        }
+    };
+}
+
+bugs! {
     /// A write is acknowledged as soon as its coordinator has it, whatever its consistency level.
     AckBeforeQuorum,
     /// A copy that may have lost writes counts in quorum reads at once.
@@ -102,69 +115,17 @@ pub enum Bug {
     DoubtedReplicasWait,
 }
 
-impl Bug {
-    /// All faults.
-    pub const ALL: [Self; 47] = [
-        Self::AckBeforeQuorum,
-        Self::ForgetfulCopyCounts,
-        Self::MergeDropsSibling,
-        Self::NoWriteBack,
-        Self::NothingOwed,
-        Self::CollectWithoutFallbacks,
-        Self::CollectWithoutWaiting,
-        Self::TreeMissesMerge,
-        Self::ReadsUnsynced,
-        Self::ScansRepairNothing,
-        Self::ReceiptCoversRecord,
-        Self::DeleteCoversOwnCopy,
-        Self::JumpsBelieved,
-        Self::VersionsJudgeClocks,
-        Self::NewLeadersRestartTtls,
-        Self::LocksEndByTheClock,
-        Self::FailedReleaseRenews,
-        Self::LostLocksReturn,
-        Self::AbandonedAttemptsStay,
-        Self::ReadsSkipValidation,
-        Self::RetriesForgetEffects,
-        Self::ChangesDropExpiry,
-        Self::UnseenSiblingsStay,
-        Self::FullDiskRefuses,
-        Self::ReadsUnconfirmed,
-        Self::AnswersUncommitted,
-        Self::AnyoneLeads,
-        Self::SkipsBatches,
-        Self::FollowsOldLeaders,
-        Self::DivergedKeysStay,
-        Self::RepeatsCountTwice,
-        Self::PromisesAreForgotten,
-        Self::DoubtedReplicasVote,
-        Self::OldConfirmations,
-        Self::AdoptsPartOfACopy,
-        Self::PartialReplicasLead,
-        Self::CopyOutlivesDamage,
-        Self::TermOutlivesRestart,
-        Self::MovesEarly,
-        Self::OneSetCommits,
-        Self::FormerOwnersVote,
-        Self::ForgetsRefusals,
-        Self::SendsUnwritten,
-        Self::StaleReadsUncommitted,
-        Self::FirstWriteHasNoTime,
-        Self::CutOffOwnersLead,
-        Self::DoubtedReplicasWait,
-    ];
-}
-
 thread_local! {
     static CHOSEN: Cell<Option<Bug>> = const { Cell::new(None) };
 }
 
-/// Plants a fault on this thread. `None` removes it.
+/// Plants a bug on this thread. `None` removes it.
 pub fn plant(bug: Option<Bug>) {
     CHOSEN.set(bug);
 }
 
-/// Whether this fault is planted on this thread. Always false in release builds.
+/// Whether this bug is planted on this thread. Always false without debug assertions, because
+/// `cargo build --release` of the whole workspace enables the feature.
 #[must_use]
 pub fn is(bug: Bug) -> bool {
     cfg!(debug_assertions) && CHOSEN.get() == Some(bug)

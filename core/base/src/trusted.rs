@@ -7,7 +7,7 @@ use std::time::Duration;
 
 use super::env::{Env, WallClock};
 use super::ids::Time;
-use super::planted::{self, Bug};
+use crate::planted;
 
 /// How far the system clock may be from the cluster's time, in milliseconds. Measurements are less exact.
 pub const TOLERANCE_MS: u64 = 1_000;
@@ -51,7 +51,8 @@ impl WallClock for TrustedClock {
         let cluster = Time(origin.wrapping_add(Time::from_duration(self.system.uptime()).0));
         let system = self.system.time();
         let agrees = system.unix_ms().abs_diff(cluster.unix_ms()) <= TOLERANCE_MS;
-        if agrees || origin == 0 || planted::is(Bug::JumpsBelieved) { system } else { cluster }
+        planted!(JumpsBelieved => return system);
+        if agrees || origin == 0 { system } else { cluster }
     }
 
     fn uptime(&self) -> Option<Duration> {

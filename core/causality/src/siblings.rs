@@ -10,7 +10,7 @@ use smallvec::SmallVec;
 use super::encoding;
 use super::version::Clock;
 use ringkeep_base::Dot;
-use ringkeep_base::planted::{self, Bug};
+use ringkeep_base::planted;
 
 /// The content of a write.
 #[derive(Clone, PartialEq, Eq, Debug)]
@@ -100,13 +100,12 @@ impl Record {
                 (Some(a), Some(b)) if a.dot < b.dot => (left.next(), &other.clock),
                 (Some(_), None) => (left.next(), &other.clock),
                 (_, Some(_)) => (right.next(), &self.clock),
-                (None, None) if planted::is(Bug::MergeDropsSibling) => {
-                    return Self { clock, siblings: siblings.pop().into_iter().collect() };
-                }
-                (None, None) => return Self { clock, siblings },
+                (None, None) => break,
             };
             siblings.extend(kept.filter(|sibling| !rival.covers(sibling.dot)).cloned());
         }
+        planted!(MergeDropsSibling => let siblings = siblings.pop().into_iter().collect());
+        Self { clock, siblings }
     }
 
     /// Applies a write: drops the siblings that the context covers, joins the context and adds the new

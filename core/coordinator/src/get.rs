@@ -15,7 +15,7 @@ use ringkeep_base::account;
 use ringkeep_base::env::Deadline;
 use ringkeep_base::error::{Error, ErrorKind, Result};
 use ringkeep_base::ids::{Epoch, NodeNumber, Time};
-use ringkeep_base::planted::{self, Bug};
+use ringkeep_base::planted;
 use ringkeep_causality::{Record, RecordHash, encoding};
 use ringkeep_peers::ReadRequest;
 use ringkeep_replica::CopyRole;
@@ -248,9 +248,7 @@ impl Coordinator {
         let up_to_date: Vec<NodeNumber> =
             held.into_iter().filter(|(_, theirs)| *theirs == Some(hash)).map(|(node, _)| node).collect();
         let enough = requirement.held_enough();
-        if planted::is(Bug::NoWriteBack) {
-            return Ok(Some(merged.record));
-        }
+        planted!(NoWriteBack => return Ok(Some(merged.record)));
         if !requirement.is_majority() || enough.met_by(&up_to_date) {
             self.repair_in_background(replicas, request, &merged, &up_to_date);
             return Ok(Some(merged.record));

@@ -9,12 +9,12 @@ use tokio::sync::oneshot;
 use super::call::{QuorumCall, Replies, applied, beside};
 use super::in_flight::InFlightPermit;
 use super::quorum::Requirement;
-use super::tally::{Count, Progress, Tally};
+use super::tally::{Count, Tally};
 use super::{Coordinator, KeyReplicas};
 use ringkeep_base::env::Deadline;
 use ringkeep_base::error::{Error, ErrorKind, Result};
 use ringkeep_base::ids::Epoch;
-use ringkeep_base::planted::{self, Bug};
+use ringkeep_base::planted;
 use ringkeep_base::settings::Durability;
 use ringkeep_causality::Payload;
 use ringkeep_peers::{Caller, WriteRequest, Written};
@@ -304,9 +304,7 @@ impl Coordinator {
 
     fn count_own(&self, call: &QuorumCall<()>) {
         call.answered(self.me(), ());
-        if planted::is(Bug::AckBeforeQuorum) {
-            call.state.lock().advance(Progress::Done);
-        }
+        planted!(AckBeforeQuorum => call.state.lock().advance(super::tally::Progress::Done));
     }
 
     /// Whether this node's own reply is counted before any other, because it does not wait for the disk. If

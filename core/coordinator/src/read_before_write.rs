@@ -4,7 +4,7 @@
 
 use super::{Coordinator, KeyReplicas};
 use ringkeep_base::error::Result;
-use ringkeep_base::planted::{self, Bug};
+use ringkeep_base::planted;
 use ringkeep_causality::encoding;
 use ringkeep_peers::{ReadRequest, WriteRequest};
 use ringkeep_ring::{Consistency, Level, Resolver};
@@ -13,7 +13,8 @@ use ringkeep_wire::{Mutation, RequestedLevel};
 impl Coordinator {
     /// Whether other owners must be read before this write is minted.
     pub(super) fn needs_read_first(&self, replicas: &KeyReplicas, request: &WriteRequest) -> bool {
-        if self.is_alone(replicas) || planted::is(Bug::DeleteCoversOwnCopy) {
+        planted!(DeleteCoversOwnCopy => return false);
+        if self.is_alone(replicas) {
             return false;
         }
         match &request.context {

@@ -16,7 +16,7 @@ use super::{Coordinator, KeyReplicas, no_such_bucket};
 use ringkeep_base::account;
 use ringkeep_base::error::{Error, ErrorKind, Result};
 use ringkeep_base::ids::{BucketId, Epoch, NodeNumber};
-use ringkeep_base::planted::{self, Bug};
+use ringkeep_base::planted;
 use ringkeep_causality::{Record, encoding};
 use ringkeep_peers::{Caller, ReadRequest, ScanRequest, ScannedPage, current};
 use ringkeep_replica::{CopySet, PageQuery};
@@ -120,9 +120,7 @@ impl Coordinator {
         page: &mut ScannedPage,
         differing: Vec<Bytes>,
     ) -> Result<()> {
-        if planted::is(Bug::ScansRepairNothing) {
-            return Ok(());
-        }
+        planted!(ScansRepairNothing => return Ok(()));
         for keys in differing.chunks(REPAIR_CONCURRENCY) {
             let reads = keys.iter().map(async |key| -> Result<_> {
                 let read = ReadRequest {

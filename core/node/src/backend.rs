@@ -12,7 +12,7 @@ use ringkeep_base::account::{self, ITEM_BYTES, Scope};
 use ringkeep_base::env::{BoxFuture, Deadline, Env};
 use ringkeep_base::error::{Error, ErrorKind, Result};
 use ringkeep_base::ids::{Epoch, Time};
-use ringkeep_base::planted::{self, Bug};
+use ringkeep_base::planted;
 use ringkeep_base::settings::Settings;
 use ringkeep_causality::Payload;
 use ringkeep_peers::{
@@ -102,9 +102,10 @@ impl Backend for NodeCore {
             let _guard = self.gate.enter()?;
             let write = || self.write_anywhere(&request, false);
             let refusal = match account::attempt(request.deadline, write).await {
-                Err(error) if is_own_disk(&error) && !planted::is(Bug::FullDiskRefuses) => error,
+                Err(error) if is_own_disk(&error) => error,
                 ended => return self.latencies.record(Operation::of(&request), request.deadline, ended),
             };
+            planted!(FullDiskRefuses => return Err(refusal));
             let written = self.write_elsewhere(&request, refusal).await;
             self.latencies.record(Operation::of(&request), request.deadline, written)
         })

@@ -12,7 +12,7 @@ use ringkeep_base::account;
 use ringkeep_base::env::{BoxFuture, Deadline};
 use ringkeep_base::error::{Error, ErrorKind, Result};
 use ringkeep_base::ids::{Actor, BucketId, Dot, Epoch, NodeNumber, PartitionId, Time, TraceId};
-use ringkeep_base::planted::{self, Bug};
+use ringkeep_base::planted;
 use ringkeep_causality::{Payload, Record, Sibling};
 use ringkeep_ring::Topology;
 use ringkeep_ring::preference::Nodes;
@@ -137,10 +137,12 @@ impl Router {
             let (_, _, owners) = self.leaders(request, &*current(self.source.as_ref())?)?;
             Box::pin(self.check(&owners, local, request.deadline)).await;
         }
-        let mut seen = match self.session.time(self.env.now()).or(local.map(|local| local.now)) {
-            _ if given.is_some() || !request.steps.iter().any(Step::writes) => Time(0),
+        let known = self.session.time(self.env.now()).or(local.map(|local| local.now));
+        let needs_time = given.is_none() && request.steps.iter().any(Step::writes);
+        planted!(FirstWriteHasNoTime if known.is_none() => let needs_time = false);
+        let mut seen = match known {
+            _ if !needs_time => Time(0),
             Some(time) => time.max(self.floor(request)),
-            None if planted::is(Bug::FirstWriteHasNoTime) => Time(0),
             None => Box::pin(self.ask_time(request)).await?.max(self.floor(request)),
         };
         loop {

@@ -13,7 +13,7 @@ use super::context::RepairContext;
 use super::gc_participant::{GcParticipant, GcReplies, GcRequest};
 use ringkeep_base::error::{Error, ErrorKind, Result};
 use ringkeep_base::ids::{BucketId, NodeNumber, PartitionId, Time};
-use ringkeep_base::planted::{self, Bug};
+use ringkeep_base::planted;
 use ringkeep_base::settings::Settings;
 use ringkeep_causality::{Collect, collectable, decode};
 use ringkeep_peers::current;
@@ -301,7 +301,7 @@ impl Collector {
         // others need the record back.
         let past = self.context.replica.past(latest);
         let past = Time::from_unix_ms(past.unix_ms().saturating_add(behind_ms));
-        let past = if planted::is(Bug::CollectWithoutWaiting) { Time::default() } else { past };
+        planted!(CollectWithoutWaiting => let past = Time::default());
         let holder_set = topology.holder_set(partition, bucket_settings);
         self.state.lock().pending.push_back(Confirmed { past, holder_set, request });
         Ok(())
@@ -313,9 +313,7 @@ impl Collector {
         partition: PartitionId,
         bucket_settings: &BucketSettings,
     ) -> Nodes {
-        if planted::is(Bug::CollectWithoutFallbacks) {
-            return topology.owners(partition, bucket_settings);
-        }
+        planted!(CollectWithoutFallbacks => return topology.owners(partition, bucket_settings));
         topology.may_hold(partition, bucket_settings)
     }
 

@@ -14,7 +14,7 @@ use super::store::{Replica, Target};
 use ringkeep_base::Env;
 use ringkeep_base::error::Result;
 use ringkeep_base::ids::{BucketId, Dot, PartitionId, Time};
-use ringkeep_base::planted::{self, Bug};
+use ringkeep_base::planted;
 use ringkeep_causality::settled::due_ms;
 use ringkeep_causality::{
     Collect, Record, RecordHash, collectable, decode, encode, truncate_settled, winner_of,
@@ -281,9 +281,7 @@ impl Replica {
     /// Whether this node's clock has passed a confirmation by the lifetime of a record. The lease on disk
     /// then keeps it past that time, across restarts and changes of the wall clock.
     fn pass(&self, confirmed: Time) -> Result<bool, Refusal> {
-        if planted::is(Bug::CollectWithoutWaiting) {
-            return Ok(true);
-        }
+        planted!(CollectWithoutWaiting => return Ok(true));
         let past = self.past(confirmed);
         if self.now() < past {
             return Ok(false);

@@ -5,7 +5,7 @@ use bytes::Bytes;
 
 use ringkeep_base::error::{Error, ErrorKind};
 use ringkeep_base::ids::{Actor, BucketId, Dot, Time};
-use ringkeep_base::planted::{self, Bug};
+use ringkeep_base::planted;
 use ringkeep_causality::truncation::truncate_forced;
 use ringkeep_causality::{CausalContext, Clock, Payload, Record, Sibling};
 use ringkeep_storage::engine::Lsn;
@@ -148,11 +148,11 @@ pub(super) fn next_record(
         Basis::Seen(context) => stored.without(context.write).put(&context.clock, sibling.clone()),
         Basis::Nothing => stored.put(&Clock::new(), sibling.clone()),
     };
-    let record = match planted::is(Bug::UnseenSiblingsStay) {
-        true => record,
-        false => record.tidied(dot, now_ms.saturating_sub(EXPIRED_KEPT_MS)),
+    let admitted = |record| {
+        let record = truncate_forced(record, limits.version_vector_entries_max);
+        limits.record.admit(&record, &sibling, now_ms)?;
+        Ok((record, dot))
     };
-    let record = truncate_forced(record, limits.version_vector_entries_max);
-    limits.record.admit(&record, &sibling, now_ms)?;
-    Ok((record, dot))
+    planted!(UnseenSiblingsStay => return admitted(record));
+    admitted(record.tidied(dot, now_ms.saturating_sub(EXPIRED_KEPT_MS)))
 }

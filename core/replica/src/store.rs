@@ -21,7 +21,7 @@ use ringkeep_base::env::Env;
 use ringkeep_base::error::{Error, ErrorKind, Result};
 use ringkeep_base::hlc::Hlc;
 use ringkeep_base::ids::{Actor, BucketId, CopyNumber, Dot, NodeNumber, PartitionId, Time};
-use ringkeep_base::planted::{self, Bug};
+use ringkeep_base::planted;
 use ringkeep_base::settings::Settings;
 use ringkeep_causality::encoding::{self, decode, encode};
 use ringkeep_causality::{Clock, Record};
@@ -250,9 +250,7 @@ impl Replica {
     /// Whether a copy counts in read quorums. True if there is no copy, as it cannot have lost anything.
     #[must_use]
     pub fn counts(&self, copy: impl Into<CopyId>) -> bool {
-        if planted::is(Bug::ForgetfulCopyCounts) {
-            return true;
-        }
+        planted!(ForgetfulCopyCounts => return true);
         self.state(copy.into()).is_none_or(|copy| !copy.recovering)
     }
 
@@ -317,8 +315,9 @@ impl Replica {
         let (record, dot) = next_record(stored, mint, actor, tick, now.wall.unix_ms(), &self.limits)?;
         self.sibling_stats.note(record.values());
         let bytes = encode(&record);
-        let seen = match &mint.basis {
-            _ if planted::is(Bug::ReceiptCoversRecord) => record.clock,
+        let basis = &mint.basis;
+        planted!(ReceiptCoversRecord => let basis = &Basis::Stored);
+        let seen = match basis {
             Basis::Stored => record.clock,
             Basis::Seen(context) => context.clock.clone(),
             Basis::Nothing => Clock::new(),
@@ -359,9 +358,7 @@ impl Replica {
             Some(changed) => {
                 self.sibling_stats.note(merged.siblings);
                 let lsn = self.write(open, target, stored.as_ref(), Some(&changed))?;
-                if planted::is(Bug::TreeMissesMerge) {
-                    self.trees.record_changed(&target.change(open, Some(&changed), stored.as_ref()));
-                }
+                planted!(TreeMissesMerge => self.trees.record_changed(&target.change(open, Some(&changed), stored.as_ref())));
                 lsn
             }
             // The stored record may not be on disk yet: an empty batch is a barrier behind it.

@@ -8,7 +8,7 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use super::store::Replica;
 use ringkeep_base::error::Result;
 use ringkeep_base::ids::BucketId;
-use ringkeep_base::planted::{self, Bug};
+use ringkeep_base::planted;
 use ringkeep_base::settings::Durability;
 use ringkeep_ring as ring;
 use ringkeep_storage::engine::Lsn;
@@ -90,7 +90,8 @@ impl Replica {
     /// # Errors
     /// `Io` if the disk fails. The batch stays in the buffer, and may still take effect.
     pub fn write_log(&self, lsn: Lsn) -> Result<()> {
-        if !self.is_written(lsn) && !planted::is(Bug::SendsUnwritten) {
+        planted!(SendsUnwritten => return Ok(()));
+        if !self.is_written(lsn) {
             self.engine.write_buffered().map_err(|error| error.maybe_applied_if(true))?;
             self.unsynced.note_written(lsn);
         }
@@ -141,7 +142,8 @@ impl Replica {
     }
 
     fn reads_wait(&self) -> bool {
-        self.engine.durability() == Durability::Sync && !planted::is(Bug::ReadsUnsynced)
+        planted!(ReadsUnsynced => return false);
+        self.engine.durability() == Durability::Sync
     }
 
     /// Waits until a batch is on disk.

@@ -16,7 +16,7 @@ use super::version::Version;
 use ringkeep_base::env::Deadline;
 use ringkeep_base::error::{Error, ErrorKind, Result};
 use ringkeep_base::ids::Time;
-use ringkeep_base::planted::{self, Bug};
+use ringkeep_base::planted;
 use ringkeep_peers::{Caller, TransactRequest, no_cluster, record_of};
 use ringkeep_ring::hash::tag;
 use ringkeep_wire::strong::{Expected, FoundValue, Step};
@@ -207,7 +207,8 @@ impl Transaction {
 
     /// Adds the operation to an error, and says so if an earlier call may have taken effect.
     fn complete(&self, error: Error) -> Error {
-        match self.earlier_request().filter(|_| !planted::is(Bug::RetriesForgetEffects)) {
+        planted!(RetriesForgetEffects => return error.during(self.operation));
+        match self.earlier_request() {
             Some(request) => after_retry(&request, error),
             None => error,
         }
@@ -269,10 +270,10 @@ impl Transaction {
         };
         let get = || Step::Get { key: key.clone() };
         let mut found = None;
-        if count > CHECKED_AT_ONCE || planted::is(Bug::ReadsSkipValidation) {
+        planted!(ReadsSkipValidation => found = self.run(vec![get()]).await?.pop().flatten());
+        if count > CHECKED_AT_ONCE {
             // Versions rise within a shard. So a value that is no newer than one of the snapshot belongs to it.
-            let belongs =
-                |one: &FoundValue| Some(one.version) <= newest || planted::is(Bug::ReadsSkipValidation);
+            let belongs = |one: &FoundValue| Some(one.version) <= newest;
             found = self.run(vec![get()]).await?.pop().flatten().filter(belongs);
         }
         if found.is_none() {
@@ -350,7 +351,8 @@ impl Transaction {
         let mut steps = self.steps.lock();
         let before = steps.changes.get(&key);
         let was_read = steps.seen.contains_key(&key) || before.is_some_and(|change| change.was_read);
-        let keeps = was_read && value.is_some() && !planted::is(Bug::ChangesDropExpiry);
+        let keeps = was_read && value.is_some();
+        planted!(ChangesDropExpiry => let keeps = false);
         let kept = before.map_or(Some(Ttl::Keep), |change| change.ttl).filter(|_| keeps);
         steps.changes.insert(key, StagedWrite { value, ttl: ttl.or(kept), was_read });
     }

@@ -16,7 +16,7 @@ use super::backlog::{self, RECORD_BYTES};
 use super::replicate::{MESSAGE_BYTES, Part, Records, Source, bytes_of};
 use super::{changed, keys};
 use ringkeep_base::error::Result;
-use ringkeep_base::planted::{self, Bug};
+use ringkeep_base::planted;
 use ringkeep_storage::Engine;
 use ringkeep_storage::key::{after, prefix_bounds};
 use ringkeep_wire::strong::{BatchInfo, Digest, Page, Position, Progress, ShardId};
@@ -100,7 +100,7 @@ impl Source<'_> {
                 break;
             }
         }
-        page.to.take_if(|_| planted::is(Bug::AdoptsPartOfACopy) && !builder.records.is_empty());
+        planted!(AdoptsPartOfACopy if !builder.records.is_empty() => page.to = None);
         let backlog = &self.state.backlog;
         let (position, records) = (backlog.position(), builder.records);
         let mut part = Part { since, position, page: None, batches: Vec::new(), records };

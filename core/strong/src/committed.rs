@@ -18,7 +18,7 @@ use super::leading::Leading;
 use super::shard::State;
 use ringkeep_base::error::Result;
 use ringkeep_base::ids::Time;
-use ringkeep_base::planted::{self, Bug};
+use ringkeep_base::planted;
 use ringkeep_storage::{Batch, Engine};
 use ringkeep_wire::strong::{BatchInfo, FoundValue, ShardId, Step};
 
@@ -83,7 +83,8 @@ impl State {
     /// Whether no later leader can take back what these reads have found.
     pub(crate) fn is_committed(&self, steps: &[Step], found: &[Option<FoundValue>]) -> bool {
         let committed = self.committed.max(self.leading.as_ref().map_or(Time(0), Leading::committed));
-        if committed >= self.backlog.position().version || planted::is(Bug::StaleReadsUncommitted) {
+        planted!(StaleReadsUncommitted => return true);
+        if committed >= self.backlog.position().version {
             return true;
         }
         // An absent key has no version. A batch that has left the backlog may have deleted it.

@@ -24,7 +24,7 @@ use super::shard::{Answer, Shard, State, has_space};
 use ringkeep_base::env::Deadline;
 use ringkeep_base::error::{Error, ErrorKind, Result};
 use ringkeep_base::ids::{Epoch, NodeNumber, Time};
-use ringkeep_base::planted::{self, Bug};
+use ringkeep_base::planted;
 use ringkeep_peers::{current, gone};
 use ringkeep_ring::{BucketSettings, Topology, majority};
 use ringkeep_storage::Batch;
@@ -88,13 +88,13 @@ impl Strong {
                 let gone = || Error::new(ErrorKind::QuorumUnavailable, "all owners of the key were removed");
                 return owners.first().copied().map(Some).ok_or_else(gone);
             }
-            let current_term = || shard.state.lock().hard_state.current_term;
-            if planted::is(Bug::TermOutlivesRestart)
-                && (current_term().epoch, current_term().leader) == (epoch, self.deps.number)
-                && self.begin(shard, &electorate, current_term(), deadline).await?
-            {
-                return Ok(None);
-            }
+            planted!(TermOutlivesRestart => {
+                let term = shard.state.lock().hard_state.current_term;
+                let is_own = (term.epoch, term.leader) == (epoch, self.deps.number);
+                if is_own && self.begin(shard, &electorate, term, deadline).await? {
+                    return Ok(None);
+                }
+            });
             let poll = self.poll(shard, &topology, &electorate, None, deadline).await?;
             if let Some(newer) =
                 poll.votes.values().map(|vote| vote.current_term.epoch).find(|newer| *newer > epoch)
@@ -218,11 +218,12 @@ impl Strong {
                 term.round = round.max(Term::JOINT_ROUND);
             }
             let alone = poll.electorate.owners.len() == 1;
+            let became_partial =
+                state.is_partial() && !poll.votes.get(&self.deps.number).is_some_and(|own| own.is_partial);
+            planted!(PartialReplicasLead => let became_partial = false);
             if state.hard_state.current_term >= term
                 || state.hard_state.replica_state == ReplicaState::Incomplete && !alone
-                || state.is_partial()
-                    && !poll.votes.get(&self.deps.number).is_some_and(|own| own.is_partial)
-                    && !planted::is(Bug::PartialReplicasLead)
+                || became_partial
             {
                 return Ok(false);
             }
@@ -364,7 +365,8 @@ impl Strong {
         let owners = topology.leaders(id.partition, bucket);
         let reached =
             owners.iter().filter(|node| **node == self.deps.number || self.deps.peers.reaches(**node));
-        reached.count() >= majority(owners.len()) || planted::is(Bug::CutOffOwnersLead)
+        planted!(CutOffOwnersLead => return true);
+        reached.count() >= majority(owners.len())
     }
 
     /// Called after a message with updates of these shards has failed. If requests wait in vain for a majority,
@@ -390,11 +392,9 @@ impl Strong {
     /// The epoch that last changed the owners of a shard. Candidates of earlier terms are refused.
     pub(crate) fn owners_changed(&self, shard: ShardId, topology: &Topology) -> Epoch {
         let bucket = topology.buckets.get(&shard.bucket);
-        if planted::is(Bug::FormerOwnersVote)
-            && bucket.is_none_or(|one| !topology.owners(shard.partition, one).contains(&self.deps.number))
-        {
-            return Epoch::default();
-        }
+        planted!(FormerOwnersVote
+            if bucket.is_none_or(|one| !topology.owners(shard.partition, one).contains(&self.deps.number))
+            => return Epoch::default());
         // A dropped bucket needs no leader, so refuse all earlier terms.
         bucket.map_or(topology.epoch, |bucket| topology.changed_for(shard.partition, bucket))
     }

@@ -17,7 +17,7 @@ use super::backlog::{self, Backlog};
 use super::channel::Lane;
 use super::replicate::bytes_of;
 use ringkeep_base::ids::{NodeNumber, Time};
-use ringkeep_base::planted::{self, Bug};
+use ringkeep_base::planted;
 use ringkeep_ring::majority;
 use ringkeep_ring::preference::Nodes;
 use ringkeep_wire::strong::{Position, Progress, Term};
@@ -318,13 +318,14 @@ impl Leading {
                 |least: &T| values().filter(|value| value >= least).count() >= majority(set.len());
             values().filter(is_agreed).max()
         };
-        let count = if planted::is(Bug::OneSetCommits) { 1 } else { self.sets.len() };
-        self.sets.iter().take(count).filter_map(reached).min().unwrap_or(own)
+        planted!(OneSetCommits => return self.sets.first().and_then(reached).unwrap_or(own));
+        self.sets.iter().filter_map(reached).min().unwrap_or(own)
     }
 
     /// Takes the read index of a read that arrives now.
     pub(crate) fn next_read_index(&mut self) {
-        self.read_index += u64::from(!planted::is(Bug::OldConfirmations));
+        planted!(OldConfirmations => return);
+        self.read_index += 1;
     }
 
     /// Takes a read index that is sent to all followers, to find out whether one of them lacks data.
@@ -346,8 +347,9 @@ impl Leading {
     /// Whether everything up to this version is committed and a majority has confirmed the last
     /// read index.
     pub(crate) fn is_settled(&self, version: Time) -> bool {
-        let committed = self.committed >= version || planted::is(Bug::AnswersUncommitted);
-        committed && (self.confirmed >= self.read_index || planted::is(Bug::ReadsUnconfirmed))
+        planted!(AnswersUncommitted => return self.confirmed >= self.read_index);
+        planted!(ReadsUnconfirmed => return self.committed >= version);
+        self.committed >= version && self.confirmed >= self.read_index
     }
 
     /// Returns a receiver that completes once `is_settled` holds for this version and the current
@@ -402,8 +404,8 @@ impl Leading {
         while self.uncommitted.front().is_some_and(|(version, _)| *version <= committed) {
             self.uncommitted.pop_front();
         }
-        let is_committed = |version| version <= committed || planted::is(Bug::AnswersUncommitted);
-        while self.waiting.front().is_some_and(|one| is_committed(one.version) && one.read_index <= confirmed)
+        planted!(AnswersUncommitted => let committed = Time(u64::MAX));
+        while self.waiting.front().is_some_and(|one| one.version <= committed && one.read_index <= confirmed)
         {
             if let Some(Waiting { done, .. }) = self.waiting.pop_front() {
                 // Callers that have timed out no longer listen.

@@ -19,7 +19,7 @@ use super::shard::{Shard, State};
 use ringkeep_base::env::Deadline;
 use ringkeep_base::error::{Error, ErrorKind, Result};
 use ringkeep_base::ids::{Epoch, NodeNumber, PartitionId, Time, TraceId};
-use ringkeep_base::planted::{self, Bug};
+use ringkeep_base::planted;
 use ringkeep_base::watched::Watched;
 use ringkeep_peers::current;
 use ringkeep_ring::{BucketSettings, Departure, Kind, Stage, Topology};
@@ -237,9 +237,9 @@ impl Strong {
         let is_current =
             || self.shards.read().get(&id).cloned().is_some_and(|shard| shard.state.lock().is_current);
         let is_whole = self.is_whole(id).unwrap_or(false);
+        planted!(DoubtedReplicasWait if self.engine().opening().may_have_lost() => return true);
         !self.is_owner(self.deps.number, id)
             || is_whole && (is_current() || !self.has_other_owners(id, topology))
-            || planted::is(Bug::DoubtedReplicasWait) && self.engine().opening().may_have_lost()
     }
 
     /// Gives a shard a leader, or deletes a replica that is no longer needed. With `asks`, this node does so even
@@ -354,7 +354,8 @@ impl Strong {
     ) -> Result<()> {
         let deadline = self.deps.env.deadline(self.limits.peer_timeout);
         let mut survey = self.survey(id, topology, bucket, deadline).await?;
-        if survey.is_unused || planted::is(Bug::MovesEarly) {
+        planted!(MovesEarly => return Ok(()));
+        if survey.is_unused {
             // A majority already knows the new topology, so the first leader will use it, too.
             return Ok(());
         }

@@ -16,7 +16,7 @@ use smallvec::SmallVec;
 use super::backlog::Backlog;
 use ringkeep_base::Env;
 use ringkeep_base::ids::Time;
-use ringkeep_base::planted::{self, Bug};
+use ringkeep_base::planted;
 use ringkeep_wire::strong::{BatchInfo, Position, RequestId};
 
 /// How long an outcome is kept. Callers must repeat a request within this time.
@@ -255,9 +255,7 @@ impl ShardOutcomes {
     /// request always has a greater version. So an outcome up to `seen` belongs to an earlier attempt, which was
     /// canceled. `again` says whether an earlier attempt may have been executed.
     pub(crate) fn recognise(&self, id: RequestId, seen: Time, again: bool) -> RequestState {
-        if planted::is(Bug::RepeatsCountTwice) {
-            return RequestState::New;
-        }
+        planted!(RepeatsCountTwice => return RequestState::New);
         let table = self.all.0.lock();
         let (own, slot) = (table.tokens.get(&id.token), (id.client, id.slot));
         let is_it = |entry: &Entry| (entry.number, entry.log) == (id.number, self.log);

@@ -6,7 +6,7 @@ use bytes::{BufMut, Bytes, BytesMut};
 
 use ringkeep_base::error::{Error, Result};
 use ringkeep_base::ids::Time;
-use ringkeep_base::planted::{self, Bug};
+use ringkeep_base::planted;
 use ringkeep_wire::strong::FoundValue;
 
 /// When a value expires.
@@ -121,9 +121,8 @@ impl ExpiryPolicy {
 
     /// The remaining time of a value or a lock, in milliseconds.
     pub(crate) fn left_ms(&self, expiry: Expiry) -> u64 {
-        let Some(Countdown { timer, since_ms, left_ms }) =
-            expiry.countdown.filter(|_| !planted::is(Bug::LocksEndByTheClock))
-        else {
+        planted!(LocksEndByTheClock => let expiry = Expiry { countdown: None, ..expiry });
+        let Some(Countdown { timer, since_ms, left_ms }) = expiry.countdown else {
             return expiry.at_ms.saturating_sub(self.now_ms);
         };
         // The uptime of another machine means nothing here. But it stored the lock before this election.
@@ -133,13 +132,11 @@ impl ExpiryPolicy {
     }
 
     pub(crate) fn has_expired(&self, record: &Record) -> bool {
-        let is_late = |expiry: Expiry| {
-            let elected_ms = self.now_ms.saturating_sub(self.uptime_ms - self.elected_ms);
-            record.version.unix_ms() < elected_ms && self.now_ms < expiry.at_ms + 60_000
-        };
-        record.expiry.is_some_and(|expiry| {
-            self.left_ms(expiry) == 0 && !(planted::is(Bug::NewLeadersRestartTtls) && is_late(expiry))
-        })
+        planted!(NewLeadersRestartTtls
+            if record.version.unix_ms() < self.now_ms.saturating_sub(self.uptime_ms - self.elected_ms)
+                && record.expiry.is_some_and(|expiry| self.now_ms < expiry.at_ms + 60_000)
+            => return false);
+        record.expiry.is_some_and(|expiry| self.left_ms(expiry) == 0)
     }
 }
 

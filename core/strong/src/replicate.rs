@@ -22,7 +22,7 @@ use super::leading::{Follower, Leading, Mode};
 use super::shard::{Shard, State, has_space};
 use ringkeep_base::error::Result;
 use ringkeep_base::ids::{NodeNumber, Time};
-use ringkeep_base::planted::{self, Bug};
+use ringkeep_base::planted;
 use ringkeep_storage::Engine;
 use ringkeep_wire::strong::{BatchInfo, Page, Position, ShardId, Term, Update, Updated};
 use ringkeep_wire::{Request, Response};
@@ -209,7 +209,8 @@ impl Strong {
     /// Writes the leader's buffered batches to its log. A follower's answer commits them, so this must happen
     /// before they are sent. If it fails, this node steps down and returns false.
     fn write_batches(&self, sent: &[Sent]) -> bool {
-        let is_written = planted::is(Bug::SendsUnwritten) || self.engine().write_buffered().is_ok();
+        planted!(SendsUnwritten => return true);
+        let is_written = self.engine().write_buffered().is_ok();
         if !is_written {
             for one in sent {
                 one.shard.state.lock().leading.take_if(|leading| leading.term == one.term);

@@ -20,7 +20,7 @@ use super::outcomes::{Outcomes, ShardOutcomes};
 use super::record::Record;
 use ringkeep_base::error::{Error, ErrorKind, Result};
 use ringkeep_base::ids::{Epoch, Time};
-use ringkeep_base::planted::{self, Bug};
+use ringkeep_base::planted;
 use ringkeep_base::settings::Durability;
 use ringkeep_storage::engine::{Batch, Engine, Lsn};
 use ringkeep_storage::key::after;
@@ -92,10 +92,8 @@ impl Shard {
     /// # Errors
     /// `Corruption`, and errors from the storage engine.
     pub(crate) fn load(id: ShardId, engine: &dyn Engine, outcomes: &Arc<Outcomes>) -> Result<Self> {
-        let mut hard_state = HardState::load(id, engine)?;
-        if planted::is(Bug::PromisesAreForgotten) {
-            hard_state.current_term = Term::default();
-        }
+        let hard_state = HardState::load(id, engine)?;
+        planted!(PromisesAreForgotten => let hard_state = HardState { current_term: Term::default(), ..hard_state });
         let backlog = load_backlog(id, &hard_state, engine)?;
         let is_empty = backlog.position() == Position::default();
         let changed = match hard_state.replica_state {
@@ -191,22 +189,22 @@ impl Shard {
         let position = state.backlog.position();
         let able = state.hard_state.replica_state != ReplicaState::Incomplete;
         let fresh = ballot.term > state.hard_state.current_term && ballot.term.epoch >= epoch;
-        let complete = ballot.position >= position || planted::is(Bug::AnyoneLeads);
+        let complete = ballot.position >= position;
+        planted!(AnyoneLeads => let complete = true);
         let granted = able && complete && (ballot.trial || fresh);
         let mut vote = Answer::now(Vote {
             granted,
             leads: state.leading.as_ref().is_some_and(|leading| leading.term.epoch >= ballot.term.epoch),
-            replica_state: match state.hard_state.replica_state {
-                ReplicaState::Doubted if planted::is(Bug::DoubtedReplicasVote) => ReplicaState::Whole,
-                replica_state => replica_state,
-            },
-            is_partial: state.is_partial() && !planted::is(Bug::PartialReplicasLead),
+            replica_state: state.hard_state.replica_state,
+            is_partial: state.is_partial(),
             has_space: has_space(engine),
             can_lead: true,
             reaches_majority: true,
             current_term: state.hard_state.current_term,
             position,
         });
+        planted!(DoubtedReplicasVote if able => vote.value.replica_state = ReplicaState::Whole);
+        planted!(PartialReplicasLead => vote.value.is_partial = false);
         if granted && !ballot.trial {
             state.promise(self.id, ballot.term, engine)?;
             vote.synced = state.term_lsn;
@@ -233,7 +231,8 @@ impl Shard {
         let unused = state.backlog.position() == Position::default();
         let least = Term { epoch: if unused { epoch()? } else { Epoch::default() }, ..Term::default() };
         let current_term = state.hard_state.current_term.max(least);
-        if update.term < current_term && !planted::is(Bug::FollowsOldLeaders) {
+        planted!(FollowsOldLeaders => let current_term = update.term);
+        if update.term < current_term {
             return Ok(Answer::now(Updated::Refused { current_term }));
         }
         state.promise(self.id, update.term, engine)?;
@@ -267,7 +266,8 @@ impl Shard {
         }
         let mut batch = Batch::new();
         batch.put(keys::hard_state(self.id), state.hard_state.encode());
-        if replica_state == ReplicaState::Incomplete && !planted::is(Bug::CopyOutlivesDamage) {
+        planted!(CopyOutlivesDamage => return engine.apply(batch));
+        if replica_state == ReplicaState::Incomplete {
             (state.sections, state.reported) = (Vec::new(), None);
             batch.delete(keys::sections(self.id, state.hard_state.generation));
         }

@@ -19,7 +19,7 @@ use ringkeep_base::env::Deadline;
 use ringkeep_base::error::{Error, ErrorKind, Result};
 use ringkeep_base::hlc::{LeaseNeeded, Reading};
 use ringkeep_base::ids::{NodeNumber, Time};
-use ringkeep_base::planted::{self, Bug};
+use ringkeep_base::planted;
 use ringkeep_base::settings::Durability;
 use ringkeep_peers::{current, gone};
 use ringkeep_ring::{BucketSettings, Topology};
@@ -179,7 +179,9 @@ impl Strong {
             Effect::Done { results, changes } => (Outcome::Done { version: None, results }, changes),
             Effect::Refused { step, found, changes } => (Outcome::Refused { step, found }, changes),
         };
-        if changes.0.is_empty() && (!(writes && request.again) || planted::is(Bug::ForgetsRefusals)) {
+        let is_retried_write = writes && request.again;
+        planted!(ForgetsRefusals => let is_retried_write = false);
+        if changes.0.is_empty() && !is_retried_write {
             return Ok(self.wait_to_read(shard, state, Ok(outcome), now));
         }
         let floor = state.backlog.position().version.max(request.seen);

@@ -13,7 +13,7 @@ use super::Rejections;
 use ringkeep_base::env::Env;
 use ringkeep_base::hlc::Hlc;
 use ringkeep_base::ids::{NodeNumber, Time};
-use ringkeep_base::planted::{self, Bug};
+use ringkeep_base::planted;
 use ringkeep_base::trusted::{TOLERANCE_MS, TrustedClock};
 use ringkeep_base::{Error, ErrorKind, Result};
 use ringkeep_membership::Clocks;
@@ -138,7 +138,8 @@ impl NodeClock {
 
     /// How far a member's logical clock may be ahead of the cluster's time, if the others are to adopt it.
     fn allowed_lead_ms(&self, has_wrong_clock: bool) -> u64 {
-        if has_wrong_clock || planted::is(Bug::VersionsJudgeClocks) { self.skew_ms_max } else { AHEAD_MS_MAX }
+        planted!(VersionsJudgeClocks => return self.skew_ms_max);
+        if has_wrong_clock { self.skew_ms_max } else { AHEAD_MS_MAX }
     }
 
     /// Advances this node's logical clock to the one that a peer has just reported, if that is plausible.

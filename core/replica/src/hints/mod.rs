@@ -22,7 +22,7 @@ use ringkeep_base::Env;
 use ringkeep_base::error::{ErrorKind, Result};
 use ringkeep_base::events::{EventKind, Events};
 use ringkeep_base::ids::{BucketId, NodeNumber, PartitionId};
-use ringkeep_base::planted::{self, Bug};
+use ringkeep_base::planted;
 use ringkeep_base::settings::Settings;
 use ringkeep_storage::key::{HINTS, after, hint_key, prefix_bounds, split_hint_key};
 use ringkeep_storage::{Batch, Engine};
@@ -131,9 +131,7 @@ impl Hints {
 
     /// Notes that an owner may lack the newest record of a key. Never fails and never waits.
     pub fn note(&self, owner: NodeNumber, partition: PartitionId, bucket: BucketId, key: &[u8]) {
-        if planted::is(Bug::NothingOwed) {
-            return;
-        }
+        planted!(NothingOwed => return);
         let hint = Hint { owner, partition, bucket, key: Bytes::copy_from_slice(key) };
         let mut state = self.state.lock();
         self.begin(&mut state, owner);
@@ -174,9 +172,7 @@ impl Hints {
     /// Schedules a comparison of a partition with an owner. Kept in memory only, as every start schedules it
     /// again.
     pub fn note_comparison(&self, owner: NodeNumber, partition: PartitionId) {
-        if planted::is(Bug::NothingOwed) {
-            return;
-        }
+        planted!(NothingOwed => return);
         self.state.lock().ledger.note_whole(owner, partition, false);
         self.added.notify_one();
     }

@@ -10,7 +10,7 @@ use std::collections::VecDeque;
 use std::time::Duration;
 
 use crate::version::Version;
-use ringkeep_base::planted::{self, Bug};
+use ringkeep_base::planted;
 
 /// The first and the longest pause after a failed request. The pause doubles each time.
 const PAUSES: (Duration, Duration) = (Duration::from_millis(20), Duration::from_secs(1));
@@ -109,9 +109,8 @@ impl Life {
             Phase::Acquiring => Status::Acquiring,
             Phase::Held { until } if now < until => Status::Held,
             Phase::Held { .. } => {
-                if !planted::is(Bug::LostLocksReturn) {
-                    self.phase = Phase::Lost(LATE);
-                }
+                planted!(LostLocksReturn => return Status::Lost(LATE));
+                self.phase = Phase::Lost(LATE);
                 Status::Lost(LATE)
             }
             Phase::Lost(loss) | Phase::Ended { loss: Some(loss), .. } => Status::Lost(loss),
@@ -184,7 +183,9 @@ impl Life {
                 // Several attempts must fit between a renewal that fails and the end of the lock.
                 self.pause = (pause * 2).clamp(PAUSES.0, PAUSES.1).min(self.ttl / 10);
                 self.due = now + self.pause;
-                self.failed(request, maybe_applied, name, now);
+                planted!(FailedReleaseRenews if matches!(request, Request::Delete(_)) =>
+                    self.phase = Phase::Held { until: now + self.ttl });
+                self.failed(request, maybe_applied, name);
                 if let (Phase::Ended { cleanup_until, .. }, false) = (&mut self.phase, retryable) {
                     *cleanup_until = now;
                 }
@@ -203,18 +204,14 @@ impl Life {
         }
     }
 
-    fn failed(&mut self, request: &Request, maybe_applied: bool, name: Option<String>, now: Duration) {
+    fn failed(&mut self, request: &Request, maybe_applied: bool, name: Option<String>) {
+        planted!(AbandonedAttemptsStay if matches!(request, Request::Delete(UNKNOWN)) =>
+            *self = Self { phase: self.phase, ..Self::new(self.ttl) });
         match request {
             Request::Take if maybe_applied => {
                 self.stored = Some(UNKNOWN);
                 self.unanswered.extend(name);
                 self.unanswered.drain(..self.unanswered.len().saturating_sub(UNANSWERED_MAX));
-            }
-            Request::Delete(UNKNOWN) if planted::is(Bug::AbandonedAttemptsStay) => {
-                *self = Self { phase: self.phase, ..Self::new(self.ttl) }
-            }
-            Request::Delete(_) if planted::is(Bug::FailedReleaseRenews) => {
-                self.phase = Phase::Held { until: now + self.ttl }
             }
             // Another one may be canceled meanwhile.
             Request::Cancel(_) => self.unanswered.rotate_left(1),

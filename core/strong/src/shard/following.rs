@@ -6,7 +6,7 @@ use super::State;
 use crate::backlog;
 use crate::keys::{self, HardState};
 use ringkeep_base::error::Result;
-use ringkeep_base::planted::{self, Bug};
+use ringkeep_base::planted;
 use ringkeep_storage::engine::{Batch, Engine, Lsn};
 use ringkeep_wire::strong::{BatchInfo, Position, ReplicaState, ShardId, Update, Updated};
 
@@ -39,9 +39,7 @@ impl State {
 
     /// Whether an update can be applied to the state of this replica.
     fn check(&self, update: &Update) -> Updated {
-        if planted::is(Bug::SkipsBatches) && self.backlog.since(update.since).is_none() {
-            return Updated::Done;
-        }
+        planted!(SkipsBatches if self.backlog.since(update.since).is_none() => return Updated::Done);
         let Some(later) = self.backlog.since(update.since) else {
             return Updated::Behind { ends: self.backlog.ends() };
         };
@@ -50,11 +48,8 @@ impl State {
         let mut keys: Vec<Bytes> = keys.map(Bytes::copy_from_slice).collect();
         keys.sort_unstable();
         keys.dedup();
-        if keys.is_empty() || planted::is(Bug::DivergedKeysStay) {
-            Updated::Done
-        } else {
-            Updated::Diverged { keys }
-        }
+        planted!(DivergedKeysStay => keys.clear());
+        if keys.is_empty() { Updated::Done } else { Updated::Diverged { keys } }
     }
 
     /// Stores the records and batches of an update that passed `check`. Removes the batches that it replaces.

@@ -23,7 +23,7 @@ use super::seeds::{number, on_all_threads};
 /// The bug that `RINGKEEP_BUG` names.
 fn named_bug() -> Option<Bug> {
     let name = std::env::var("RINGKEEP_BUG").ok()?;
-    let bug = Bug::ALL.into_iter().find(|bug| format!("{bug:?}") == name);
+    let bug = Bug::ALL.iter().copied().find(|bug| format!("{bug:?}") == name);
     Some(bug.unwrap_or_else(|| panic!("RINGKEEP_BUG={name:?} is not in core/base/src/planted.rs")))
 }
 
