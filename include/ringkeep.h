@@ -1,5 +1,5 @@
 /* Ringkeep: a replicated key-value store inside your process. One header, C99, safe to use from any thread.
-   Generated from ffi/src by `RINGKEEP_WRITE_HEADERS=1 cargo test --test header`; do not edit.
+   Generated from ffi/src by `scripts/generate`; do not edit.
    Memory: a function returns objects through its out parameters. Free each one with the _free function of its type,
    which accepts NULL. After a failure, out parameters are NULL. Bytes read from an object are valid until it is freed,
    and those of an iterator until its next step. All functions copy the keys, values and options that they get, also
@@ -16,10 +16,11 @@
 /* rk_status: 0 is success, above 0 a special outcome, below 0 a failure. The numbers are stable. */
 enum {
   RK_OK = 0, RK_NOT_FOUND = 1, RK_CONFLICT = 2, RK_END = 3,
-  RK_TIMEOUT = -1, RK_QUORUM_UNAVAILABLE = -2, RK_INVALID_ARGUMENT = -3, RK_CLOSED = -4, RK_LOCKED = -5, RK_FORKED = -6,
-  RK_OVERLOADED = -7, RK_CORRUPTION = -8, RK_IO = -9, RK_UNAUTHORIZED = -10, RK_VERSION_MISMATCH = -11, RK_CANCELED = -12,
-  RK_NOMEM = -13, RK_TOO_MANY_SIBLINGS = -14, RK_STORAGE_FULL = -15, RK_NO_SUCH_BUCKET = -16, RK_CLOCK_SKEW = -17,
-  RK_PARTIAL = -18, RK_CONDITION_FAILED = -19, RK_INTERNAL = -99
+  RK_TIMEOUT = -1, RK_QUORUM_UNAVAILABLE = -2, RK_INVALID_ARGUMENT = -3, RK_CLOSED = -4,
+  RK_LOCKED = -5, RK_FORKED = -6, RK_OVERLOADED = -7, RK_CORRUPTION = -8,
+  RK_IO = -9, RK_UNAUTHORIZED = -10, RK_VERSION_MISMATCH = -11, RK_CANCELED = -12,
+  RK_NOMEM = -13, RK_TOO_MANY_SIBLINGS = -14, RK_STORAGE_FULL = -15, RK_NO_SUCH_BUCKET = -16,
+  RK_CLOCK_SKEW = -17, RK_PARTIAL = -18, RK_CONDITION_FAILED = -19, RK_INTERNAL = -99
 };
 
 /* Log levels: problems that need action; refused or slow requests; changes to the cluster; every request. */
@@ -134,10 +135,12 @@ typedef struct rk_opts {
   const char *retry;
 } rk_opts;
 
-/* Computes the new value of a key, for rk_merge and rk_update. now has the present siblings; none if the key
-   is absent. Set *value to memory from rk_alloc; the library frees it. Return RK_OK to store the value and
-   RK_NOT_FOUND to delete the key. Any other status ends the operation, which returns it. */
-typedef rk_status (*rk_change_fn)(void *user, const rk_entry *now, rk_bytes *value);
+/* Completion callback. It runs exactly once, even if the operation is canceled: on the thread that drains
+   the queue, or with queue NULL on a thread of the library, one at a time. entry or receipt is NULL unless
+   the operation returns one. err is NULL unless it failed. With RK_CONDITION_FAILED, entry is the key's
+   present entry. All pointers are borrowed until the callback returns. A callback may call every function
+   except rk_close and rk_store_free of its own store. */
+typedef void (*rk_done)(void *user, rk_status s, const rk_entry *entry, const rk_receipt *receipt, const rk_error *err);
 
 /* The keys that a scan or count visits, in byte order. Empty bytes set no bound. */
 typedef struct rk_range {
@@ -151,12 +154,10 @@ typedef struct rk_range {
   int64_t limit;
 } rk_range;
 
-/* Completion callback. It runs exactly once, even if the operation is canceled: on the thread that drains
-   the queue, or with queue NULL on a thread of the library, one at a time. entry or receipt is NULL unless
-   the operation returns one. err is NULL unless it failed. With RK_CONDITION_FAILED, entry is the key's
-   present entry. All pointers are borrowed until the callback returns. A callback may call every function
-   except rk_close and rk_store_free of its own store. */
-typedef void (*rk_done)(void *user, rk_status s, const rk_entry *entry, const rk_receipt *receipt, const rk_error *err);
+/* Computes the new value of a key, for rk_merge and rk_update. now has the present siblings; none if the key
+   is absent. Set *value to memory from rk_alloc; the library frees it. Return RK_OK to store the value and
+   RK_NOT_FOUND to delete the key. Any other status ends the operation, which returns it. */
+typedef rk_status (*rk_change_fn)(void *user, const rk_entry *now, rk_bytes *value);
 
 /* Receives one log record at a time, on a thread of the library. target names the component, such as
    ringkeep::audit. Both strings are borrowed until the function returns. It may call the library. */
@@ -209,14 +210,72 @@ void rk_bucket_free(rk_bucket *b);
 /* Reads the value that the resolver picks. RK_NOT_FOUND: *out is NULL. RK_CONFLICT: *out has all siblings. */
 rk_status rk_get(rk_bucket *b, rk_bytes key, const rk_opts *o, rk_entry **out, rk_error *err);
 
-/* Reads all live siblings and their context. An absent key gives RK_OK and an entry without siblings. */
+/* Reads a key. *out gets all live siblings and their context. An absent key has no siblings. */
 rk_status rk_read(rk_bucket *b, rk_bytes key, const rk_opts *o, rk_entry **out, rk_error *err);
 
-/* Stores a value. out may be NULL. */
+/* Like rk_read, but returns at once: see rk_get_async. */
+rk_status rk_read_async(rk_bucket *b, rk_bytes key, const rk_opts *o, rk_queue *q, rk_done cb, void *user, rk_op **op);
+
+/* Stores a value. In a strong bucket, if_absent, if_present or if_match makes the write conditional. It
+   fails with RK_CONDITION_FAILED if the condition does not hold. *out gets the new version or context.
+   out may be NULL. */
 rk_status rk_put(rk_bucket *b, rk_bytes key, rk_bytes value, const rk_opts *o, rk_receipt **out, rk_error *err);
 
-/* Deletes a key. Without a context: the versions that the coordinator has stored. out may be NULL. */
+/* Like rk_put, but returns at once: see rk_get_async. */
+rk_status rk_put_async(rk_bucket *b,
+                       rk_bytes key,
+                       rk_bytes value,
+                       const rk_opts *o,
+                       rk_queue *q,
+                       rk_done cb,
+                       void *user,
+                       rk_op **op);
+
+/* Deletes a key, with the same conditions as a put. In an eventual bucket, a delete without a context
+   also deletes siblings that the caller has not read. *out gets the new version or context. out may be
+   NULL. */
 rk_status rk_delete(rk_bucket *b, rk_bytes key, const rk_opts *o, rk_receipt **out, rk_error *err);
+
+/* Like rk_delete, but returns at once: see rk_get_async. */
+rk_status rk_delete_async(rk_bucket *b, rk_bytes key, const rk_opts *o, rk_queue *q, rk_done cb, void *user, rk_op **op);
+
+/* Adds by to a decimal integer. An absent key counts as 0. An existing value keeps its expiry. Only in
+   strong buckets. *out gets the sum. out may be NULL. Options: ttl_ms, timeout_ms, retry. */
+rk_status rk_incr(rk_bucket *b, rk_bytes key, int64_t by, const rk_opts *o, int64_t *out, rk_error *err);
+
+/* Like rk_incr, but returns at once: see rk_get_async. The value of the entry is the result, as decimal
+   text. */
+rk_status rk_incr_async(rk_bucket *b, rk_bytes key, int64_t by, const rk_opts *o, rk_queue *q, rk_done cb, void *user, rk_op **op);
+
+/* Appends to a value. An absent key counts as empty. An existing value keeps its expiry. Only in strong
+   buckets. *out gets the new length in bytes. out may be NULL. Options: ttl_ms, timeout_ms, retry. */
+rk_status rk_append(rk_bucket *b, rk_bytes key, rk_bytes value, const rk_opts *o, uint64_t *out, rk_error *err);
+
+/* Like rk_append, but returns at once: see rk_get_async. The value of the entry is the result, as
+   decimal text. */
+rk_status rk_append_async(rk_bucket *b,
+                          rk_bytes key,
+                          rk_bytes value,
+                          const rk_opts *o,
+                          rk_queue *q,
+                          rk_done cb,
+                          void *user,
+                          rk_op **op);
+
+/* Counts the keys that have a value. *out gets their number. range NULL: all keys. */
+rk_status rk_count(rk_bucket *b, const rk_range *range, const rk_opts *o, uint64_t *out, rk_error *err);
+
+/* Like rk_count, but returns at once: see rk_get_async. The value of the entry is the result, as decimal
+   text. */
+rk_status rk_count_async(rk_bucket *b, const rk_range *range, const rk_opts *o, rk_queue *q, rk_done cb, void *user, rk_op **op);
+
+/* Deletes all keys that a scan returns. After a failure, keys that were already deleted stay deleted.
+   *out gets their number. out may be NULL. range NULL: all keys. */
+rk_status rk_clear(rk_bucket *b, const rk_range *range, const rk_opts *o, uint64_t *out, rk_error *err);
+
+/* Like rk_clear, but returns at once: see rk_get_async. The value of the entry is the result, as decimal
+   text. */
+rk_status rk_clear_async(rk_bucket *b, const rk_range *range, const rk_opts *o, rk_queue *q, rk_done cb, void *user, rk_op **op);
 
 /* Merges the siblings of a key in an eventual bucket: reads them, calls fn, and stores the result with their
    context. *out gets the stored value and the new context; no sibling after a delete. out may be NULL. */
@@ -227,14 +286,6 @@ rk_status rk_merge(rk_bucket *b, rk_bytes key, rk_change_fn fn, void *user, cons
    sibling after a delete. out may be NULL. Options: timeout_ms, ttl_ms, retry. If a repeated call has taken
    effect before, fn does not run, and *out gets the present value. */
 rk_status rk_update(rk_bucket *b, rk_bytes key, rk_change_fn fn, void *user, const rk_opts *o, rk_entry **out, rk_error *err);
-
-/* Adds by to a decimal integer in a strong bucket. An absent key counts as 0. *out gets the sum; out may be
-   NULL. Options: timeout_ms, and ttl_ms for a key that was absent. */
-rk_status rk_incr(rk_bucket *b, rk_bytes key, int64_t by, const rk_opts *o, int64_t *out, rk_error *err);
-
-/* Appends to a value in a strong bucket. An absent key counts as empty. *out gets the new length in bytes;
-   out may be NULL. Options: as for rk_incr. */
-rk_status rk_append(rk_bucket *b, rk_bytes key, rk_bytes value, const rk_opts *o, uint64_t *out, rk_error *err);
 
 /* Begins a transaction in a strong bucket. All its keys need the same {tag}. Nothing is written before
    rk_transaction_commit. Options: timeout_ms, the limit for the whole transaction, and retry. RK_END: the
@@ -298,13 +349,6 @@ rk_status rk_put_many(rk_bucket *b,
                       const rk_opts *o,
                       rk_status *each,
                       rk_error *err);
-
-/* Counts the keys for which rk_get would return a value. range NULL: all keys. */
-rk_status rk_count(rk_bucket *b, const rk_range *range, const rk_opts *o, uint64_t *out, rk_error *err);
-
-/* Deletes all entries that a scan of the range returns. range NULL: all keys. out gets their number and may
-   be NULL. After a failure, entries that were already deleted stay deleted. */
-rk_status rk_clear(rk_bucket *b, const rk_range *range, const rk_opts *o, uint64_t *out, rk_error *err);
 
 /* Starts a scan in key order. It streams the entries and is not a snapshot. range NULL: all keys. */
 rk_status rk_scan(rk_bucket *b, const rk_range *range, const rk_opts *o, rk_iter **out, rk_error *err);
@@ -373,25 +417,6 @@ void rk_queue_free(rk_queue *q);
 /* Like rk_get, but returns at once. If the status is not RK_OK, nothing was started and the callback does
    not run. An invalid key or option is reported to the callback. op may be NULL. */
 rk_status rk_get_async(rk_bucket *b, rk_bytes key, const rk_opts *o, rk_queue *q, rk_done cb, void *user, rk_op **op);
-
-/* Like rk_read, but returns at once. */
-rk_status rk_read_async(rk_bucket *b, rk_bytes key, const rk_opts *o, rk_queue *q, rk_done cb, void *user, rk_op **op);
-
-/* Like rk_put, but returns at once. */
-rk_status rk_put_async(rk_bucket *b,
-                       rk_bytes key,
-                       rk_bytes value,
-                       const rk_opts *o,
-                       rk_queue *q,
-                       rk_done cb,
-                       void *user,
-                       rk_op **op);
-
-/* Like rk_delete, but returns at once. */
-rk_status rk_delete_async(rk_bucket *b, rk_bytes key, const rk_opts *o, rk_queue *q, rk_done cb, void *user, rk_op **op);
-
-/* Like rk_incr, but returns at once. The value of the entry is the sum, as decimal text. */
-rk_status rk_incr_async(rk_bucket *b, rk_bytes key, int64_t by, const rk_opts *o, rk_queue *q, rk_done cb, void *user, rk_op **op);
 
 /* Requests cancellation. The callback still runs, with RK_CANCELED or the result. */
 void rk_op_cancel(rk_op *op);

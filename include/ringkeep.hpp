@@ -222,28 +222,78 @@ class Bucket {
     if (status == RK_CONFLICT) detail::conflict(entry);
     return std::string(entry[0]);
   }
-  // Every live sibling and the context.
+  // Start of the operations that scripts/generate writes. Do not edit.
+  // Reads a key. Returns all live siblings and their context. An absent key has no siblings.
   Entry read(std::string_view key, const Options &options = {}) const {
-    rk_entry *raw = nullptr;
     rk_opts opts = options.raw();
-    detail::check([&](rk_error *error) { return rk_read(bucket_.get(), detail::bytes(key), &opts, &raw, error); });
-    return Entry(raw);
-  }
-  Receipt put(std::string_view key, std::string_view value, const Options &options = {}) {
-    rk_receipt *raw = nullptr;
-    rk_opts opts = options.raw();
+    rk_entry *out{};
     detail::check([&](rk_error *error) {
-      return rk_put(bucket_.get(), detail::bytes(key), detail::bytes(value), &opts, &raw, error);
+      return rk_read(bucket_.get(), detail::bytes(key), &opts, &out, error);
     });
-    return Receipt(raw);
+    return Entry(out);
   }
-  // Deletes a key. (delete is a reserved word in C++.)
-  Receipt erase(std::string_view key, const Options &options = {}) {
-    rk_receipt *raw = nullptr;
+  // Stores a value. In a strong bucket, if_absent, if_present or if_match makes the write conditional. It fails with
+  // ConditionFailed if the condition does not hold. Returns the new version or context.
+  Receipt put(std::string_view key, std::string_view value, const Options &options = {}) {
     rk_opts opts = options.raw();
-    detail::check([&](rk_error *error) { return rk_delete(bucket_.get(), detail::bytes(key), &opts, &raw, error); });
-    return Receipt(raw);
+    rk_receipt *out{};
+    detail::check([&](rk_error *error) {
+      return rk_put(bucket_.get(), detail::bytes(key), detail::bytes(value), &opts, &out, error);
+    });
+    return Receipt(out);
   }
+  // Deletes a key, with the same conditions as a put. In an eventual bucket, a delete without a context also deletes
+  // siblings that the caller has not read. Returns the new version or context.
+  Receipt erase(std::string_view key, const Options &options = {}) {
+    rk_opts opts = options.raw();
+    rk_receipt *out{};
+    detail::check([&](rk_error *error) {
+      return rk_delete(bucket_.get(), detail::bytes(key), &opts, &out, error);
+    });
+    return Receipt(out);
+  }
+  // Adds by to a decimal integer. An absent key counts as 0. An existing value keeps its expiry. Only in strong
+  // buckets. Returns the sum.
+  std::int64_t incr(std::string_view key, std::int64_t by = 1, const Options &options = {}) {
+    rk_opts opts = options.raw();
+    std::int64_t out{};
+    detail::check([&](rk_error *error) {
+      return rk_incr(bucket_.get(), detail::bytes(key), by, &opts, &out, error);
+    });
+    return out;
+  }
+  // Appends to a value. An absent key counts as empty. An existing value keeps its expiry. Only in strong buckets.
+  // Returns the new length in bytes.
+  std::uint64_t append(std::string_view key, std::string_view value, const Options &options = {}) {
+    rk_opts opts = options.raw();
+    std::uint64_t out{};
+    detail::check([&](rk_error *error) {
+      return rk_append(bucket_.get(), detail::bytes(key), detail::bytes(value), &opts, &out, error);
+    });
+    return out;
+  }
+  // Counts the keys that have a value. Returns their number.
+  std::uint64_t count(const Range &range = {}, const Options &options = {}) const {
+    rk_range keys = range.raw();
+    rk_opts opts = options.raw();
+    std::uint64_t out{};
+    detail::check([&](rk_error *error) {
+      return rk_count(bucket_.get(), &keys, &opts, &out, error);
+    });
+    return out;
+  }
+  // Deletes all keys that a scan returns. After a failure, keys that were already deleted stay deleted. Returns their
+  // number.
+  std::uint64_t clear(const Range &range = {}, const Options &options = {}) {
+    rk_range keys = range.raw();
+    rk_opts opts = options.raw();
+    std::uint64_t out{};
+    detail::check([&](rk_error *error) {
+      return rk_clear(bucket_.get(), &keys, &opts, &out, error);
+    });
+    return out;
+  }
+  // End of the generated operations.
   // Merges the siblings of a key in an eventual bucket: stores the result of merge; no result deletes the key. An exception
   // in merge ends the call and is thrown again here.
   using Merge = std::function<std::optional<std::string>(const std::vector<std::string> &)>;
@@ -259,23 +309,6 @@ class Bucket {
       return update(now.empty() ? std::nullopt : std::optional<std::string>(now[0]));
     };
     return change(rk_update, key, change_one, options);
-  }
-  // Adds to a decimal integer in a strong bucket, and returns the sum. An absent key counts as 0.
-  std::int64_t incr(std::string_view key, std::int64_t by = 1, const Options &options = {}) {
-    std::int64_t sum = 0;
-    rk_opts opts = options.raw();
-    detail::check(
-        [&](rk_error *error) { return rk_incr(bucket_.get(), detail::bytes(key), by, &opts, &sum, error); });
-    return sum;
-  }
-  // Appends to a value in a strong bucket, and returns its new length.
-  std::uint64_t append(std::string_view key, std::string_view value, const Options &options = {}) {
-    std::uint64_t length = 0;
-    rk_opts opts = options.raw();
-    detail::check([&](rk_error *error) {
-      return rk_append(bucket_.get(), detail::bytes(key), detail::bytes(value), &opts, &length, error);
-    });
-    return length;
   }
   // Calls steps(Transaction &), writes all its changes at once, and returns what it returned. It runs again if another writer
   // changes a key that it has read. After an exception nothing is written. All keys need the same {tag}. Strong buckets only.
@@ -335,21 +368,6 @@ class Bucket {
     detail::check([&](rk_error *error) {
       return rk_put_many(bucket_.get(), keys.data(), values.data(), items.size(), &opts, nullptr, error);
     });
-  }
-  std::uint64_t count(const Range &range = {}, const Options &options = {}) const {
-    std::uint64_t count = 0;
-    rk_range raw = range.raw();
-    rk_opts opts = options.raw();
-    detail::check([&](rk_error *error) { return rk_count(bucket_.get(), &raw, &opts, &count, error); });
-    return count;
-  }
-  // Deletes all entries that a scan of the range returns. Returns their number.
-  std::uint64_t clear(const Range &range = {}, const Options &options = {}) {
-    std::uint64_t cleared = 0;
-    rk_range raw = range.raw();
-    rk_opts opts = options.raw();
-    detail::check([&](rk_error *error) { return rk_clear(bucket_.get(), &raw, &opts, &cleared, error); });
-    return cleared;
   }
   Scan scan(const Range &range = {}, const Options &options = {}) const {
     rk_iter *iter = nullptr;

@@ -103,27 +103,47 @@ class ErrorOf : public Error {
  public:
   using Error::Error;
 };
+// Start of the errors that scripts/generate writes. Do not edit.
+// The call timed out. A write may have been stored: see maybe_applied.
 using Timeout = ErrorOf<RK_TIMEOUT>;
+// Too few replicas answered. Retry later, or use a lower consistency level.
 using QuorumUnavailable = ErrorOf<RK_QUORUM_UNAVAILABLE>;
-using InvalidArgument = ErrorOf<RK_INVALID_ARGUMENT>;
-using Closed = ErrorOf<RK_CLOSED>;
-using Locked = ErrorOf<RK_LOCKED>;
-using Forked = ErrorOf<RK_FORKED>;
-using Overloaded = ErrorOf<RK_OVERLOADED>;
-using Corruption = ErrorOf<RK_CORRUPTION>;
-using IoError = ErrorOf<RK_IO>;
-using Unauthorized = ErrorOf<RK_UNAUTHORIZED>;
-using VersionMismatch = ErrorOf<RK_VERSION_MISMATCH>;
-using Canceled = ErrorOf<RK_CANCELED>;
+// The key has reached its limit of live siblings. Read, merge and put with the context.
 using TooManySiblings = ErrorOf<RK_TOO_MANY_SIBLINGS>;
-using StorageFull = ErrorOf<RK_STORAGE_FULL>;
-using ClockSkew = ErrorOf<RK_CLOCK_SKEW>;
-using PartialFailure = ErrorOf<RK_PARTIAL>;
-using Internal = ErrorOf<RK_INTERNAL>;
+// An argument is invalid.
+using InvalidArgument = ErrorOf<RK_INVALID_ARGUMENT>;
+// The bucket does not exist. Create it, or check its name.
 class NoSuchBucket : public InvalidArgument {
  public:
   using InvalidArgument::InvalidArgument;
 };
+// The store is closed.
+using Closed = ErrorOf<RK_CLOSED>;
+// Another process or store uses the data directory.
+using Locked = ErrorOf<RK_LOCKED>;
+// The store was inherited through a fork. Open a new one in this process.
+using Forked = ErrorOf<RK_FORKED>;
+// The store is overloaded and refused the request. Retry after a pause.
+using Overloaded = ErrorOf<RK_OVERLOADED>;
+// A clock is too far ahead. Check the time synchronisation of all machines.
+using ClockSkew = ErrorOf<RK_CLOCK_SKEW>;
+// The disk is full. Reads still work; writes are refused until there is space.
+using StorageFull = ErrorOf<RK_STORAGE_FULL>;
+// Stored data is damaged. Contact the operator.
+using Corruption = ErrorOf<RK_CORRUPTION>;
+// The credentials do not permit this operation.
+using Unauthorized = ErrorOf<RK_UNAUTHORIZED>;
+// The operation was canceled.
+using Canceled = ErrorOf<RK_CANCELED>;
+// The operating system reported an error. Contact the operator.
+using IoError = ErrorOf<RK_IO>;
+// The two sides have no common protocol version. Upgrade the older one.
+using VersionMismatch = ErrorOf<RK_VERSION_MISMATCH>;
+// A bug in Ringkeep.
+using Internal = ErrorOf<RK_INTERNAL>;
+// Some items of get_many or put_many failed. The others succeeded.
+using PartialFailure = ErrorOf<RK_PARTIAL>;
+// End of the generated errors.
 
 // The key has several siblings, and the bucket's resolver is `siblings`. Merge them, and put the result with the context.
 class Conflict : public Error {
@@ -163,26 +183,28 @@ namespace detail {
 
 [[noreturn]] inline void raise(const rk_error &error) {
   switch (error.code) {
+    // Start of the cases that scripts/generate writes. Do not edit.
     case RK_TIMEOUT: throw Timeout(error);
     case RK_QUORUM_UNAVAILABLE: throw QuorumUnavailable(error);
+    case RK_CONDITION_FAILED: throw ConditionFailed(error);
+    case RK_TOO_MANY_SIBLINGS: throw TooManySiblings(error);
     case RK_INVALID_ARGUMENT: throw InvalidArgument(error);
+    case RK_NO_SUCH_BUCKET: throw NoSuchBucket(error);
     case RK_CLOSED: throw Closed(error);
     case RK_LOCKED: throw Locked(error);
     case RK_FORKED: throw Forked(error);
     case RK_OVERLOADED: throw Overloaded(error);
-    case RK_CORRUPTION: throw Corruption(error);
-    case RK_IO: throw IoError(error);
-    case RK_UNAUTHORIZED: throw Unauthorized(error);
-    case RK_VERSION_MISMATCH: throw VersionMismatch(error);
-    case RK_CANCELED: throw Canceled(error);
-    case RK_NOMEM: throw std::bad_alloc();
-    case RK_TOO_MANY_SIBLINGS: throw TooManySiblings(error);
-    case RK_STORAGE_FULL: throw StorageFull(error);
-    case RK_NO_SUCH_BUCKET: throw NoSuchBucket(error);
     case RK_CLOCK_SKEW: throw ClockSkew(error);
-    case RK_PARTIAL: throw PartialFailure(error);
-    case RK_CONDITION_FAILED: throw ConditionFailed(error);
+    case RK_STORAGE_FULL: throw StorageFull(error);
+    case RK_CORRUPTION: throw Corruption(error);
+    case RK_UNAUTHORIZED: throw Unauthorized(error);
+    case RK_CANCELED: throw Canceled(error);
+    case RK_IO: throw IoError(error);
+    case RK_VERSION_MISMATCH: throw VersionMismatch(error);
     case RK_INTERNAL: throw Internal(error);
+    case RK_PARTIAL: throw PartialFailure(error);
+    // End of the generated cases.
+    case RK_NOMEM: throw std::bad_alloc();
     default: throw Error(error);
   }
 }

@@ -136,10 +136,38 @@ export class Bucket<V = Buffer> {
   readonly name: string
   /** Returns the value that the resolver selects. */
   get(key: Bytes, o?: ReadOptions): Promise<V | undefined>
-  /** Returns all live siblings and their context. */
+  // Start of the operations that scripts/generate writes. Do not edit.
+  /** Reads a key. Returns all live siblings and their context. An absent key has no siblings. */
   read(key: Bytes, o?: ReadOptions): Promise<Entry<V>>
+  /**
+   * Stores a value. In a strong bucket, `ifAbsent`, `ifPresent` or `ifMatch` makes the write conditional. It fails with
+   * a ConditionFailedError if the condition does not hold. Returns the new version or context.
+   */
   put(key: Bytes, value: Input<V>, o?: WriteOptions): Promise<Receipt>
+  /**
+   * Deletes a key, with the same conditions as a put. In an eventual bucket, a delete without a `context` also deletes
+   * siblings that the caller has not read. Returns the new version or context.
+   */
   delete(key: Bytes, o?: WriteOptions): Promise<Receipt>
+  /**
+   * Adds `by` to a decimal integer. An absent key counts as 0. An existing value keeps its expiry. Only in strong
+   * buckets. Returns the sum. With a BigInt, the result is an exact BigInt; a number is exact up to 2^53.
+   */
+  incr(key: Bytes, by?: number, o?: ChangeOptions): Promise<number>
+  incr(key: Bytes, by: bigint, o?: ChangeOptions): Promise<bigint>
+  /**
+   * Appends to a value. An absent key counts as empty. An existing value keeps its expiry. Only in strong buckets.
+   * Returns the new length in bytes.
+   */
+  append(key: Bytes, value: Bytes, o?: ChangeOptions): Promise<number>
+  /** Counts the keys that have a value. Returns their number. */
+  count(o?: ScanOptions): Promise<number>
+  /**
+   * Deletes all keys that a scan returns. After a failure, keys that were already deleted stay deleted. Returns their
+   * number.
+   */
+  clear(o?: ScanOptions): Promise<number>
+  // End of the generated operations.
   /**
    * Reads all live siblings, merges them with `fn`, and stores the result. `fn` may be async. If it returns
    * `undefined`, the key is deleted. If it throws, nothing changes. For eventual buckets; strong ones have `update`.
@@ -151,18 +179,10 @@ export class Bucket<V = Buffer> {
     o?: MergeOptions
   ): Promise<V | undefined>
   /**
-   * Adds `by` to a decimal integer and returns the sum. An absent key counts as 0. With a BigInt, the sum is an
-   * exact BigInt; a number is exact up to 2^53. Only in strong buckets, as are the next operations.
-   */
-  incr(key: Bytes, by?: number, o?: ChangeOptions): Promise<number>
-  incr(key: Bytes, by: bigint, o?: ChangeOptions): Promise<bigint>
-  /** Appends bytes to a value and returns its new length in bytes. An absent key counts as empty. */
-  append(key: Bytes, value: Bytes, o?: ChangeOptions): Promise<number>
-  /**
    * Replaces a value by the result of `fn`, atomically. `fn` gets `undefined` for an absent key, and deletes the key
    * by returning `undefined`. It may be async. It runs again if another writer changes the key meanwhile. If it
    * throws, nothing changes. Returns the new value. If the call that `retry` repeats has taken effect, `fn` does not
-   * run, and the result is the present value.
+   * run, and the result is the present value. Only in strong buckets, as are transactions and locks.
    */
   update(key: Bytes, fn: (value: V | undefined) => Input<V> | Promise<Input<V>>, o?: AtomicOptions): Promise<V>
   update(
@@ -200,9 +220,6 @@ export class Bucket<V = Buffer> {
    * continue.
    */
   scan(o?: ScanOptions): AsyncIterableIterator<[Buffer, V]>
-  count(o?: ScanOptions): Promise<number>
-  /** Deletes all keys in the range and returns their number. */
-  clear(o?: ScanOptions): Promise<number>
   /** Explains where a key is stored, what each replica holds, and what reads would return now. */
   explain(key: Bytes, o?: Abortable): Promise<Explanation>
 }

@@ -4,27 +4,29 @@
 const { Bucket } = require('./lib/bucket.js')
 const { Context } = require('./lib/context.js')
 const {
-  RingkeepError,
+  // Start of the imports that scripts/generate writes. Do not edit.
   TimeoutError,
   QuorumUnavailableError,
-  InvalidArgumentError,
-  NoSuchBucketError,
   ConflictError,
   ConditionFailedError,
+  TooManySiblingsError,
+  InvalidArgumentError,
+  NoSuchBucketError,
   ClosedError,
   LockedError,
   ForkedError,
   OverloadedError,
-  CorruptionError,
-  IoError,
-  UnauthorizedError,
-  VersionMismatchError,
-  CanceledError,
-  TooManySiblingsError,
-  StorageFullError,
   ClockSkewError,
+  StorageFullError,
+  CorruptionError,
+  UnauthorizedError,
+  CanceledError,
+  IoError,
+  VersionMismatchError,
+  InternalError,
   PartialFailureError,
-  InternalError
+  // End of the generated imports.
+  RingkeepError
 } = require('./lib/errors.js')
 const { logTo } = require('./lib/log.js')
 const { Client, Node, Store, connect, fromEnv, open } = require('./lib/store.js')
@@ -42,25 +44,27 @@ module.exports = {
   Bucket,
   Context,
   TestCluster,
-  RingkeepError,
+  // Start of the exports that scripts/generate writes. Do not edit.
   TimeoutError,
   QuorumUnavailableError,
-  InvalidArgumentError,
-  NoSuchBucketError,
   ConflictError,
   ConditionFailedError,
+  TooManySiblingsError,
+  InvalidArgumentError,
+  NoSuchBucketError,
   ClosedError,
   LockedError,
   ForkedError,
   OverloadedError,
-  CorruptionError,
-  IoError,
-  UnauthorizedError,
-  VersionMismatchError,
-  CanceledError,
-  TooManySiblingsError,
-  StorageFullError,
   ClockSkewError,
+  StorageFullError,
+  CorruptionError,
+  UnauthorizedError,
+  CanceledError,
+  IoError,
+  VersionMismatchError,
+  InternalError,
   PartialFailureError,
-  InternalError
+  // End of the generated exports.
+  RingkeepError
 }

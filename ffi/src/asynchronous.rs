@@ -4,11 +4,9 @@ use std::ffi::{c_int, c_void};
 use std::sync::Arc;
 
 use parking_lot::Mutex;
-use ringkeep_surface::{
-    BucketHandle, Entry, Error, Op, Queue, Receipt, Result, StoreHandle, Ticket, Wake, WriteOptions, errors,
-};
+use ringkeep_surface::{Error, Operation, Queue, Reply, Result, StoreHandle, Ticket, Wake, errors};
 
-use crate::bucket::{rk_bucket, shown};
+use crate::bucket::{get_operation, rk_bucket, shown};
 use crate::entry::{rk_entry, rk_receipt};
 use crate::guard::{Out, error_struct, free, guard, quiet, renamed};
 use crate::input;
@@ -75,8 +73,7 @@ pub unsafe extern "C" fn rk_queue_open(
         let out = out.required()?;
         // SAFETY: as above.
         let store = unsafe { input::handle(s, "the store")? };
-        // Fails if the store is closed or inherited through a fork.
-        store.handle.bucket(None)?;
+        store.handle.check()?;
         let queue = Queue::new(Wake::EventFd)?;
         store.adopt(&queue);
         out.give(rk_queue { queue, store: store.handle.clone() });
@@ -129,101 +126,8 @@ pub unsafe extern "C" fn rk_get_async(
     user: *mut c_void,
     op: *mut *mut rk_op,
 ) -> rk_status {
-    let make = |bucket: &BucketHandle| {
-        // SAFETY: the caller passes NULL or valid pointers.
-        let key = unsafe { input::bytes(key, "the key")? };
-        // SAFETY: as above.
-        Ok(bucket.read(key, unsafe { input::read_options(o, true)? }))
-    };
-    // SAFETY: as above.
-    unsafe { start(b, q, cb, user, op, make, Completed::got) }
-}
-
-/// Like rk_read, but returns at once.
-#[unsafe(no_mangle)]
-pub unsafe extern "C" fn rk_read_async(
-    b: *mut rk_bucket,
-    key: rk_bytes,
-    o: *const rk_opts,
-    q: *mut rk_queue,
-    cb: rk_done,
-    user: *mut c_void,
-    op: *mut *mut rk_op,
-) -> rk_status {
-    let make = |bucket: &BucketHandle| {
-        // SAFETY: the caller passes NULL or valid pointers.
-        let key = unsafe { input::bytes(key, "the key")? };
-        // SAFETY: as above.
-        Ok(bucket.read(key, unsafe { input::read_options(o, true)? }))
-    };
-    // SAFETY: as above.
-    unsafe { start(b, q, cb, user, op, make, Completed::read) }
-}
-
-/// Like rk_put, but returns at once.
-#[unsafe(no_mangle)]
-pub unsafe extern "C" fn rk_put_async(
-    b: *mut rk_bucket,
-    key: rk_bytes,
-    value: rk_bytes,
-    o: *const rk_opts,
-    q: *mut rk_queue,
-    cb: rk_done,
-    user: *mut c_void,
-    op: *mut *mut rk_op,
-) -> rk_status {
-    let make = |bucket: &BucketHandle| {
-        // SAFETY: the caller passes NULL or valid pointers.
-        let (key, value) = unsafe { (input::bytes(key, "the key")?, input::bytes(value, "the value")?) };
-        // SAFETY: as above.
-        Ok(bucket.put(key, value, unsafe { input::write_options(o, true)? }))
-    };
-    // SAFETY: as above.
-    unsafe { start(b, q, cb, user, op, make, Completed::stored) }
-}
-
-/// Like rk_delete, but returns at once.
-#[unsafe(no_mangle)]
-pub unsafe extern "C" fn rk_delete_async(
-    b: *mut rk_bucket,
-    key: rk_bytes,
-    o: *const rk_opts,
-    q: *mut rk_queue,
-    cb: rk_done,
-    user: *mut c_void,
-    op: *mut *mut rk_op,
-) -> rk_status {
-    let make = |bucket: &BucketHandle| {
-        // SAFETY: the caller passes NULL or valid pointers.
-        let key = unsafe { input::bytes(key, "the key")? };
-        // SAFETY: as above.
-        Ok(bucket.delete(key, unsafe { input::write_options(o, true)? }))
-    };
-    // SAFETY: as above.
-    unsafe { start(b, q, cb, user, op, make, Completed::stored) }
-}
-
-/// Like rk_incr, but returns at once. The value of the entry is the sum, as decimal text.
-#[unsafe(no_mangle)]
-pub unsafe extern "C" fn rk_incr_async(
-    b: *mut rk_bucket,
-    key: rk_bytes,
-    by: i64,
-    o: *const rk_opts,
-    q: *mut rk_queue,
-    cb: rk_done,
-    user: *mut c_void,
-    op: *mut *mut rk_op,
-) -> rk_status {
-    let make = |bucket: &BucketHandle| {
-        // SAFETY: the caller passes NULL or valid pointers.
-        let key = unsafe { input::bytes(key, "the key")? };
-        // SAFETY: as above.
-        let options = unsafe { input::unconditional_options(o)? };
-        Ok(bucket.incr(key, by, WriteOptions { event_loop: true, ..options }))
-    };
-    // SAFETY: as above.
-    unsafe { start(b, q, cb, user, op, make, Completed::summed) }
+    // SAFETY: the caller passes NULL or valid pointers.
+    unsafe { start(b, q, cb, user, op, || get_operation(key, o, true), Completed::got) }
 }
 
 /// Requests cancellation. The callback still runs, with RK_CANCELED or the result.
@@ -246,7 +150,7 @@ pub unsafe extern "C" fn rk_op_free(op: *mut rk_op) {
 }
 
 /// The arguments of a callback.
-struct Completed {
+pub(crate) struct Completed {
     status: rk_status,
     entry: Option<rk_entry>,
     receipt: Option<rk_receipt>,
@@ -254,42 +158,25 @@ struct Completed {
 }
 
 impl Completed {
-    fn got(entry: Result<Entry>) -> Self {
-        match entry.map_err(renamed("get")).and_then(|entry| shown(&entry)) {
+    fn got(reply: Result<Reply>) -> Self {
+        match reply.and_then(Reply::try_into).map_err(renamed("get")).and_then(|entry| shown(&entry)) {
             Ok((status, entry)) => Self { status, entry, receipt: None, error: None },
             Err(error) => Self::failed(&error),
         }
     }
 
-    fn read(entry: Result<Entry>) -> Self {
-        match entry {
-            Ok(entry) => {
-                Self { status: errors::OK, entry: Some(rk_entry::all(&entry)), receipt: None, error: None }
-            }
-            Err(error) => Self::failed(&error),
-        }
-    }
-
-    fn stored(receipt: Result<Receipt>) -> Self {
-        match receipt {
-            Ok(receipt) => Self {
-                status: errors::OK,
-                entry: None,
-                receipt: Some(rk_receipt::new(&receipt)),
-                error: None,
-            },
-            Err(error) => Self::failed(&error),
-        }
-    }
-
-    fn summed(sum: Result<i64>) -> Self {
-        match sum {
-            Ok(sum) => {
-                let entry = rk_entry::of(Some(sum.to_string().into()), None);
-                Self { status: errors::OK, entry: Some(entry), receipt: None, error: None }
-            }
-            Err(error) => Self::failed(&error),
-        }
+    pub(crate) fn of(reply: Result<Reply>) -> Self {
+        let decimal = |number: i128| (Some(rk_entry::of(Some(number.to_string().into()), None)), None);
+        let (entry, receipt) = match reply {
+            Ok(Reply::Entry(entry)) => (Some(rk_entry::all(&entry)), None),
+            Ok(Reply::Receipt(receipt)) => (None, Some(rk_receipt::new(&receipt))),
+            Ok(Reply::Integer(number)) => decimal(number.into()),
+            Ok(Reply::Count(number)) => decimal(number.into()),
+            Ok(Reply::Flag(flag)) => decimal(flag.into()),
+            Ok(_) => return Self::failed(&Reply::unexpected()),
+            Err(error) => return Self::failed(&error),
+        };
+        Self { status: errors::OK, entry, receipt, error: None }
     }
 
     fn failed(error: &Error) -> Self {
@@ -319,14 +206,14 @@ impl Completed {
 
 /// # Safety
 /// Pointers are NULL or valid, as the header requires.
-unsafe fn start<T: Send + 'static>(
+pub(crate) unsafe fn start(
     b: *mut rk_bucket,
     q: *mut rk_queue,
     cb: rk_done,
     user: *mut c_void,
     op: *mut *mut rk_op,
-    make: impl FnOnce(&BucketHandle) -> Result<Op<T>>,
-    completed: fn(Result<T>) -> Completed,
+    operation: impl FnOnce() -> Result<Operation>,
+    completed: fn(Result<Reply>) -> Completed,
 ) -> rk_status {
     // SAFETY: guaranteed by this function's caller.
     let out = unsafe { Out::clear(op) };
@@ -342,12 +229,15 @@ unsafe fn start<T: Send + 'static>(
                 return Err(Error::invalid("the queue belongs to another store"));
             }
             Some(queue) => {
-                bucket.store.bucket(None)?;
+                bucket.store.check()?;
                 Arc::clone(&queue.queue)
             }
             None => bucket.store.delivery()?,
         };
-        let operation = make(&bucket.handle).unwrap_or_else(|error| bucket.handle.refused(error));
+        let operation = match operation() {
+            Ok(operation) => bucket.handle.run(operation),
+            Err(error) => bucket.handle.refused(error),
+        };
         let user = User::new(user);
         let started = Arc::new(Started::default());
         out.lend(rk_op(Arc::clone(&started)));

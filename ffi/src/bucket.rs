@@ -1,12 +1,11 @@
-//! Buckets and their operations on single keys.
+//! Buckets and the way of an operation from the arguments of C to its result.
 
 use std::ffi::c_char;
 
-use bytes::Bytes;
-use ringkeep_surface::{BucketHandle, Entry, Receipt, Result, StoreHandle, errors};
+use ringkeep_surface::{BucketHandle, Entry, Error, Operation, Reply, Result, StoreHandle, errors};
 
 use crate::entry::{rk_entry, rk_receipt};
-use crate::guard::{Out, free, guard, renamed};
+use crate::guard::{OUT_IS_NULL, Out, free, guard, renamed};
 use crate::input;
 use crate::store::{rk_store, wait};
 use crate::types::{rk_bytes, rk_error, rk_opts, rk_status};
@@ -73,7 +72,8 @@ pub unsafe extern "C" fn rk_get(
     let body = || {
         let out = out.required()?;
         // SAFETY: as above.
-        let entry = unsafe { fetch(b, key, o, "get")? };
+        let arguments = || unsafe { Ok((input::handle(b, "the bucket")?, get_operation(key, o, false)?)) };
+        let entry = arguments().and_then(|(bucket, get)| bucket.run(get)).map_err(renamed("get"))?;
         let (status, entry) = shown(&entry)?;
         if let Some(entry) = entry {
             out.give(entry);
@@ -84,116 +84,113 @@ pub unsafe extern "C" fn rk_get(
     unsafe { guard(err, body) }
 }
 
-/// Reads all live siblings and their context. An absent key gives RK_OK and an entry without siblings.
-#[unsafe(no_mangle)]
-pub unsafe extern "C" fn rk_read(
-    b: *mut rk_bucket,
-    key: rk_bytes,
-    o: *const rk_opts,
-    out: *mut *mut rk_entry,
-    err: *mut rk_error,
-) -> rk_status {
-    // SAFETY: the caller passes NULL or valid pointers.
-    let out = unsafe { Out::clear(out) };
-    let body = || {
-        let out = out.required()?;
-        // SAFETY: as above.
-        let entry = unsafe { fetch(b, key, o, "read")? };
-        out.give(rk_entry::all(&entry));
-        Ok(errors::OK)
-    };
-    // SAFETY: as above.
-    unsafe { guard(err, body) }
-}
-
+/// A get in C is a read, because its entry has the context and the version too.
+///
 /// # Safety
 /// Pointers are NULL or valid, as the header requires.
-unsafe fn fetch(
-    b: *mut rk_bucket,
-    key: rk_bytes,
-    o: *const rk_opts,
-    operation: &'static str,
-) -> Result<Entry> {
-    let arguments = || {
-        // SAFETY: guaranteed by this function's caller.
-        let bucket = unsafe { input::handle(b, "the bucket")? };
-        // SAFETY: guaranteed by this function's caller.
-        let key = unsafe { input::bytes(key, "the key")? };
-        // SAFETY: guaranteed by this function's caller.
-        Ok((bucket, key, unsafe { input::read_options(o, false)? }))
-    };
-    let (bucket, key, options) =
-        arguments().map_err(|error: ringkeep_surface::Error| error.during(operation))?;
-    wait(bucket.handle.read(key, options)).map_err(renamed(operation))
+pub(crate) unsafe fn get_operation(key: rk_bytes, o: *const rk_opts, event_loop: bool) -> Result<Operation> {
+    // SAFETY: guaranteed by this function's caller.
+    Ok(unsafe {
+        Operation::Read { key: input::bytes(key, "the key")?, options: input::read_options(o, event_loop)? }
+    })
 }
 
-/// Stores a value. out may be NULL.
-#[unsafe(no_mangle)]
-pub unsafe extern "C" fn rk_put(
-    b: *mut rk_bucket,
-    key: rk_bytes,
-    value: rk_bytes,
-    o: *const rk_opts,
-    out: *mut *mut rk_receipt,
-    err: *mut rk_error,
-) -> rk_status {
-    // SAFETY: the caller passes NULL or valid pointers.
-    let out = unsafe { Out::clear(out) };
-    let body = || {
-        let arguments = || {
-            // SAFETY: as above.
-            let value = unsafe { input::bytes(value, "the value")? };
-            // SAFETY: as above.
-            Ok((unsafe { write_arguments(b, key, o)? }, value))
-        };
-        let ((bucket, key, options), value) =
-            arguments().map_err(|error: ringkeep_surface::Error| error.during("put"))?;
-        give_receipt(out, &wait(bucket.handle.put(key, value, options))?);
-        Ok(errors::OK)
-    };
-    // SAFETY: as above.
-    unsafe { guard(err, body) }
-}
-
-/// Deletes a key. Without a context: the versions that the coordinator has stored. out may be NULL.
-#[unsafe(no_mangle)]
-pub unsafe extern "C" fn rk_delete(
-    b: *mut rk_bucket,
-    key: rk_bytes,
-    o: *const rk_opts,
-    out: *mut *mut rk_receipt,
-    err: *mut rk_error,
-) -> rk_status {
-    // SAFETY: the caller passes NULL or valid pointers.
-    let out = unsafe { Out::clear(out) };
-    let body = || {
-        // SAFETY: as above.
-        let (bucket, key, options) =
-            unsafe { write_arguments(b, key, o) }.map_err(|error| error.during("delete"))?;
-        give_receipt(out, &wait(bucket.handle.delete(key, options))?);
-        Ok(errors::OK)
-    };
-    // SAFETY: as above.
-    unsafe { guard(err, body) }
-}
-
-fn give_receipt(out: Out<rk_receipt>, receipt: &Receipt) {
-    if out.wanted() {
-        out.give(rk_receipt::new(receipt));
+impl rk_bucket {
+    /// Waits for an operation, and returns the content of its reply.
+    pub(crate) fn run<T: TryFrom<Reply, Error = Error>>(&self, operation: Operation) -> Result<T> {
+        wait(self.handle.run(operation))?.try_into()
     }
 }
 
+/// The type behind the pointer `out` of an operation.
+pub(crate) trait Output: Sized {
+    /// The value after a failure.
+    const NONE: Self;
+
+    fn of(reply: Reply) -> Result<Self>;
+}
+
+impl Output for i64 {
+    const NONE: Self = 0;
+
+    fn of(reply: Reply) -> Result<Self> {
+        reply.try_into()
+    }
+}
+
+impl Output for u64 {
+    const NONE: Self = 0;
+
+    fn of(reply: Reply) -> Result<Self> {
+        reply.try_into()
+    }
+}
+
+impl Output for i32 {
+    const NONE: Self = 0;
+
+    fn of(reply: Reply) -> Result<Self> {
+        bool::try_from(reply).map(Self::from)
+    }
+}
+
+impl Output for *mut rk_entry {
+    const NONE: Self = std::ptr::null_mut();
+
+    fn of(reply: Reply) -> Result<Self> {
+        Ok(Box::into_raw(Box::new(rk_entry::all(&reply.try_into()?))))
+    }
+}
+
+impl Output for *mut rk_receipt {
+    const NONE: Self = std::ptr::null_mut();
+
+    fn of(reply: Reply) -> Result<Self> {
+        Ok(Box::into_raw(Box::new(rk_receipt::new(&reply.try_into()?))))
+    }
+}
+
+/// Runs an operation that changes nothing, so that its caller must take the result.
+///
 /// # Safety
 /// Pointers are NULL or valid, as the header requires.
-unsafe fn write_arguments<'a>(
+pub(crate) unsafe fn read<T: Output>(
+    name: &'static str,
     b: *mut rk_bucket,
-    key: rk_bytes,
-    o: *const rk_opts,
-) -> Result<(&'a rk_bucket, Bytes, ringkeep_surface::WriteOptions)> {
+    out: *mut T,
+    err: *mut rk_error,
+    operation: impl FnOnce() -> Result<Operation>,
+) -> rk_status {
+    let checked = || if out.is_null() { Err(Error::invalid(OUT_IS_NULL)) } else { operation() };
     // SAFETY: guaranteed by this function's caller.
-    let bucket = unsafe { input::handle(b, "the bucket")? };
+    unsafe { write(name, b, out, err, checked) }
+}
+
+/// Runs an operation, and writes its result to `out` unless that is NULL.
+///
+/// # Safety
+/// Pointers are NULL or valid, as the header requires.
+pub(crate) unsafe fn write<T: Output>(
+    name: &'static str,
+    b: *mut rk_bucket,
+    out: *mut T,
+    err: *mut rk_error,
+    operation: impl FnOnce() -> Result<Operation>,
+) -> rk_status {
+    if !out.is_null() {
+        // SAFETY: not NULL, and writable as the caller guarantees.
+        unsafe { out.write_unaligned(T::NONE) };
+    }
+    let body = || {
+        // SAFETY: guaranteed by this function's caller.
+        let bucket = unsafe { input::handle(b, "the bucket")? };
+        let reply = wait(bucket.handle.run(operation()?))?;
+        if !out.is_null() {
+            // SAFETY: not NULL, and writable as the caller guarantees.
+            unsafe { out.write_unaligned(T::of(reply)?) };
+        }
+        Ok(errors::OK)
+    };
     // SAFETY: guaranteed by this function's caller.
-    let key = unsafe { input::bytes(key, "the key")? };
-    // SAFETY: guaranteed by this function's caller.
-    Ok((bucket, key, unsafe { input::write_options(o, false)? }))
+    unsafe { guard(err, || body().map_err(|error: Error| error.during(name))) }
 }

@@ -15,21 +15,21 @@ use ringkeep_surface::{ErrorKind, errors};
 
 use crate::admin::rk_admin;
 use crate::asynchronous::{
-    rk_get_async, rk_op_cancel, rk_op_free, rk_put_async, rk_queue, rk_queue_drain, rk_queue_free,
-    rk_queue_open,
+    rk_get_async, rk_op_cancel, rk_op_free, rk_queue, rk_queue_drain, rk_queue_free, rk_queue_open,
 };
-use crate::bucket::{rk_bucket, rk_bucket_free, rk_bucket_open, rk_delete, rk_get, rk_put, rk_read};
+use crate::bucket::{rk_bucket, rk_bucket_free, rk_bucket_open, rk_get};
 use crate::entry::{rk_entry, rk_entry_context, rk_entry_free, rk_receipt, rk_receipt_free};
 use crate::guard::{empty, size_of_u32};
 use crate::lock::{rk_lock, rk_lock_check, rk_lock_free, rk_lock_handle, rk_lock_release};
-use crate::scan::{rk_count, rk_iter, rk_iter_free, rk_iter_next, rk_scan};
+use crate::operations::{rk_append, rk_count, rk_delete, rk_incr, rk_put, rk_put_async, rk_read};
+use crate::scan::{rk_iter, rk_iter_free, rk_iter_next, rk_scan};
 use crate::store::{rk_close, rk_open, rk_ready, rk_store, rk_store_free};
 use crate::transaction::{
     rk_begin, rk_transaction, rk_transaction_commit, rk_transaction_delete, rk_transaction_free,
     rk_transaction_get, rk_transaction_put,
 };
 use crate::types::{rk_bytes, rk_error, rk_opts, rk_status};
-use crate::update::{rk_append, rk_incr, rk_merge, rk_update};
+use crate::update::{rk_merge, rk_update};
 
 const CALLS: &[&str] = &[
     "put",
@@ -323,7 +323,7 @@ impl Held {
                 status
             }
         };
-        assert!(status != errors::INTERNAL && errors::name(status) != "UNKNOWN", "{status}: {call:?}");
+        assert!(status != errors::INTERNAL && errors::name(status) != c"UNKNOWN", "{status}: {call:?}");
         status
     }
 }

@@ -10,6 +10,8 @@ use ringkeep_surface::{Detail, Error, ErrorKind, Result, errors};
 use crate::entry::rk_entry;
 use crate::types::{rk_error, rk_status};
 
+pub(crate) const OUT_IS_NULL: &str = "out is NULL: pass a pointer that receives the result";
+
 /// Runs the body of an exported function. If `err->size` is wrong, returns `RK_INVALID_ARGUMENT` and runs
 /// nothing.
 ///
@@ -186,11 +188,7 @@ impl<T> Out<T> {
 
     /// Fails if the out parameter is NULL.
     pub(crate) fn required(self) -> Result<Self> {
-        if self.0.is_null() {
-            Err(Error::invalid("out is NULL: it has to receive the result"))
-        } else {
-            Ok(self)
-        }
+        if self.0.is_null() { Err(Error::invalid(OUT_IS_NULL)) } else { Ok(self) }
     }
 
     /// Whether the caller wants the result.

@@ -124,9 +124,9 @@ pub(crate) unsafe fn write_options(given: *const rk_opts, event_loop: bool) -> R
 ///
 /// # Safety
 /// The same as for `read_options`.
-pub(crate) unsafe fn unconditional_options(given: *const rk_opts) -> Result<WriteOptions> {
+pub(crate) unsafe fn unconditional_options(given: *const rk_opts, event_loop: bool) -> Result<WriteOptions> {
     // SAFETY: guaranteed by this function's caller.
-    let options = unsafe { write_options(given, false)? };
+    let options = unsafe { write_options(given, event_loop)? };
     if options.condition.is_some() {
         return Err(Error::invalid("if_absent, if_present and if_match are for puts and deletes"));
     }
@@ -148,9 +148,13 @@ pub(crate) fn check_atomic(options: &WriteOptions) -> Result<()> {
 ///
 /// # Safety
 /// `range` and `given` are NULL or readable, including the bytes that they refer to.
-pub(crate) unsafe fn scan_options(range: *const rk_range, given: *const rk_opts) -> Result<ScanOptions> {
+pub(crate) unsafe fn scan_options(
+    range: *const rk_range,
+    given: *const rk_opts,
+    event_loop: bool,
+) -> Result<ScanOptions> {
     // SAFETY: guaranteed by this function's caller.
-    let read = unsafe { read_options(given, false)? };
+    let read = unsafe { read_options(given, event_loop)? };
     if range.is_null() {
         return Ok(ScanOptions { read, ..ScanOptions::default() });
     }

@@ -23,6 +23,8 @@ pub mod lock;
 pub mod log;
 pub mod many;
 pub mod memory;
+#[rustfmt::skip]
+pub mod operations;
 pub mod program;
 pub mod scan;
 pub mod status;

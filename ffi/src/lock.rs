@@ -1,6 +1,6 @@
 //! Locks that all processes of a cluster share. They live in strong buckets.
 
-use ringkeep_surface::{LockHandle, LockOptions, errors};
+use ringkeep_surface::{LockHandle, LockOptions, Operation, errors};
 
 use crate::bucket::rk_bucket;
 use crate::guard::{Out, free, guard};
@@ -35,7 +35,7 @@ pub unsafe extern "C" fn rk_lock(
         let key = unsafe { input::bytes(key, "the key")? };
         let options =
             LockOptions { ttl_ms: input::time("ttl_ms", ttl_ms)?, wait_ms: input::time("wait_ms", wait_ms)? };
-        out.give(rk_lock_handle(wait(bucket.handle.lock(key, options))?));
+        out.give(rk_lock_handle(bucket.run(Operation::Lock { key, options })?));
         Ok(errors::OK)
     };
     // SAFETY: as above.

@@ -1,13 +1,12 @@
 //! Operations on several keys, each with its own status.
 
 use bytes::Bytes;
-use ringkeep_surface::{Error, ErrorKind, Result, errors};
+use ringkeep_surface::{Entry, Error, ErrorKind, Operation, Result, errors};
 
 use crate::bucket::{rk_bucket, shown};
 use crate::entry::rk_entry;
 use crate::guard::{guard, renamed};
 use crate::input;
-use crate::store::wait;
 use crate::types::{rk_bytes, rk_error, rk_opts, rk_status};
 
 /// Maximum number of items per call. A larger count is a mistake, and no array is accessed.
@@ -106,7 +105,7 @@ pub unsafe extern "C" fn rk_get_many(
             let keys = unsafe { list(keys, n, "keys")? };
             // SAFETY: as above.
             let options = unsafe { input::read_options(o, false)? };
-            wait(bucket.handle.read_many(keys, options))
+            bucket.run::<Vec<Result<Entry>>>(Operation::ReadMany { keys, options })
         };
         let entries = started().map_err(|error| each.all(error.during("get_many")))?;
         for (index, entry) in entries.iter().enumerate() {
@@ -150,12 +149,12 @@ pub unsafe extern "C" fn rk_put_many(
             let (keys, values) = unsafe { (list(keys, n, "keys")?, list(values, n, "values")?) };
             // SAFETY: as above.
             let options = unsafe { input::write_options(o, false)? };
-            wait(bucket.handle.put_many(keys.into_iter().zip(values).collect(), options))
+            bucket.run::<Vec<Result<()>>>(Operation::PutMany { keys, values, options })
         };
         let receipts = started().map_err(|error: Error| each.all(error.during("put_many")))?;
         for (index, receipt) in receipts.into_iter().enumerate() {
             match receipt {
-                Ok(_) => each.set(index, errors::OK),
+                Ok(()) => each.set(index, errors::OK),
                 Err(error) => each.fail(index, error),
             }
         }

@@ -1,4 +1,4 @@
-//! Scans, counts and clears ranges of keys.
+//! Scans of ranges of keys.
 
 use bytes::Bytes;
 use parking_lot::Mutex;
@@ -18,66 +18,6 @@ pub struct rk_iter {
     current: Mutex<Option<Box<(Bytes, rk_entry)>>>,
 }
 
-/// Counts the keys for which rk_get would return a value. range NULL: all keys.
-#[unsafe(no_mangle)]
-pub unsafe extern "C" fn rk_count(
-    b: *mut rk_bucket,
-    range: *const rk_range,
-    o: *const rk_opts,
-    out: *mut u64,
-    err: *mut rk_error,
-) -> rk_status {
-    if !out.is_null() {
-        // SAFETY: not NULL, and the caller passes only writable pointers.
-        unsafe { out.write_unaligned(0) };
-    }
-    let body = || {
-        if out.is_null() {
-            return Err(ringkeep_surface::Error::invalid("out is NULL: it has to receive the number"));
-        }
-        // SAFETY: the caller passes NULL or valid pointers.
-        let bucket = unsafe { input::handle(b, "the bucket")? };
-        // SAFETY: as above.
-        let options = unsafe { input::scan_options(range, o) }.map_err(|error| error.during("count"))?;
-        let count = wait(bucket.handle.count(options))?;
-        // SAFETY: not NULL, and the caller passes only writable pointers.
-        unsafe { out.write_unaligned(count) };
-        Ok(errors::OK)
-    };
-    // SAFETY: as above.
-    unsafe { guard(err, body) }
-}
-
-/// Deletes all entries that a scan of the range returns. range NULL: all keys. out gets their number and may
-/// be NULL. After a failure, entries that were already deleted stay deleted.
-#[unsafe(no_mangle)]
-pub unsafe extern "C" fn rk_clear(
-    b: *mut rk_bucket,
-    range: *const rk_range,
-    o: *const rk_opts,
-    out: *mut u64,
-    err: *mut rk_error,
-) -> rk_status {
-    if !out.is_null() {
-        // SAFETY: not NULL, and the caller passes only writable pointers.
-        unsafe { out.write_unaligned(0) };
-    }
-    let body = || {
-        // SAFETY: the caller passes NULL or valid pointers.
-        let bucket = unsafe { input::handle(b, "the bucket")? };
-        // SAFETY: as above.
-        let options = unsafe { input::scan_options(range, o) }.map_err(|error| error.during("clear"))?;
-        let cleared = wait(bucket.handle.clear(options))?;
-        if !out.is_null() {
-            // SAFETY: not NULL, and the caller passes only writable pointers.
-            unsafe { out.write_unaligned(cleared) };
-        }
-        Ok(errors::OK)
-    };
-    // SAFETY: as above.
-    unsafe { guard(err, body) }
-}
-
 /// Starts a scan in key order. It streams the entries and is not a snapshot. range NULL: all keys.
 #[unsafe(no_mangle)]
 pub unsafe extern "C" fn rk_scan(
@@ -94,9 +34,10 @@ pub unsafe extern "C" fn rk_scan(
         // SAFETY: as above.
         let bucket = unsafe { input::handle(b, "the bucket")? };
         // SAFETY: as above.
-        let options = unsafe { input::scan_options(range, o) }.map_err(|error| error.during("scan"))?;
+        let options =
+            unsafe { input::scan_options(range, o, false) }.map_err(|error| error.during("scan"))?;
         // Report a closed or inherited store here, not at the first step.
-        bucket.store.bucket(None)?;
+        bucket.store.check()?;
         out.give(rk_iter { scan: bucket.handle.scan(options), current: Mutex::new(None) });
         Ok(errors::OK)
     };

@@ -33,7 +33,7 @@ pub unsafe extern "C" fn rk_begin(
         // SAFETY: as above.
         let bucket = unsafe { input::handle(b, "the bucket")? };
         // SAFETY: as above.
-        let options = unsafe { input::unconditional_options(o)? };
+        let options = unsafe { input::unconditional_options(o, false)? };
         input::check_atomic(&options)?;
         let transaction = bucket.handle.begin("transaction", options.timeout, options.retry.as_deref())?;
         if let Some(request) = options.retry
@@ -97,7 +97,7 @@ pub unsafe extern "C" fn rk_transaction_put(
         // SAFETY: as above.
         let (key, value) = unsafe { (input::bytes(key, "the key")?, input::bytes(value, "the value")?) };
         // SAFETY: as above.
-        let options = unsafe { input::unconditional_options(o)? };
+        let options = unsafe { input::unconditional_options(o, false)? };
         input::check_atomic(&options)?;
         if options.retry.is_some() {
             return Err(Error::invalid("retry is for rk_begin: it repeats the whole transaction"));

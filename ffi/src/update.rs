@@ -1,17 +1,16 @@
-//! Operations that compute a new value from the present one: merges in eventual buckets; updates, counters
-//! and appends in strong buckets.
+//! Operations that compute a new value from the present one: merges in eventual buckets, and updates in
+//! strong buckets.
 
 use std::ffi::c_void;
 
 use bytes::Bytes;
-use ringkeep_surface::{Error, ErrorKind, Result, WriteOptions, errors};
+use ringkeep_surface::{Entry, Error, ErrorKind, Operation, Receipt, Result, WriteOptions, errors};
 
 use crate::bucket::rk_bucket;
 use crate::entry::rk_entry;
 use crate::guard::{Out, guard, renamed};
 use crate::input;
 use crate::memory::rk_free;
-use crate::status;
 use crate::store::wait;
 use crate::types::{rk_bytes, rk_error, rk_opts, rk_status};
 
@@ -46,8 +45,8 @@ pub unsafe extern "C" fn rk_merge(
         // SAFETY: as above.
         let (bucket, key, options) = unsafe { changing(b, key, r#fn, o)? };
         let limit = bucket.handle.time_limit(options.timeout)?;
-        let read = wait(bucket.handle.read_to_merge(key.clone(), &options));
-        let entry = read.map_err(renamed("merge"))?;
+        let read = bucket.run(Operation::ReadToMerge { key: key.clone(), options: options.clone() });
+        let entry: Entry = read.map_err(renamed("merge"))?;
         // SAFETY: the caller's function, called as the header says.
         let value = match unsafe { change(r#fn, user, &rk_entry::all(&entry))? } {
             Decision::Store(value) => Some(value),
@@ -57,10 +56,10 @@ pub unsafe extern "C" fn rk_merge(
         let (context, timeout) = (Some(entry.context().clone()), limit.left()?);
         let options = WriteOptions { context, timeout, ttl: options.ttl.or(entry.kept_ttl()), ..options };
         let written = match &value {
-            Some(value) => wait(bucket.handle.put(key, value.clone(), options)),
-            None => wait(bucket.handle.delete(key, options)),
+            Some(value) => bucket.run(Operation::Put { key, value: value.clone(), options }),
+            None => bucket.run(Operation::Delete { key, options }),
         };
-        let receipt = written.map_err(renamed("merge"))?;
+        let receipt: Receipt = written.map_err(renamed("merge"))?;
         out.give(rk_entry::of(value, Some(receipt.context().clone())));
         Ok(errors::OK)
     };
@@ -117,86 +116,10 @@ pub unsafe extern "C" fn rk_update(
     unsafe { guard(err, || body().map_err(|error: Error| error.during("update"))) }
 }
 
-/// Adds by to a decimal integer in a strong bucket. An absent key counts as 0. *out gets the sum; out may be
-/// NULL. Options: timeout_ms, and ttl_ms for a key that was absent.
-#[unsafe(no_mangle)]
-pub unsafe extern "C" fn rk_incr(
-    b: *mut rk_bucket,
-    key: rk_bytes,
-    by: i64,
-    o: *const rk_opts,
-    out: *mut i64,
-    err: *mut rk_error,
-) -> rk_status {
-    // SAFETY: the caller passes NULL or valid pointers.
-    unsafe { show(out, 0) };
-    let body = || {
-        // SAFETY: as above.
-        let (bucket, key, options) = unsafe { arguments(b, key, o)? };
-        let sum = wait(bucket.handle.incr(key, by, options))?;
-        // SAFETY: as above.
-        unsafe { show(out, sum) };
-        Ok(errors::OK)
-    };
-    // SAFETY: as above.
-    unsafe { guard(err, || body().map_err(|error: Error| error.during("incr"))) }
-}
-
-/// Appends to a value in a strong bucket. An absent key counts as empty. *out gets the new length in bytes;
-/// out may be NULL. Options: as for rk_incr.
-#[unsafe(no_mangle)]
-pub unsafe extern "C" fn rk_append(
-    b: *mut rk_bucket,
-    key: rk_bytes,
-    value: rk_bytes,
-    o: *const rk_opts,
-    out: *mut u64,
-    err: *mut rk_error,
-) -> rk_status {
-    // SAFETY: the caller passes NULL or valid pointers.
-    unsafe { show(out, 0) };
-    let body = || {
-        // SAFETY: as above.
-        let (bucket, key, options) = unsafe { arguments(b, key, o)? };
-        // SAFETY: as above.
-        let value = unsafe { input::bytes(value, "the value")? };
-        let length = wait(bucket.handle.append(key, value, options))?;
-        // SAFETY: as above.
-        unsafe { show(out, length) };
-        Ok(errors::OK)
-    };
-    // SAFETY: as above.
-    unsafe { guard(err, || body().map_err(|error: Error| error.during("append"))) }
-}
-
-/// # Safety
-/// `out` is NULL or writable.
-unsafe fn show<T>(out: *mut T, number: T) {
-    if !out.is_null() {
-        // SAFETY: not NULL, and writable as the caller guarantees.
-        unsafe { out.write_unaligned(number) };
-    }
-}
-
-/// # Safety
-/// Pointers are NULL or valid, as the header requires.
-unsafe fn arguments<'a>(
-    b: *mut rk_bucket,
-    key: rk_bytes,
-    o: *const rk_opts,
-) -> Result<(&'a rk_bucket, Bytes, WriteOptions)> {
-    // SAFETY: guaranteed by this function's caller.
-    let bucket = unsafe { input::handle(b, "the bucket")? };
-    // SAFETY: guaranteed by this function's caller.
-    let key = unsafe { input::bytes(key, "the key")? };
-    // SAFETY: guaranteed by this function's caller.
-    Ok((bucket, key, unsafe { input::unconditional_options(o)? }))
-}
-
 /// Checks the arguments of an operation that calls `fn`.
 ///
 /// # Safety
-/// The same as for `arguments`.
+/// Pointers are NULL or valid, as the header requires.
 unsafe fn changing<'a>(
     b: *mut rk_bucket,
     key: rk_bytes,
@@ -204,7 +127,13 @@ unsafe fn changing<'a>(
     o: *const rk_opts,
 ) -> Result<(&'a rk_bucket, Bytes, WriteOptions)> {
     // SAFETY: guaranteed by this function's caller.
-    let (bucket, key, options) = unsafe { arguments(b, key, o)? };
+    let (bucket, key, options) = unsafe {
+        (
+            input::handle(b, "the bucket")?,
+            input::bytes(key, "the key")?,
+            input::unconditional_options(o, false)?,
+        )
+    };
     if r#fn.is_none() {
         return Err(Error::invalid("fn is NULL: there is nothing to compute the value with"));
     }
@@ -239,7 +168,7 @@ fn aborted(status: rk_status) -> Result<rk_status> {
         return Ok(status);
     }
     let (kind, name) = match errors::kind(status) {
-        Some(kind) => (kind, status::name(status).to_string_lossy()),
+        Some(kind) => (kind, errors::name(status).to_string_lossy()),
         None => (ErrorKind::Canceled, status.to_string().into()),
     };
     Err(Error::new(kind, format!("the function returned {name}")))

@@ -1,18 +1,20 @@
-//! Checks that the committed header matches the sources, and that its constants match
-//! `ringkeep_surface::errors`. With RINGKEEP_WRITE_HEADERS set, writes the header instead of comparing it.
+//! Checks that the committed header matches the sources. With RINGKEEP_WRITE_HEADERS set, writes the header
+//! instead of comparing it.
 
 #![allow(clippy::unwrap_used, reason = "a test panics by them")]
 
+use std::ffi::CStr;
 use std::path::Path;
 
 use ringkeep_surface::errors;
 
 /// The source files in the order of the header.
-const SOURCES: [&str; 17] = [
+const SOURCES: [&str; 18] = [
     "types",
     "status",
     "store",
     "bucket",
+    "operations",
     "update",
     "transaction",
     "lock",
@@ -36,7 +38,16 @@ fn generated() -> String {
         sources.into_iter().fold(cbindgen::Builder::new(), |builder, source| builder.with_src(source));
     let mut text = Vec::new();
     builder.with_config(config).generate().unwrap().write(&mut text);
-    tidied(&String::from_utf8(text).unwrap())
+    tidied(&String::from_utf8(text).unwrap().replace("@STATUSES@", &statuses()))
+}
+
+/// The constants of `rk_status`, four on a line.
+fn statuses() -> String {
+    let mut statuses = errors::STATUSES.to_vec();
+    statuses.sort_by_key(|(number, _)| (*number < 0, number.abs()));
+    let constant = |(number, name): &(i32, &CStr)| format!("RK_{} = {number}", name.to_str().unwrap());
+    let line = |four: &[_]| format!("  {}", four.iter().map(constant).collect::<Vec<_>>().join(", "));
+    statuses.chunks(4).map(line).collect::<Vec<_>>().join(",\n")
 }
 
 /// Removes `struct` from type names and joins short comment lines.
@@ -72,26 +83,5 @@ fn the_committed_header_is_what_the_sources_give() {
         return;
     }
     let committed = std::fs::read_to_string(&path).unwrap();
-    assert!(
-        committed == generated,
-        "include/ringkeep.h is outdated: run `RINGKEEP_WRITE_HEADERS=1 cargo test --test header`"
-    );
-}
-
-#[test]
-fn every_status_of_the_header_has_its_number() {
-    let text = generated();
-    let mut seen = 0;
-    for part in text.split(|c: char| !(c.is_ascii_alphanumeric() || "_=- ".contains(c))) {
-        let Some((name, number)) = part.trim().strip_prefix("RK_").and_then(|part| part.split_once(" = "))
-        else {
-            continue;
-        };
-        let Ok(number) = number.trim().parse::<i32>() else { continue };
-        if name != "DEFAULT" && !name.starts_with("LOG_") {
-            assert_eq!(errors::name(number), name);
-            seen += 1;
-        }
-    }
-    assert_eq!(seen, 24);
+    assert!(committed == generated, "include/ringkeep.h is outdated: run scripts/generate");
 }

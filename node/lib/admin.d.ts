@@ -50,28 +50,43 @@ export interface Job {
  */
 export type BucketKind = 'strong' | 'eventual'
 
+// Start of the settings that scripts/generate writes. Do not edit.
+/** The settings of a bucket that can change. `null` removes a time. */
 export interface BucketSettings {
-  /** Replicas: a number, or a number for each data centre. */
+  /** The number of replicas, or a number for each data centre. */
   n?: number | Record<string, number> | undefined
+  /** How many owners must answer a read, by default a quorum. Only in eventual buckets. */
   r?: number | Consistency | undefined
+  /** How many owners must store a write, by default a quorum. Only in eventual buckets. */
   w?: number | Consistency | undefined
-  /** Whether fallback nodes replace unavailable owners by default. */
+  /** Whether fallback nodes replace unavailable owners by default. Only in eventual buckets. */
   sloppy?: boolean | undefined
+  /** Selects the value of a key with several siblings. Only in eventual buckets. */
   resolver?: Resolver | undefined
-  /** Default time to live of values. `null` or 0 means that they never expire. */
+  /** The default time to live of values. Without it, or with 0, they never expire. */
   ttl?: number | null | undefined
 }
 
+/** A bucket and its settings. */
 export interface BucketInfo {
-  kind: BucketKind
+  /** The name of the bucket. */
   name: string
+  /** The consistency of the bucket, strong by default. It cannot change later. */
+  kind: BucketKind
+  /** The number of replicas, or a number for each data centre. */
   n: number | Record<string, number>
+  /** How many owners must answer a read, by default a quorum. Only in eventual buckets. */
   r: number | Consistency
+  /** How many owners must store a write, by default a quorum. Only in eventual buckets. */
   w: number | Consistency
+  /** Whether fallback nodes replace unavailable owners by default. Only in eventual buckets. */
   sloppy: boolean
+  /** Selects the value of a key with several siblings. Only in eventual buckets. */
   resolver: Resolver
+  /** The default time to live of values. Without it, or with 0, they never expire. */
   ttl: number | undefined
 }
+// End of the generated settings.
 
 /** An event in the cluster as one member saw it. */
 export interface ClusterEvent {

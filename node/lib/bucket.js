@@ -3,7 +3,7 @@
 // returns, and each item of an iterator before it asks for the next one.
 
 const { isMap, isSet } = require('node:util').types
-const { checkBytes, finished, isPromise, json: jsonCodec, owned, shown, typeName } = require('./codec.js')
+const { checkBytes, encodeSuffix, finished, isPromise, owned, typeName } = require('./codec.js')
 const { Entry } = require('./entry.js')
 const { PartialFailureError, TimeoutError, afterRetry, invalid } = require('./errors.js')
 const { explanation } = require('./inquiry.js')
@@ -38,36 +38,85 @@ class Bucket {
   get(key, o) {
     const { codec, resolve } = this.#view
     if (resolve !== undefined) return this.read(key, o).then((entry) => entry.value)
-    return attempt(() => {
-      const [checked, json] = [checkKey(key), options.readOptions(o)]
-      return run((id) => native.bucketGet(this.#native, id, checked, json), signalOf(o), codec)
-    })
+    return attempt(() => run((id) => native.bucketGet(this.#native, id, checkKey(key), options.readOptions(o)), signalOf(o), codec))
   }
 
+  // Start of the operations that scripts/generate writes. Do not edit.
   read(key, o) {
     return attempt(() => {
-      const [checked, json] = [ownKey(key), options.readOptions(o)]
-      const entry = (raw) => new Entry(raw, checked, this.#view)
-      return run((id) => native.bucketRead(this.#native, id, checked, json), signalOf(o), undefined, entry)
+      key = ownKey(key)
+      const start = (id) => native.bucketRead(this.#native, id, key, options.readOptions(o))
+      return run(start, signalOf(o), this.#view.codec, (raw) => new Entry(raw, key, this.#view))
     })
   }
 
   put(key, value, o) {
-    return attemptWrite(o, () => this.#put(checkKey(key), this.#view.codec.encode(value), o, options.contextOf(o)))
-  }
-
-  #put(key, encoded, o, context, json = options.writeOptions(o)) {
-    return run((id) => native.bucketPut(this.#native, id, key, encoded, json, context), signalOf(o), this.#view.codec)
+    return attemptWrite(o, () => {
+      const start = (id) => native.bucketPut(
+        this.#native,
+        id,
+        checkBytes('the key', key),
+        this.#view.codec.encode(value),
+        options.writeOptions(o),
+        options.contextOf(o)
+      )
+      return run(start, signalOf(o), this.#view.codec)
+    })
   }
 
   delete(key, o) {
-    return attemptWrite(o, () => this.#delete(checkKey(key), o, options.contextOf(o)))
+    return attemptWrite(o, () => {
+      const start = (id) => native.bucketDelete(
+        this.#native,
+        id,
+        checkBytes('the key', key),
+        options.writeOptions(o),
+        options.contextOf(o)
+      )
+      return run(start, signalOf(o), this.#view.codec)
+    })
   }
 
-  #delete(key, o, context) {
-    const json = options.writeOptions(o)
-    return run((id) => native.bucketDelete(this.#native, id, key, json, context), signalOf(o), this.#view.codec)
+  incr(key, by = 1, o) {
+    return attemptWrite(o, () => {
+      const start = (id) => native.bucketIncr(
+        this.#native,
+        id,
+        checkBytes('the key', key),
+        options.integer('by', by),
+        options.changeOptions(o, ['ttl', 'timeout', 'retry', 'signal'])
+      )
+      return run(start, signalOf(o), this.#view.codec, typeof by === 'bigint' ? BigInt : Number)
+    })
   }
+
+  append(key, value, o) {
+    return attemptWrite(o, () => {
+      const start = (id) => native.bucketAppend(
+        this.#native,
+        id,
+        checkBytes('the key', key),
+        encodeSuffix(this.#view.codec, value),
+        options.changeOptions(o, ['ttl', 'timeout', 'retry', 'signal'])
+      )
+      return run(start, signalOf(o), this.#view.codec)
+    })
+  }
+
+  count(o) {
+    return attempt(() => {
+      const start = (id) => native.bucketCount(this.#native, id, ...options.scanOptions(o))
+      return run(start, signalOf(o), this.#view.codec)
+    })
+  }
+
+  clear(o) {
+    return attempt(() => {
+      const start = (id) => native.bucketClear(this.#native, id, ...options.scanOptions(o))
+      return run(start, signalOf(o), this.#view.codec)
+    })
+  }
+  // End of the generated operations.
 
   async merge(key, fn, o) {
     checkFunction('merge takes a function of the siblings', fn)
@@ -75,37 +124,20 @@ class Bucket {
     const [checked, json, signal, copied] = [ownKey(key), options.writeOptions(o), signalOf(o), { ...o }]
     const entry = (raw) => new Entry(raw, checked, this.#view)
     const began = performance.now()
-    const before = await run((id) => native.bucketReadForMerge(this.#native, id, checked, json), signal, undefined, entry)
+    const before = await run((id) => native.bucketReadToMerge(this.#native, id, checked, json), signal, undefined, entry)
     const result = fn(before.siblings)
     // During a needless `await`, another call of `fn` could reuse the buffer that this one has returned.
     const value = finished(isPromise(result) ? await result : result)
-    const [context, rest] = [options.contextOf(before), timeLeft(copied, began)]
+    const rest = timeLeft(copied, began)
     if (value === undefined) {
-      await this.#delete(checked, rest, context)
+      await this.delete(checked, { ...rest, context: before.context })
       return undefined
     }
     const encoded = this.#view.codec.encode(value)
     const stored = this.#view.codec.stored(encoded)
-    await this.#put(checked, encoded, rest, context, options.mergeOptions(rest, before.expires))
+    const write = [checked, encoded, options.mergeOptions(rest, before.expires), options.contextOf(before)]
+    await run((id) => native.bucketPut(this.#native, id, ...write), signal, this.#view.codec)
     return stored
-  }
-
-  incr(key, by = 1, o) {
-    return attemptWrite(o, () => {
-      const [checked, json] = [checkKey(key), options.atomicOptions(o)]
-      const big = typeof by === 'bigint'
-      if (!big && !Number.isSafeInteger(by)) throw invalid(`by must be a whole number or a BigInt, not ${shown(by)}`)
-      const start = (id) => native.bucketIncr(this.#native, id, checked, String(by), json)
-      return run(start, signalOf(o), undefined, big ? BigInt : Number)
-    })
-  }
-
-  append(key, value, o) {
-    return attemptWrite(o, () => {
-      if (this.#view.codec === jsonCodec) throw invalid('cannot append to a JSON value; use update')
-      const [checked, added, json] = [checkKey(key), this.#view.codec.encode(value), options.atomicOptions(o)]
-      return run((id) => native.bucketAppend(this.#native, id, checked, added, json), signalOf(o))
-    })
   }
 
   async update(key, fn, o = {}) {
@@ -152,31 +184,25 @@ class Bucket {
 
   async lock(key, o = {}, fn) {
     if (fn !== undefined) checkFunction('lock takes a function of the lock', fn)
-    options.checkNames(o, ['ttl', 'wait', 'signal'])
-    const [checked, ttl, wait] = [checkKey(key), options.milliseconds('ttl', o.ttl), options.milliseconds('wait', o.wait)]
-    const start = (id) => native.bucketLock(this.#native, id, checked, ttl, wait)
+    const start = (id) => native.bucketLock(this.#native, id, checkKey(key), options.lockOptions(o))
     const lock = await run(start, signalOf(o), undefined, (_, id) => new Lock(loop.takeLock(id)))
     return fn === undefined ? lock : releaseAfter(lock, fn)
   }
 
   async getMany(keys, o) {
-    const items = Array.from(iterable('getMany takes an iterable of keys', keys), (given) => ({ given, key: ownKey(given) }))
-    const [checked, json, signal] = [items.map(({ key }) => key), options.readOptions(o), signalOf(o)]
-    const results =
-      this.#view.resolve === undefined
-        ? await run((id) => native.bucketGetMany(this.#native, id, checked, json), signal, this.#view.codec)
-        : await this.#readMany(checked, json, signal)
-    const [values, failed] = [results.map(({ value }) => value), failures(items, results)]
-    if (failed.length === 0) return values
-    throw partialFailure('getMany', failed, items.length, values)
-  }
-
-  /** A `resolve` function needs all siblings, which only a read returns. */
-  async #readMany(checked, json, signal) {
-    const results = await run((id) => native.bucketReadMany(this.#native, id, checked, json), signal)
-    const value = ({ value, error }, index) =>
-      error === undefined ? { value: new Entry(value, checked[index], this.#view).value } : { error }
-    return results.map(value)
+    const [given, checked] = [[], []]
+    for (const key of iterable('getMany takes an iterable of keys', keys)) {
+      given.push(key)
+      checked.push(ownKey(key))
+    }
+    const [json, view] = [options.readOptions(o), this.#view]
+    // A `resolve` function needs all siblings, which only a read returns.
+    const read = view.resolve === undefined ? native.bucketGetMany : native.bucketReadMany
+    let { values, errors } = await run((id) => read(this.#native, id, checked, json), signalOf(o), view.codec)
+    if (view.resolve !== undefined) values = values.map((raw, index) => raw && new Entry(raw, checked[index], view).value)
+    if (errors.size === 0) return values
+    const failed = Array.from(errors, ([index, error]) => ({ given: given[index], key: checked[index], error }))
+    throw partialFailure('getMany', failed, values.length, values)
   }
 
   async putMany(items, o) {
@@ -197,7 +223,7 @@ class Bucket {
       const timeout = copied.timeout === undefined ? undefined : rest(copied, began)
       if (timeout <= 0) {
         const error = new TimeoutError('put: the deadline passed', { operation: 'put', retryable: true })
-        return batch.map(() => ({ error }))
+        return { errors: batch.map((_, index) => [index, error]) }
       }
       const given = timeout === undefined ? json : options.writeOptions({ ...copied, timeout })
       const [keys, values] = [batch.map(({ key }) => key), batch.map(({ value }) => value)]
@@ -205,7 +231,7 @@ class Bucket {
     }
     /** Stores the batch. Returns whether to read more items. */
     const store = async () => {
-      failed = failed.concat(failures(batch, await send()))
+      for (const [index, error] of (await send()).errors) failed.push({ ...batch[index], value: undefined, error })
       count += batch.length
       ;[batch, bytes] = [[], 0]
       return failed.length < FAILURES_MAX
@@ -224,22 +250,7 @@ class Bucket {
   }
 
   scan(o) {
-    const { json, prefix, start, end } = options.scanOptions(o)
-    return new Scan(native.bucketScan(this.#native, json, prefix, start, end), this.#view, signalOf(o))
-  }
-
-  count(o) {
-    return attempt(() => {
-      const { json, prefix, start, end } = options.scanOptions(o)
-      return run((id) => native.bucketCount(this.#native, id, json, prefix, start, end), signalOf(o))
-    })
-  }
-
-  clear(o) {
-    return attempt(() => {
-      const { json, prefix, start, end } = options.scanOptions(o)
-      return run((id) => native.bucketClear(this.#native, id, json, prefix, start, end), signalOf(o))
-    })
+    return new Scan(native.bucketScan(this.#native, ...options.scanOptions(o)), this.#view, signalOf(o))
   }
 
   explain(key, o = {}) {
@@ -273,11 +284,6 @@ function iterable(message, value, other = Symbol.iterator) {
   const has = (name) => typeof value[name] === 'function'
   if (typeof value === 'object' && value !== null && (has(Symbol.iterator) || has(other))) return value
   throw invalid(`${message}, not ${typeName(value)}`)
-}
-
-/** Returns the keys of the items that have failed, with their errors. */
-function failures(items, results) {
-  return results.flatMap(({ error }, index) => (error === undefined ? [] : [{ ...items[index], value: undefined, error }]))
 }
 
 function partialFailure(operation, failed, count, values) {

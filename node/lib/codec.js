@@ -107,6 +107,12 @@ const json = {
   stored: (encoded) => JSON.parse(encoded)
 }
 
+/** Encodes the end of a value, for `append`. */
+function encodeSuffix(codec, value) {
+  if (codec === json) throw invalid('cannot append to a JSON value: use update')
+  return codec.encode(value)
+}
+
 const codecs = { bytes, utf8, json }
 
 /** Returns a codec by name. The default is bytes. */
@@ -124,4 +130,4 @@ function decodedForError(codec, value) {
   }
 }
 
-module.exports = { codecNamed, bytes, json, checkBytes, decodedForError, finished, isPromise, owned, shown, typeName }
+module.exports = { codecNamed, bytes, checkBytes, decodedForError, encodeSuffix, finished, isPromise, owned, shown, typeName }

@@ -18,6 +18,7 @@ class RingkeepError extends Error {
   }
 }
 
+// Start of the errors that scripts/generate writes. Do not edit.
 class TimeoutError extends RingkeepError {
   static kind = 'TIMEOUT'
   constructor(message, fields = {}) {
@@ -47,14 +48,6 @@ class ConflictError extends RingkeepError {
   }
 }
 
-class TooManySiblingsError extends RingkeepError {
-  static kind = 'TOO_MANY_SIBLINGS'
-  constructor(message, fields = {}) {
-    super(message, fields)
-    this.limit = fields.limit ?? 0
-  }
-}
-
 class ConditionFailedError extends RingkeepError {
   static kind = 'CONDITION_FAILED'
   constructor(message, fields = {}) {
@@ -63,11 +56,30 @@ class ConditionFailedError extends RingkeepError {
     this.value = fields.value
     this.version = fields.version
   }
-
   /** JSON has no BigInt. */
   toJSON() {
     return { ...this, version: this.version?.toString() }
   }
+}
+
+class TooManySiblingsError extends RingkeepError {
+  static kind = 'TOO_MANY_SIBLINGS'
+  constructor(message, fields = {}) {
+    super(message, fields)
+    this.limit = fields.limit ?? 0
+  }
+}
+
+class InvalidArgumentError extends RingkeepError {
+  static kind = 'INVALID_ARGUMENT'
+}
+
+class NoSuchBucketError extends InvalidArgumentError {
+  static kind = 'NO_SUCH_BUCKET'
+}
+
+class ClosedError extends RingkeepError {
+  static kind = 'CLOSED'
 }
 
 class LockedError extends RingkeepError {
@@ -78,6 +90,46 @@ class LockedError extends RingkeepError {
   }
 }
 
+class ForkedError extends RingkeepError {
+  static kind = 'FORKED'
+}
+
+class OverloadedError extends RingkeepError {
+  static kind = 'OVERLOADED'
+}
+
+class ClockSkewError extends RingkeepError {
+  static kind = 'CLOCK_SKEW'
+}
+
+class StorageFullError extends RingkeepError {
+  static kind = 'STORAGE_FULL'
+}
+
+class CorruptionError extends RingkeepError {
+  static kind = 'CORRUPTION'
+}
+
+class UnauthorizedError extends RingkeepError {
+  static kind = 'UNAUTHORIZED'
+}
+
+class CanceledError extends RingkeepError {
+  static kind = 'CANCELED'
+}
+
+class IoError extends RingkeepError {
+  static kind = 'IO'
+}
+
+class VersionMismatchError extends RingkeepError {
+  static kind = 'VERSION_MISMATCH'
+}
+
+class InternalError extends RingkeepError {
+  static kind = 'INTERNAL'
+}
+
 class PartialFailureError extends RingkeepError {
   static kind = 'PARTIAL'
   constructor(message, fields = {}) {
@@ -86,69 +138,32 @@ class PartialFailureError extends RingkeepError {
     this.values = fields.values ?? []
   }
 }
-
-class InvalidArgumentError extends RingkeepError {
-  static kind = 'INVALID_ARGUMENT'
-}
-class NoSuchBucketError extends InvalidArgumentError {
-  static kind = 'NO_SUCH_BUCKET'
-}
-class ClosedError extends RingkeepError {
-  static kind = 'CLOSED'
-}
-class ForkedError extends RingkeepError {
-  static kind = 'FORKED'
-}
-class OverloadedError extends RingkeepError {
-  static kind = 'OVERLOADED'
-}
-class CorruptionError extends RingkeepError {
-  static kind = 'CORRUPTION'
-}
-class IoError extends RingkeepError {
-  static kind = 'IO'
-}
-class UnauthorizedError extends RingkeepError {
-  static kind = 'UNAUTHORIZED'
-}
-class VersionMismatchError extends RingkeepError {
-  static kind = 'VERSION_MISMATCH'
-}
-class CanceledError extends RingkeepError {
-  static kind = 'CANCELED'
-}
-class StorageFullError extends RingkeepError {
-  static kind = 'STORAGE_FULL'
-}
-class ClockSkewError extends RingkeepError {
-  static kind = 'CLOCK_SKEW'
-}
-class InternalError extends RingkeepError {
-  static kind = 'INTERNAL'
-}
+// End of the generated errors.
 
 const classes = {
-  RingkeepError,
+  // Start of the names that scripts/generate writes. Do not edit.
   TimeoutError,
   QuorumUnavailableError,
-  InvalidArgumentError,
-  NoSuchBucketError,
   ConflictError,
   ConditionFailedError,
+  TooManySiblingsError,
+  InvalidArgumentError,
+  NoSuchBucketError,
   ClosedError,
   LockedError,
   ForkedError,
   OverloadedError,
-  CorruptionError,
-  IoError,
-  UnauthorizedError,
-  VersionMismatchError,
-  CanceledError,
-  TooManySiblingsError,
-  StorageFullError,
   ClockSkewError,
+  StorageFullError,
+  CorruptionError,
+  UnauthorizedError,
+  CanceledError,
+  IoError,
+  VersionMismatchError,
+  InternalError,
   PartialFailureError,
-  InternalError
+  // End of the generated names.
+  RingkeepError
 }
 
 const byKind = new Map(

@@ -11,6 +11,9 @@ const number = (value) => typeof value === 'number' && Number.isFinite(value)
 const text = (value) => typeof value === 'string'
 const owners = (value) => Number.isInteger(value)
 const level = (value) => owners(value) || text(value)
+const replicas = (value) => owners(value) || Object(value) === value
+// `null` becomes 0, which removes an optional setting.
+const removable = (value) => value === null || number(value)
 const flag = (value) => typeof value === 'boolean'
 const version = (value) => typeof value === 'bigint'
 const any = () => true
@@ -30,7 +33,7 @@ const CONDITION = {
 const RETRY = { retry: ['retry', 'the request of an error', text] }
 const READ = { ...CONSISTENCY, ...TIMEOUT, ...SLOPPY, r: ['r', 'a whole number', owners] }
 const WRITE = { ...CONSISTENCY, ...TIMEOUT, ...SLOPPY, ...TTL, ...CONDITION, ...RETRY, w: ['w', 'a whole number', owners] }
-const ATOMIC = { ...TIMEOUT, ...TTL, ...RETRY }
+const CHANGE = { ...TIMEOUT, ...TTL, ...RETRY }
 const SCAN = { ...READ, limit: ['limit', 'a whole number', owners] }
 const CONNECT = {
   ...CONSISTENCY,
@@ -43,14 +46,15 @@ const CONNECT = {
   tls: ['tls', 'an object', any, tlsFiles]
 }
 const BUCKET = {
-  ...SLOPPY,
-  // `null` becomes 0, which removes an optional setting.
-  ttl: ['ttl_ms', 'a number of milliseconds or null', (value) => value === null || number(value), Number],
+  // Start of the settings that scripts/generate writes. Do not edit.
   kind: ['kind', 'strong or eventual', text],
-  n: ['n', 'a number or a map from data centre to number', (value) => owners(value) || Object(value) === value],
+  n: ['n', 'a number or a map from data centre to number', replicas],
   r: ['r', 'a number or the name of a level', level],
   w: ['w', 'a number or the name of a level', level],
-  resolver: ['resolver', 'a string', text]
+  sloppy: ['sloppy', 'a boolean', flag],
+  resolver: ['resolver', 'a string', text],
+  ttl: ['ttl_ms', 'a number of milliseconds or null', removable, Number],
+  // End of the generated settings.
 }
 
 /** Whether a value is a URL object, also of another realm. */
@@ -127,9 +131,19 @@ function encode(options, names, apart) {
 
 const readOptions = (options) => encode(options, READ, ['signal'])
 const writeOptions = (options) => encode(options, WRITE, ['signal', 'context'])
-const atomicOptions = (options) => encode(options, ATOMIC, ['signal'])
 const connectOptions = (options) => encode(options, CONNECT, ['signal'])
 const bucketSettings = (options) => encode(options, BUCKET, []) ?? '{}'
+
+/** Converts the options of a change in a strong bucket, which takes only those in `names`. */
+function changeOptions(options, names) {
+  if (options !== undefined) checkNames(options, names)
+  return encode(options, CHANGE, ['signal'])
+}
+
+function lockOptions(options) {
+  checkNames(options, ['ttl', 'wait', 'signal'])
+  return JSON.stringify({ ttl_ms: milliseconds('ttl', options.ttl), wait_ms: milliseconds('wait', options.wait) })
+}
 
 /** Returns the options of a merge's write. Without a ttl, the value keeps the latest expiry of its siblings. */
 function mergeOptions(options, expires) {
@@ -152,21 +166,27 @@ function retryOf({ retry }) {
 
 const BOUNDS = ['prefix', 'start', 'end']
 
-/** Returns the options of a scan as JSON, and its three bounds. */
+/** Returns the options of a scan as JSON, and its three bounds. An empty one sets no limit. */
 function scanOptions(options) {
   const json = encode(options, SCAN, ['signal', ...BOUNDS])
-  const [prefix, start, end] = BOUNDS.map((name) => {
-    const bound = options?.[name]
-    return bound === undefined ? undefined : checkBytes(name, bound)
-  })
-  return { json, prefix, start, end }
+  return [json, BOUNDS.map((name) => (options?.[name] === undefined ? '' : checkBytes(name, options[name])))]
 }
 
 /** Checks a duration in milliseconds. */
-function milliseconds(name, value) {
-  if (value === undefined) return undefined
+function duration(name, value) {
   if (typeof value === 'number' && value >= 0 && value <= Number.MAX_SAFE_INTEGER) return value
   throw invalid(`${name} must be a number of milliseconds, at least 0, not ${shown(value)}`)
+}
+
+/** Checks a duration that may be omitted. */
+function milliseconds(name, value) {
+  return value === undefined ? undefined : duration(name, value)
+}
+
+/** Checks a whole number, and returns it as text for the native addon. */
+function integer(name, value) {
+  if (typeof value === 'bigint' || Number.isSafeInteger(value)) return String(value)
+  throw invalid(`${name} must be a whole number or a BigInt, not ${shown(value)}`)
 }
 
 module.exports = {
@@ -175,13 +195,16 @@ module.exports = {
   readOptions,
   writeOptions,
   mergeOptions,
-  atomicOptions,
+  changeOptions,
+  lockOptions,
   connectOptions,
   bucketSettings,
   scanOptions,
   contextOf,
   retryOf,
+  duration,
   milliseconds,
+  integer,
   isUrl,
   pathText,
   tlsFiles

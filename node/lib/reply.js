@@ -7,7 +7,7 @@ const { failure } = require('./errors.js')
 const { Context } = require('./context.js')
 const { copy } = require('./memory.js')
 
-const Tag = { FAILURE: 0, ABSENT: 1, VALUE: 2, RECEIPT: 3, ENTRY: 4, NOTHING: 5, NUMBER: 6, TEXT: 7, LIST: 8, ITEMS: 9 }
+const Tag = { FAILURE: 0, NOTHING: 1, VALUE: 2, RECEIPT: 3, ENTRY: 4, FLAG: 5, NUMBER: 6, TEXT: 7, LIST: 8, PAGE: 9, INTEGER: 10 }
 const CONFLICTED = -2
 
 /** Result of a write. */
@@ -102,7 +102,6 @@ function decode(buffer, start, end, codec) {
   switch (buffer[start]) {
     case Tag.VALUE:
       return codec.decode(buffer, start + 1, end)
-    case Tag.ABSENT:
     case Tag.NOTHING:
       return undefined
     case Tag.RECEIPT:
@@ -121,46 +120,46 @@ function decodeRare(buffer, start, end, codec) {
       const version = reader.version()
       return { version, ...reader.entry() }
     }
+    case Tag.FLAG:
+      return buffer[start + 1] === 1
+    case Tag.INTEGER:
+      return buffer.readBigInt64LE(start + 1)
     case Tag.NUMBER:
       return buffer.readDoubleLE(start + 1)
     case Tag.TEXT:
       return buffer.utf8Slice(start + 1, end)
     case Tag.LIST:
       return decodeList(buffer, start, codec)
-    case Tag.ITEMS:
-      return decodeItems(buffer, start)
+    case Tag.PAGE:
+      return decodePage(buffer, start)
     default:
       throw failure({ code: 'INTERNAL', message: `unknown reply ${buffer[start]}` })
   }
 }
 
-/** Decodes a list of results, each `{ value }` or `{ error }`. */
+/** Decodes a list of results: `values` has one place for each, and `errors` has the failed ones by their index. */
 function decodeList(buffer, start, codec) {
-  const results = []
+  const [values, errors] = [[], new Map()]
   const reader = new Reader(buffer, start + 1)
-  for (let left = reader.u32(); left > 0; left--) {
+  for (let index = 0, count = reader.u32(); index < count; index++) {
     const length = reader.u32()
-    results.push(attempt(() => decode(buffer, reader.at, reader.at + length, codec)))
+    try {
+      values.push(decode(buffer, reader.at, reader.at + length, codec))
+    } catch (error) {
+      values.push(undefined)
+      errors.set(index, error)
+    }
     reader.at += length
   }
-  return results
+  return { values, errors }
 }
 
-function attempt(f) {
-  try {
-    return { value: f() }
-  } catch (error) {
-    return { error }
-  }
-}
-
-/** Decodes a page of a scan: items as `{ key, entry }`, and whether it is the last page. */
-function decodeItems(buffer, start) {
-  const last = buffer[start + 1] === 1
-  const reader = new Reader(buffer, start + 2)
+/** Decodes a page of a scan: items as `{ key, entry }`. It is empty at the end of the scan. */
+function decodePage(buffer, start) {
+  const reader = new Reader(buffer, start + 1)
   const items = []
   for (let left = reader.u32(); left > 0; left--) items.push({ key: reader.bytes(), entry: reader.entry() })
-  return { items, last }
+  return items
 }
 
 module.exports = { decode, CONFLICTED }

@@ -74,12 +74,12 @@ class Scan {
     return this.#fetching.then(this.#take)
   }
 
-  #took({ items, last }) {
+  #took(items) {
     this.#fetching = undefined
     if (this.#native === undefined) return
     this.#items = items
     this.#at = 0
-    this.#last = last
+    this.#last = items.length === 0
   }
 
   #give({ key, entry }) {

@@ -85,6 +85,16 @@ test('a_function_whose_steps_would_never_run_is_refused', async () => {
   await assert.rejects(db.bucket('carts', { resolve: async ([first]) => first }).getMany(['async']), /promise/)
 })
 
+test('a_text_of_any_length_arrives_whole', async () => {
+  for (const last of ['x', 'ü', '€', '😀']) {
+    for (let length = 245; length < 262; length++) {
+      const text = 'a'.repeat(length) + last
+      await db.put(text, text)
+      assert.equal(String(await db.get(Buffer.from(text))), text)
+    }
+  }
+})
+
 test('bytes_of_another_realm_are_accepted', async () => {
   const bytes = vm.runInNewContext('new Uint8Array([114])')
   await db.put(bytes, bytes)

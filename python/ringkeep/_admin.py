@@ -130,14 +130,18 @@ class Explanation:
     reads: Sequence[ReadAnswer]
 
 
+# Start of the settings that scripts/generate writes. Do not edit.
 class BucketSettings(TypedDict, total=False):
-    """Settings of a bucket. Omitted ones have their default in a new bucket, and do not change in an existing one.
+    """Settings of a bucket. Omitted ones have their default in a new bucket, and do not change in an existing
+    one.
 
-    - `kind` is `"strong"` by default, and cannot change later.
-    - `n` is the number of replicas, or a number for each data centre.
-    - `ttl` is the default time to live of values. None or 0 means that they never expire.
-
-    Only eventual buckets have the others: `r` and `w` (both quorum by default), `sloppy` and `resolver`.
+    - `kind`: The consistency of the bucket, strong by default. It cannot change later.
+    - `n`: The number of replicas, or a number for each data centre.
+    - `r`: How many owners must answer a read, by default a quorum. Only in eventual buckets.
+    - `w`: How many owners must store a write, by default a quorum. Only in eventual buckets.
+    - `sloppy`: Whether fallback nodes replace unavailable owners by default. Only in eventual buckets.
+    - `resolver`: Selects the value of a key with several siblings. Only in eventual buckets.
+    - `ttl`: The default time to live of values. Without it, or with 0, they never expire.
     """
 
     kind: BucketKind
@@ -164,9 +168,10 @@ class BucketInfo:
 
 
 # The settings that are times. The core has them in milliseconds, with the suffix `_ms`.
-_TIMES = ("ttl",)
-# The settings that a bucket always has. The others are optional.
-_REQUIRED = ("kind", "n", "r", "w", "sloppy", "resolver")
+_TIMES = ["ttl"]
+# The settings that a bucket always has.
+_REQUIRED = ["kind", "n", "r", "w", "sloppy", "resolver"]
+# End of the generated settings.
 
 
 def _status(text: str) -> Status:
@@ -335,8 +340,9 @@ class ClusterAdmin:
         return Events(self._store)
 
 
+# Start of the twin of ClusterAdmin that scripts/generate writes. Do not edit.
 class AioClusterAdmin:
-    """Administration of the cluster that a store belongs to, for asyncio."""
+    """Administration of the cluster that a store belongs to."""
 
     __slots__ = ("_store",)
 
@@ -448,3 +454,4 @@ class AioClusterAdmin:
         fails.
         """
         return AioEvents(self._store)
+# End of the generated twin of ClusterAdmin.

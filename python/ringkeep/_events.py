@@ -93,7 +93,7 @@ class AioEvents(AsyncIterator[ClusterEvent]):
         self._cursor = _Cursor()
         # Starts the request now, so that no event before the first step is missed.
         arguments = self._cursor.arguments
-        self._first: str | _ringkeep.Pending[str] | None = store._store.admin("events", arguments)
+        self._first: str | _ringkeep.Pending[str] | None = store._store._admin("events", arguments)
 
     async def __anext__(self) -> ClusterEvent:
         cursor = self._cursor

@@ -25,6 +25,16 @@ async def end(pending: Pending[T]) -> T:
         del pending
 
 
+async def settled(outcome: T | Pending[T]) -> T:
+    """Returns the result of a native method, and waits for it if it is pending."""
+    try:
+        return await end(outcome) if isinstance(outcome, Pending) else outcome
+    finally:
+        # A cancellation may arrive together with the result. Its traceback refers to this frame, which would keep a
+        # lock held or a store open.
+        del outcome
+
+
 class Opening(Coroutine[Any, Any, S]):
     """A store that is being opened, or a lock that is being taken.
 
@@ -35,13 +45,7 @@ class Opening(Coroutine[Any, Any, S]):
 
     def __init__(self, kind: Callable[[N], S], start: Callable[[], N | Pending[N]]) -> None:
         async def open() -> S:
-            outcome = start()
-            try:
-                return kind(await end(outcome) if isinstance(outcome, Pending) else outcome)
-            finally:
-                # A cancellation may arrive together with the result. Its traceback refers to this frame, which
-                # would keep the lock held or the store open.
-                del outcome
+            return kind(await settled(start()))
 
         self._open = open
         self._coroutine: Coroutine[Any, Any, S] | None = None

@@ -1,5 +1,8 @@
 """Transactions and locks of strong buckets for the asyncio API."""
 
+# A native method that returns None by its stub may return a `Pending` here.
+# mypy: disable-error-code="func-returns-value"
+
 from __future__ import annotations
 
 from collections.abc import Awaitable, Callable
@@ -8,8 +11,7 @@ from typing import Generic, Self, TypeVar
 
 from . import _ringkeep
 from ._callbacks import finished
-from ._pending import end
-from ._ringkeep import Pending
+from ._pending import settled
 from ._types import Key, Seconds
 from .errors import ConditionFailed, Error, InvalidArgument
 
@@ -25,15 +27,14 @@ class Transaction(Generic[T]):
 
     __slots__ = ("_ended", "_native")
 
-    def __init__(self, native: _ringkeep.AsyncTransaction[T], /) -> None:
+    def __init__(self, native: _ringkeep.Transaction[T], /) -> None:
         self._native = native
         self._ended = False
 
     async def get(self, key: Key, default: T | None = None, /) -> T | None:
         """Returns the value, or the default if the key does not exist."""
         self._check()
-        outcome = self._native.get(key, default)
-        return await end(outcome) if isinstance(outcome, Pending) else outcome
+        return await settled(self._native.get(key, default))
 
     def put(self, key: Key, value: T | str, /, *, ttl: Seconds | None = None) -> None:
         """Stores a value at the end of the transaction. Without `ttl`, a key that was read keeps its expiry."""
@@ -72,26 +73,25 @@ def mark_repeated(error: Error, retry: str | None, /) -> None:
 
 
 def begin(
-    bucket: _ringkeep.AsyncBucket[T], timeout: Seconds | None, retry: str | None, /, *, is_update: bool
-) -> _ringkeep.AsyncTransaction[T]:
+    bucket: _ringkeep.Bucket[T], timeout: Seconds | None, retry: str | None, /, *, is_update: bool
+) -> _ringkeep.Transaction[T]:
     """Begins the transaction of a call, which may repeat an earlier one."""
     try:
-        return bucket.begin(timeout, is_update)
+        return bucket._begin(timeout, is_update)
     except Error as error:
         mark_repeated(error, retry)
         raise
 
 
-async def is_left(native: _ringkeep.AsyncTransaction[T], retry: str | None, /) -> bool:
+async def is_left(native: _ringkeep.Transaction[T], retry: str | None, /) -> bool:
     """Returns whether a call still has to run. It does not if `retry` names a call that has taken effect."""
     if retry is None:
         return True
-    outcome = native.retry(retry)
-    return await end(outcome) if isinstance(outcome, Pending) else outcome
+    return await settled(native._retry(retry))
 
 
 async def commit(
-    native: _ringkeep.AsyncTransaction[T], fn: Callable[[Transaction[T]], Awaitable[R]], /
+    native: _ringkeep.Transaction[T], fn: Callable[[Transaction[T]], Awaitable[R]], /
 ) -> R:
     """Calls `fn` until its changes take effect. Returns the result of the last run."""
     while True:
@@ -99,10 +99,9 @@ async def commit(
             result = await Transaction(native)._run(fn)
         except Exception:
             # After a conflict, an exception only ends this run: the commit returns False.
-            if not native.conflicted():
+            if not native._conflicted():
                 raise
-        done = native.commit()
-        if await end(done) if isinstance(done, Pending) else done:
+        if await settled(native._commit()):
             return result
 
 
@@ -119,7 +118,7 @@ class Lock:
 
     __slots__ = ("_native",)
 
-    def __init__(self, native: _ringkeep.AsyncLock, /) -> None:
+    def __init__(self, native: _ringkeep.Lock, /) -> None:
         self._native = native
 
     @property
@@ -133,8 +132,7 @@ class Lock:
 
     async def release(self) -> None:
         """Releases the lock, unless it was released before. Raises ConditionFailed if it was lost."""
-        outcome = self._native.release()
-        return await end(outcome) if isinstance(outcome, Pending) else outcome
+        return await settled(self._native.release())
 
     async def __aenter__(self) -> Self:
         return self

@@ -72,35 +72,17 @@ class WriteOptions(TypedDict, total=False):
     retry: str | None
 
 
-class TlsConfig(TypedDict, total=False):
-    """TLS certificates, as paths of PEM files or as PEM text.
-
-    `cert` and `key` belong to this process; `ca` is the certificate authority of the cluster. A client with a
-    token needs only `ca`. `tokens` is for nodes: the TOML file with accepted tokens, which `ringkeep token`
-    writes.
-    """
-
-    cert: PathLike
-    key: PathLike
-    ca: PathLike
-    tokens: PathLike
-
-
-class ConnectOptions(TypedDict, total=False):
-    """Options of a client. `ringkeep.connect` explains them."""
-
-    cluster_name: str | None
-    timeout: float | timedelta | None
-    location: str | None
-    secret: str | None
-    tls: TlsConfig | None
-    token: str | None
-    consistency: Consistency | None
-    sloppy: bool | None
-
-
+# Start of the settings that scripts/generate writes. Do not edit.
 class TimeoutSettings(TypedDict, total=False):
-    """How long a node waits for others, and how often it contacts them."""
+    """How long a node waits for others, and how often it contacts them.
+
+    - `peer_ms`: Time limit for the answer of another node. Long enough for a few slow disk reads. A shorter
+      limit tries the next owner sooner.
+    - `connect_ms`: Time limit for connecting to another node. Links within a data centre need far less.
+    - `close_ms`: How long `close` waits for running operations. Longer ones fail.
+    - `gossip_interval_ms`: Time between two rounds of gossip. A shorter time detects failed nodes sooner, and
+      costs messages.
+    """
 
     peer_ms: int
     connect_ms: int
@@ -109,7 +91,35 @@ class TimeoutSettings(TypedDict, total=False):
 
 
 class LimitSettings(TypedDict, total=False):
-    """Limits of data, requests and clocks. A node refuses requests that exceed them."""
+    """Limits of data, requests and clocks. A node refuses requests that exceed them.
+
+    - `key_bytes`: Maximum size of a key. Nodes keep keys with pending hints in memory, so long keys cost more
+      than long values.
+    - `value_bytes`: Maximum size of a value. Large values delay other requests on the same connection.
+    - `record_bytes`: Maximum size of a key's record with all siblings. Larger writes fail until the siblings
+      are merged.
+    - `siblings`: Maximum number of live siblings of a key. Further writes fail until they are merged, because
+      each read returns all of them.
+    - `version_vector_entries`: Maximum number of entries in a version vector. A write that exceeds it removes
+      the oldest ones, which saves space but can bring a replaced value back as a sibling.
+    - `clock_skew_ms`: How far a member's clock may be from the others' before it counts as wrong. A lower limit
+      finds wrong clocks sooner, but needs clocks that are well synchronised.
+    - `record_age_ms`: Maximum age of a record that another node sends, by the clock of the receiver. Older ones
+      are rejected and read again, so tombstones can be removed after this time. Must exceed all time limits
+      between nodes plus the usual clock error.
+    - `client_requests`: Maximum number of requests of one client that a node handles at once. A client is a
+      token, a certificate or an address. Further requests fail as `Overloaded`, and clients retry them. The
+      default keeps every core busy. A higher limit costs memory, but does not increase throughput.
+    - `requests_in_flight`: Maximum number of requests in flight on one connection. Further ones fail as
+      `Overloaded`.
+    - `frame_bytes`: Maximum size of a message between nodes. Checked before memory is allocated for it.
+    - `connections`: Maximum number of connections that a node accepts. Each needs a file descriptor and some
+      memory.
+    - `connections_per_address`: Maximum number of connections from one address, token or certificate, so that
+      one client cannot use up all of them.
+    - `fallback_bytes`: Maximum size of the data that this node stores for unavailable owners. Beyond it, the
+      node rejects new sloppy writes. Enough for hours of writes to a node that is down.
+    """
 
     key_bytes: int
     value_bytes: int
@@ -127,7 +137,18 @@ class LimitSettings(TypedDict, total=False):
 
 
 class RepairSettings(TypedDict, total=False):
-    """How nodes repair replicas that lack writes, and how much traffic this may cause."""
+    """How nodes repair replicas that lack writes. Within a data centre, repair needs no rate limit: it slows
+    down by itself while a node has requests.
+
+    - `handoff_in_flight_max`: Maximum number of hinted records in flight to one owner. Records of one partition
+      travel in batches of up to 128, and a batch above this limit travels alone.
+    - `anti_entropy_interval_ms`: Interval in which each replica is compared with every other owner's, in the
+      background. It limits how long a replica can lack a write unnoticed. Equal replicas cost 20 bytes. 0 turns
+      this off.
+    - `cross_dc_bytes_per_second_max`: Maximum rate of hinted handoff to each other data centre, after
+      compression. Comparing replicas there may use the same again. The default leaves room for other traffic on
+      a gigabit link.
+    """
 
     handoff_in_flight_max: int
     anti_entropy_interval_ms: int
@@ -135,7 +156,17 @@ class RepairSettings(TypedDict, total=False):
 
 
 class StorageSettings(TypedDict, total=False):
-    """How a node stores data on disk."""
+    """How a node stores data on disk.
+
+    - `sync_interval_ms`: Time between two calls of fdatasync with `durability = "interval"`. A longer time
+      means fewer disk writes, and more that a power failure can lose.
+    - `memtable_bytes`: Size at which the memtable, and the log behind it, are flushed to disk; at least 64 KiB
+      are used. 0 means a sixteenth of `memory_bytes`. Other shares do not shrink for a larger one.
+    - `block_cache_bytes`: Size of the block cache, which all tables share. 0 means an eighth of `memory_bytes`.
+      Other shares do not shrink for a larger one.
+    - `clock_lease_ms`: How far ahead clock times are reserved on disk, so that a restart never uses one twice.
+      A longer time means fewer disk writes, and a clock that is further ahead after a crash.
+    """
 
     sync_interval_ms: int
     memtable_bytes: int
@@ -143,21 +174,64 @@ class StorageSettings(TypedDict, total=False):
     clock_lease_ms: int
 
 
-class Settings(TypedDict, total=False):
-    """Further settings of a node, with their names in the settings file. `ringkeep settings` explains them.
+class TlsConfig(TypedDict, total=False):
+    """TLS certificates for all connections, as paths of PEM files or as PEM text. Nodes need `cert`, `key`
+    and `ca`. Without them or a `secret`, traffic is unencrypted. Changed files are loaded again. If that
+    fails, the old ones stay in use.
 
-    - `n`, `kind`: replicas and kind of the default bucket. Only the node that creates the cluster uses the
-      kind.
-    - `secret`: encrypts and authenticates all connections, in place of `tls`. `ringkeep secret` prints one.
-    - `ephemeral`: the node may be replaced at any time by one with another address and an empty disk.
+    - `cert`: The certificate of this process, followed by any intermediate certificates.
+    - `key`: The private key of this process.
+    - `ca`: The certificate authority of the cluster. All certificates that it has signed are accepted.
+    - `tokens`: For nodes: the TOML file with the tokens of clients without a certificate. `ringkeep token`
+      writes it.
     """
 
-    secret: str
+    cert: PathLike
+    key: PathLike
+    ca: PathLike
+    tokens: PathLike
+
+
+class Settings(TypedDict, total=False):
+    """The settings of a node. Names are the same in a settings file, in the environment, on the command line
+    and in every language. Sizes are in bytes, and times in milliseconds.
+
+    - `expect`: How many nodes create a cluster together, if one name in `seeds` stands for all of them. Nodes
+      that find a cluster join it without waiting for others.
+    - `ephemeral`: This node may be replaced at any time by one with another address and an empty disk. It hands
+      over its data when it closes, is removed when it stays away, and joins again by itself.
+    - `remove_after_ms`: How long a majority of the voters must miss an ephemeral member before it is removed. A
+      shorter time restores the replicas sooner, but copies data after each long pause.
+    - `n`: Replicas of the default bucket. With three, a majority survives the loss of one. More replicas
+      survive more failures, and need more disk space and traffic.
+    - `kind`: Kind of the default bucket: `strong` or `eventual`. Only used when the cluster is created. Strong
+      buckets never return old values; eventual ones can accept writes without a majority of the owners.
+    - `secret`: Encrypts and authenticates all connections, in place of the certificates in `tls`. `ringkeep
+      secret` prints a new one. Everyone who has it has all rights. For a rotation, separate several by commas:
+      the first is used, and all are accepted.
+    - `timeout_ms`: Default time limit of an operation. Long enough for a failover, but still bearable for a
+      person.
+    - `slow_log_ms`: Operations that take at least this long are logged. 0 turns this off.
+    - `protocol_version_max`: Newest version of the protocol and the formats that this node uses. The cluster
+      uses a version once all members support it. Set this to the previous version to keep the way back to an
+      earlier release open.
+    - `threads`: Number of threads that serve requests. 0 means one per core; nodes in applications use at most
+      four.
+    - `memory_bytes`: Memory of the node, for its cache, write buffers and requests. A node without a `path`
+      also keeps its data in it, and refuses writes when it is full. 0 means a quarter of the memory of the
+      machine or container, and with a `path` at most 512 MiB. Below 256 MiB, large requests can exceed it.
+    - `timeouts`: Time limits between nodes.
+    - `limits`: Limits of data, requests and clocks.
+    - `repair`: Repair of replicas.
+    - `storage`: Data on disk.
+    """
+
     expect: int
     ephemeral: bool
     remove_after_ms: int
     n: int
     kind: BucketKind
+    secret: str
     timeout_ms: int
     slow_log_ms: int
     protocol_version_max: int
@@ -167,6 +241,20 @@ class Settings(TypedDict, total=False):
     limits: LimitSettings
     repair: RepairSettings
     storage: StorageSettings
+# End of the generated settings.
+
+
+class ConnectOptions(TypedDict, total=False):
+    """Options of a client. `ringkeep.connect` explains them."""
+
+    cluster_name: str | None
+    timeout: float | timedelta | None
+    location: str | None
+    secret: str | None
+    tls: TlsConfig | None
+    token: str | None
+    consistency: Consistency | None
+    sloppy: bool | None
 
 
 Config: TypeAlias = Mapping[str, Any] | PathLike

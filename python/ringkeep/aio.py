@@ -7,18 +7,21 @@ tasks can run. Cancelling a task cancels the operation that it awaits.
 A coroutine copies its arguments in its first step. Do not change a `bytearray` before it has started.
 """
 
+# A native method that returns None by its stub may return a `Pending` here.
+# mypy: disable-error-code="func-returns-value"
+
 from __future__ import annotations
 
 from collections.abc import AsyncIterable, AsyncIterator, Awaitable, Callable, Iterable, Mapping, Sequence
 from inspect import isawaitable
 from types import TracebackType
-from typing import Any, Generic, Literal, Self, TypeVar, Unpack, cast, overload
+from typing import Any, Generic, Literal, Self, TypeVar, Unpack, overload
 
 from . import _ringkeep
 from ._admin import AioClusterAdmin as ClusterAdmin
 from ._admin import Explanation
 from ._callbacks import finished
-from ._pending import Opening, end
+from ._pending import Opening, end, settled
 from ._ringkeep import Context, Entry, Pending, Receipt, frozen_key
 from ._settings import client_options, environment, node_settings, uris
 from ._strong import Lock, Transaction, begin, commit, is_left, mark_repeated
@@ -50,7 +53,7 @@ class Bucket(Generic[T]):
 
     __slots__ = ("__weakref__", "_native")
 
-    def __init__(self, native: _ringkeep.AsyncBucket[T], /) -> None:
+    def __init__(self, native: _ringkeep.Bucket[T], /) -> None:
         self._native = native
 
     @property
@@ -63,15 +66,25 @@ class Bucket(Generic[T]):
         outcome = self._native.get(key, default, **options)
         return await end(outcome) if isinstance(outcome, Pending) else outcome
 
+    # Start of the operations that scripts/generate writes. Do not edit.
     async def read(self, key: Key, /, **options: Unpack[ReadOptions]) -> Entry[T]:
-        """Returns all live siblings and their context."""
+        """Reads a key. Returns all live siblings and their context. An absent key has no siblings."""
         outcome = self._native.read(key, **options)
         return await end(outcome) if isinstance(outcome, Pending) else outcome
 
     async def put(
-        self, key: Key, value: T | str, /, *, context: Context | None = None, **options: Unpack[WriteOptions]
+        self,
+        key: Key,
+        value: T | str,
+        /,
+        *,
+        context: Context | None = None,
+        **options: Unpack[WriteOptions],
     ) -> Receipt:
-        """Stores a value. In a strong bucket, `if_absent`, `if_present` or `if_match` makes this conditional."""
+        """Stores a value. In a strong bucket, `if_absent`, `if_present` or `if_match` makes the write
+        conditional. It fails with ConditionFailed if the condition does not hold. Returns the new version or
+        context.
+        """
         try:
             outcome = self._native.put(key, value, context=context, **options)
         except Error as error:
@@ -79,37 +92,16 @@ class Bucket(Generic[T]):
             raise
         return await end(outcome) if isinstance(outcome, Pending) else outcome
 
-    async def delete(
-        self, key: Key, /, *, context: Context | None = None, **options: Unpack[WriteOptions]
-    ) -> Receipt:
-        """Deletes a key. Without a context, this also deletes siblings that the caller has not read."""
+    async def delete(self, key: Key, /, *, context: Context | None = None, **options: Unpack[WriteOptions]) -> Receipt:
+        """Deletes a key, with the same conditions as a put. In an eventual bucket, a delete without a `context`
+        also deletes siblings that the caller has not read. Returns the new version or context.
+        """
         try:
             outcome = self._native.delete(key, context=context, **options)
         except Error as error:
             mark_repeated(error, options.get("retry"))
             raise
         return await end(outcome) if isinstance(outcome, Pending) else outcome
-
-    async def merge(
-        self,
-        key: Key,
-        fn: Callable[[Sequence[T]], T | str | None | Awaitable[T | str | None]],
-        /,
-        **options: Unpack[WriteOptions],
-    ) -> T | None:
-        """Reads all live siblings, merges them with `fn`, and stores the result.
-
-        `fn` may be async. If it returns None, the key is deleted. If it raises, nothing changes. For eventual
-        buckets; strong ones have `update`.
-        """
-        key = frozen_key(key)
-        read = self._native.read_to_merge(key, **options)
-        entry = await end(read) if isinstance(read, Pending) else read
-        value = fn(entry.siblings)
-        if isawaitable(value):
-            value = await value
-        write = self._native.write_merged(key, entry, finished(value), **options)
-        return await end(write) if isinstance(write, Pending) else write
 
     async def incr(
         self,
@@ -121,7 +113,9 @@ class Bucket(Generic[T]):
         timeout: Seconds | None = None,
         retry: str | None = None,
     ) -> int:
-        """Adds to a decimal integer and returns the sum. An absent key counts as 0. Only in strong buckets."""
+        """Adds `by` to a decimal integer. An absent key counts as 0. An existing value keeps its expiry. Only in
+        strong buckets. Returns the sum.
+        """
         try:
             outcome = self._native.incr(key, by, ttl=ttl, timeout=timeout, retry=retry)
         except Error as error:
@@ -139,13 +133,47 @@ class Bucket(Generic[T]):
         timeout: Seconds | None = None,
         retry: str | None = None,
     ) -> int:
-        """Appends to a value and returns its new length in bytes. Only in strong buckets."""
+        """Appends to a value. An absent key counts as empty. An existing value keeps its expiry. Only in strong
+        buckets. Returns the new length in bytes.
+        """
         try:
             outcome = self._native.append(key, value, ttl=ttl, timeout=timeout, retry=retry)
         except Error as error:
             mark_repeated(error, retry)
             raise
         return await end(outcome) if isinstance(outcome, Pending) else outcome
+
+    async def count(self, *, prefix: Key = b"") -> int:
+        """Counts the keys that have a value. Returns their number."""
+        outcome = self._native.count(prefix=prefix)
+        return await end(outcome) if isinstance(outcome, Pending) else outcome
+
+    async def clear(self, *, prefix: Key = b"") -> int:
+        """Deletes all keys that a scan returns. After a failure, keys that were already deleted stay deleted.
+        Returns their number.
+        """
+        outcome = self._native.clear(prefix=prefix)
+        return await end(outcome) if isinstance(outcome, Pending) else outcome
+    # End of the generated operations.
+
+    async def merge(
+        self,
+        key: Key,
+        fn: Callable[[Sequence[T]], T | str | None | Awaitable[T | str | None]],
+        /,
+        **options: Unpack[WriteOptions],
+    ) -> T | None:
+        """Reads all live siblings, merges them with `fn`, and stores the result.
+
+        `fn` may be async. If it returns None, the key is deleted. If it raises, nothing changes. For eventual
+        buckets; strong ones have `update`.
+        """
+        key = frozen_key(key)
+        entry = await settled(self._native._read_to_merge(key, **options))
+        value = fn(entry.siblings)
+        if isawaitable(value):
+            value = await value
+        return await settled(self._native._write_merged(key, entry, finished(value), **options))
 
     async def update(
         self,
@@ -222,8 +250,7 @@ class Bucket(Generic[T]):
 
     async def get_many(self, keys: Iterable[Key], /, **options: Unpack[ReadOptions]) -> dict[Key, T]:
         """Returns the values of all keys that exist. Raises PartialFailure with the keys that failed."""
-        outcome = self._native.get_many(keys, **options)
-        return await end(outcome) if isinstance(outcome, Pending) else outcome
+        return await settled(self._native.get_many(keys, **options))
 
     async def put_many(
         self,
@@ -236,21 +263,17 @@ class Bucket(Generic[T]):
         It reads a generator step by step, so the items may exceed the memory. If some items fail, it stores the
         others and raises PartialFailure. After 1,000 failures it reads no more.
         """
-        puts = self._native.put_many(**options)
-
-        async def store(*, last: bool = False) -> None:
-            outcome = puts.store(last=last)
-            return await end(outcome) if isinstance(outcome, Pending) else outcome
+        puts = self._native._puts(**options)
 
         if isinstance(items, AsyncIterable):
             async for item in items:
                 if puts.read((item,)):
-                    await store()
+                    await settled(puts.store(last=False))
         else:
             pairs = iter(items.items() if hasattr(items, "items") else items)
             while puts.read(pairs):
-                await store()
-        await store(last=True)
+                await settled(puts.store(last=False))
+        await settled(puts.store(last=True))
 
     def scan(
         self,
@@ -264,20 +287,9 @@ class Bucket(Generic[T]):
         """Returns keys and values in key order, as a stream. This is not a snapshot."""
         return Scan(self._native.scan(prefix=prefix, start=start, end=end, limit=limit, **options))
 
-    async def count(self, *, prefix: Key = b"") -> int:
-        """Returns the number of keys with a value."""
-        outcome = self._native.count(prefix=prefix)
-        return await end(outcome) if isinstance(outcome, Pending) else outcome
-
-    async def clear(self, *, prefix: Key = b"") -> int:
-        """Deletes all keys in the range and returns their number."""
-        outcome = self._native.clear(prefix=prefix)
-        return await end(outcome) if isinstance(outcome, Pending) else outcome
-
     async def explain(self, key: Key, /) -> Explanation:
         """Explains where a key is stored, what each replica holds, and what reads would return now."""
-        outcome = self._native.explain(key)
-        return await end(outcome) if isinstance(outcome, Pending) else outcome
+        return await settled(self._native.explain(key))
 
     async def __aiter__(self) -> AsyncIterator[bytes]:
         async with self.scan() as scan:
@@ -296,14 +308,14 @@ class Scan(Generic[T]):
 
     __slots__ = ("_native",)
 
-    def __init__(self, native: _ringkeep.AsyncScan[T], /) -> None:
+    def __init__(self, native: _ringkeep.Scan[T], /) -> None:
         self._native = native
 
     def __aiter__(self) -> Self:
         return self
 
     async def __anext__(self) -> tuple[bytes, T]:
-        outcome = self._native.next()
+        outcome = self._native._next()
         item = await end(outcome) if isinstance(outcome, Pending) else outcome
         if item is None:
             raise StopAsyncIteration
@@ -327,7 +339,7 @@ class Job:
 
     __slots__ = ("_native",)
 
-    def __init__(self, native: _ringkeep.AsyncJob, /) -> None:
+    def __init__(self, native: _ringkeep.Job, /) -> None:
         self._native = native
 
     @property
@@ -347,13 +359,11 @@ class Job:
 
     async def wait(self, timeout: float | None = None) -> None:
         """Waits until the job has ended, at most `timeout` seconds. Raises the job's error if it failed."""
-        outcome = self._native.wait(timeout)
-        return await end(outcome) if isinstance(outcome, Pending) else outcome
+        return await settled(self._native.wait(timeout))
 
     async def cancel(self) -> None:
         """Cancels the job. Completed work is not undone."""
-        outcome = self._native.cancel()
-        return await end(outcome) if isinstance(outcome, Pending) else outcome
+        return await settled(self._native.cancel())
 
 
 class Store(Bucket[bytes]):
@@ -361,7 +371,7 @@ class Store(Bucket[bytes]):
 
     __slots__ = ("_store",)
 
-    def __init__(self, native: _ringkeep.AsyncStore, /) -> None:
+    def __init__(self, native: _ringkeep.Store, /) -> None:
         super().__init__(native)
         self._store = native
 
@@ -407,24 +417,21 @@ class Store(Bucket[bytes]):
 
     async def ready(self, timeout: float | None = None) -> None:
         """Waits until the store can serve operations, at most `timeout` seconds, by default a minute."""
-        outcome = self._store.ready(timeout)
-        return await end(outcome) if isinstance(outcome, Pending) else outcome
+        return await settled(self._store.ready(timeout))
 
     async def close(self, timeout: float | None = None) -> None:
         """Closes the store. Waits at most `timeout` seconds for running operations. Idempotent."""
         outcome = self._store.close(timeout)
         try:
-            return await end(outcome) if isinstance(outcome, Pending) else outcome
+            await settled(outcome)
         finally:
-            self._store.detach()
+            self._store._release()
 
     async def _admin(self, command: str, arguments: str, /) -> str:
-        outcome = self._store.admin(command, arguments)
-        return await end(outcome) if isinstance(outcome, Pending) else outcome
+        return await settled(self._store._admin(command, arguments))
 
     async def _start_job(self, command: str, arguments: str, /) -> Job:
-        outcome = self._store.start_job(command, arguments)
-        return Job(await end(outcome) if isinstance(outcome, Pending) else outcome)
+        return Job(await settled(self._store._start_job(command, arguments)))
 
     async def __aenter__(self) -> Self:
         return self
@@ -439,11 +446,12 @@ class Node(Store):
     """A cluster member in this process."""
 
     __slots__ = ()
+    _store: _ringkeep.Node
 
     @property
     def id(self) -> str:
         """The permanent id of the member."""
-        return cast(str, self._store.id)
+        return self._store.id
 
     @property
     def address(self) -> str | None:
@@ -479,19 +487,19 @@ def open(
 ) -> Opening[Node]:
     """Opens a node like `ringkeep.open`. Await the result, or use it with `async with`."""
     arguments = locals()
-    return Opening(Node, lambda: _ringkeep.start_open(*node_settings(arguments, open.__kwdefaults__)))
+    return Opening(Node, lambda: _ringkeep.open_node(*node_settings(arguments, open.__kwdefaults__), is_async=True))
 
 
 def connect(
     uri: str | Sequence[str] = "ringkeep://127.0.0.1:7400", **options: Unpack[ConnectOptions]
 ) -> Opening[Client]:
     """Connects a client like `ringkeep.connect`. Await the result, or use it with `async with`."""
-    return Opening(Client, lambda: _ringkeep.start_connect(uris(uri), client_options(options)))
+    return Opening(Client, lambda: _ringkeep.connect_client(uris(uri), client_options(options), is_async=True))
 
 
 def from_env(path: PathLike | None = None) -> Opening[Node | Client]:
     """Opens a store like `ringkeep.from_env`. Await the result, or use it with `async with`."""
     return Opening(
-        lambda store: Client(store) if store.is_client else Node(store),
-        lambda: _ringkeep.start_from_env(*environment(path)),
+        lambda store: Client(store) if isinstance(store, _ringkeep.Client) else Node(store),
+        lambda: _ringkeep.open_from_env(*environment(path), is_async=True),
     )

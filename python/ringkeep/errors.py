@@ -14,6 +14,7 @@ from typing import TYPE_CHECKING, Any
 if TYPE_CHECKING:
     from ._ringkeep import Context
 
+# Start of the names that scripts/generate writes. Do not edit.
 __all__ = [
     "Canceled",
     "ClockSkew",
@@ -37,6 +38,7 @@ __all__ = [
     "Unauthorized",
     "VersionMismatch",
 ]
+# End of the generated names.
 
 
 class Error(Exception):
@@ -59,11 +61,12 @@ class Error(Exception):
         self.__dict__.update(fields)
 
 
+# Start of the errors that scripts/generate writes. Do not edit.
 class Timeout(Error, builtins.TimeoutError):
-    """The call timed out. A write may have been stored: see `Error.maybe_applied`.
+    """The call timed out. A write may have been stored: see `maybe_applied`.
 
-    - `needed`: number of replicas that had to answer, or 0 if the operation did not get that far.
-    - `received`: number of replicas that answered.
+    - `needed`: The number of replicas that had to answer, or 0 if the operation did not get that far.
+    - `received`: The number of replicas that answered.
     """
 
     code = "TIMEOUT"
@@ -75,9 +78,9 @@ class Timeout(Error, builtins.TimeoutError):
 class QuorumUnavailable(Error, builtins.ConnectionError):
     """Too few replicas answered. Retry later, or use a lower consistency level.
 
-    - `needed`: number of replicas that had to answer.
-    - `received`: number of replicas that answered.
-    - `replicas`: the replicas that failed, with the reason.
+    - `needed`: The number of replicas that had to answer, or 0 if the operation did not get that far.
+    - `received`: The number of replicas that answered.
+    - `replicas`: The replicas that failed, with the reason.
     """
 
     code = "QUORUM_UNAVAILABLE"
@@ -93,26 +96,26 @@ class QuorumUnavailable(Error, builtins.ConnectionError):
 class Conflict(Error):
     """The key has several live values (siblings). Use `merge`, or read, merge and put with the context.
 
-    - `key`: the key.
-    - `siblings`: the live values, decoded as for `ConditionFailed.value`.
-    - `context`: the context for the put of the merged value.
+    - `key`: The key. Empty if a lock was lost.
+    - `siblings`: The live values, decoded by the codec of the bucket. One that does not fit the codec stays
+      bytes.
+    - `context`: The context for the put of the merged value.
     """
 
     code = "CONFLICT"
-    key: bytes
-    siblings: Sequence[Any]
+    key: bytes = b""
+    siblings: Sequence[Any] = ()
     context: Context
 
 
 class ConditionFailed(Error):
-    """A condition such as `if_absent` does not hold, so nothing was written. Read the key and decide again.
+    """A condition such as `if_absent` does not hold, so nothing was written. Read the key and decide again. A
+    lock fails with this if another process holds it, or if this process has lost it.
 
-    Locks raise this if another process holds the lock, or if this process has lost it.
-
-    - `key`: the key, or empty if a lock was lost.
-    - `value`: the present value, or None if there is none. The codec of the bucket decodes it; a value that does
-      not fit the codec stays `bytes`.
-    - `version`: the version of the present value.
+    - `key`: The key. Empty if a lock was lost.
+    - `value`: The present value, if there is one, decoded by the codec of the bucket. It stays bytes if it does
+      not fit the codec.
+    - `version`: The version of the present value.
     """
 
     code = "CONDITION_FAILED"
@@ -122,13 +125,16 @@ class ConditionFailed(Error):
 
 
 class TooManySiblings(Error):
-    """The key has reached its `limit` of live siblings. Read, merge and put with the context."""
+    """The key has reached its limit of live siblings. Read, merge and put with the context.
+
+    - `limit`: The most siblings that a key may have.
+    """
 
     code = "TOO_MANY_SIBLINGS"
     limit: int = 0
 
 
-class InvalidArgument(Error, ValueError):
+class InvalidArgument(Error, builtins.ValueError):
     """An argument is invalid."""
 
     code = "INVALID_ARGUMENT"
@@ -146,8 +152,11 @@ class Closed(Error):
     code = "CLOSED"
 
 
-class Locked(Error, OSError):
-    """Another process or store uses the data directory. `pid` is the id of the process, or 0 if unknown."""
+class Locked(Error, builtins.OSError):
+    """Another process or store uses the data directory.
+
+    - `pid`: The id of the process that uses the directory, or 0 if it is unknown.
+    """
 
     code = "LOCKED"
     pid: int = 0
@@ -157,7 +166,7 @@ class Locked(Error, OSError):
         self.errno = errno.EAGAIN
 
 
-class Forked(Error, RuntimeError):
+class Forked(Error, builtins.RuntimeError):
     """The store was inherited through a fork. Open a new one in this process."""
 
     code = "FORKED"
@@ -176,7 +185,7 @@ class ClockSkew(Error):
     code = "CLOCK_SKEW"
 
 
-class StorageFull(Error, OSError):
+class StorageFull(Error, builtins.OSError):
     """The disk is full. Reads still work; writes are refused until there is space."""
 
     code = "STORAGE_FULL"
@@ -186,26 +195,26 @@ class StorageFull(Error, OSError):
         self.errno = errno.ENOSPC
 
 
-class Corruption(Error, OSError):
+class Corruption(Error, builtins.OSError):
     """Stored data is damaged. Contact the operator."""
 
     code = "CORRUPTION"
 
 
-class Unauthorized(Error, PermissionError):
+class Unauthorized(Error, builtins.PermissionError):
     """The credentials do not permit this operation."""
 
     code = "UNAUTHORIZED"
 
 
 class Canceled(Error):
-    """The operation was cancelled."""
+    """The operation was canceled."""
 
     code = "CANCELED"
 
 
-class IoError(Error, OSError):
-    """An operating-system error. Contact the operator."""
+class IoError(Error, builtins.OSError):
+    """The operating system reported an error. Contact the operator."""
 
     code = "IO"
 
@@ -225,8 +234,8 @@ class Internal(Error):
 class PartialFailure(Error):
     """Some items of `get_many` or `put_many` failed. The others succeeded.
 
-    - `errors`: the failed keys with their errors.
-    - `values`: the values that `get_many` found.
+    - `errors`: The failed keys with their errors.
+    - `values`: The values that `get_many` found.
     """
 
     code = "PARTIAL"
@@ -235,33 +244,9 @@ class PartialFailure(Error):
 
     def __init__(self, message: str = "", /, **fields: Any) -> None:
         super().__init__(message, **{"errors": {}, "values": {}, **fields})
+# End of the generated errors.
 
-
-_BY_CODE: dict[str, type[Error]] = {
-    kind.code: kind
-    for kind in (
-        Timeout,
-        QuorumUnavailable,
-        Conflict,
-        ConditionFailed,
-        TooManySiblings,
-        InvalidArgument,
-        NoSuchBucket,
-        Closed,
-        Locked,
-        Forked,
-        Overloaded,
-        ClockSkew,
-        StorageFull,
-        Corruption,
-        Unauthorized,
-        Canceled,
-        IoError,
-        VersionMismatch,
-        Internal,
-        PartialFailure,
-    )
-}
+_BY_CODE: dict[str, type[Error]] = {kind.code: kind for kind in (globals()[name] for name in __all__) if kind is not Error}
 
 
 def _make(code: str, message: str, fields: dict[str, Any]) -> Error:

@@ -60,6 +60,11 @@ def test_the_stubs_agree_with_the_module(tmp_path: Path) -> None:
     check(tmp_path, "mypy.stubtest", "ringkeep", "--mypy-config-file", str(PYTHON / "pyproject.toml"))
 
 
+def test_the_generated_code_of_all_languages_is_up_to_date() -> None:
+    done = subprocess.run([sys.executable, PYTHON.parent / "bindings/generate", "--check"], capture_output=True, text=True)
+    assert done.returncode == 0, done.stdout + done.stderr
+
+
 def test_the_package_is_strictly_typed() -> None:
     check(PYTHON, "mypy", "ringkeep")
 

@@ -310,6 +310,24 @@ static void an_asynchronous_increment_gives_the_sum(void) {
   rk_store_free(s);
 }
 
+static void asynchronous_numbers_are_decimal_text(void) {
+  rk_store *s = memory();
+  rk_bucket *b = default_bucket(s);
+  rk_queue *q = NULL;
+  char got[3][32] = { "", "", "" };
+  GIVES(RK_OK, rk_queue_open(s, &q, &err));
+  GIVES(RK_OK, rk_append_async(b, rk_str("k"), rk_str("four"), NULL, q, keep_sum, got[0], NULL));
+  while (got[0][0] == 0) rk_queue_drain(q, 1);
+  GIVES(RK_OK, rk_count_async(b, NULL, NULL, q, keep_sum, got[1], NULL));
+  while (got[1][0] == 0) rk_queue_drain(q, 1);
+  GIVES(RK_OK, rk_clear_async(b, NULL, NULL, q, keep_sum, got[2], NULL));
+  while (got[2][0] == 0) rk_queue_drain(q, 1);
+  HOLDS(strcmp(got[0], "4") == 0 && strcmp(got[1], "1") == 0 && strcmp(got[2], "1") == 0);
+  rk_queue_free(q);
+  rk_bucket_free(b);
+  rk_store_free(s);
+}
+
 static void a_cancel_calls_back_once(void) {
   rk_store *s = waiting_node();
   rk_bucket *b = default_bucket(s);
@@ -466,6 +484,7 @@ int main(void) {
     { "stores_open_and_close_a_hundred_times", stores_open_and_close_a_hundred_times },
     { "completions_come_through_the_queue", completions_come_through_the_queue },
     { "an_asynchronous_increment_gives_the_sum", an_asynchronous_increment_gives_the_sum },
+    { "asynchronous_numbers_are_decimal_text", asynchronous_numbers_are_decimal_text },
     { "a_cancel_calls_back_once", a_cancel_calls_back_once },
     { "a_close_completes_pending_operations", a_close_completes_pending_operations },
     { "any_thread_may_call", any_thread_may_call },

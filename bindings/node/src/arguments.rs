@@ -4,23 +4,51 @@
 use std::str::FromStr;
 
 use bytes::Bytes;
-use napi::bindgen_prelude::{BufferSlice, Either};
+use napi::bindgen_prelude::{BufferSlice, FromNapiValue};
+use napi::sys;
 use ringkeep_surface::{
-    CallOptions, ConnectOptions, Context, Error, ReadOptions, Result, ScanOptions, Settings, Ttl,
-    WriteOptions, options,
+    CallOptions, ConnectOptions, Context, Error, LockOptions, ReadOptions, Result, ScanOptions, Settings,
+    Ttl, WriteOptions, options,
 };
 use serde::Deserialize;
-use serde::de::DeserializeOwned;
 
-/// A key, value or bound.
-pub(crate) type Octets<'a> = Either<String, BufferSlice<'a>>;
+/// Texts up to about this length cross from JavaScript in one call. Longer ones need a second one.
+const SHORT_TEXT_BYTES: usize = 256;
 
-/// Returns the bytes of a key or value. Buffers are copied, because JavaScript can modify them.
-pub(crate) fn bytes(octets: Octets<'_>) -> Bytes {
-    match octets {
-        Either::A(text) => Bytes::from(text),
-        Either::B(slice) => Bytes::copy_from_slice(&slice),
+/// A key, value or bound: a string or a `Uint8Array`. Always a copy, because JavaScript can modify arrays.
+pub struct Octets(pub(crate) Bytes);
+
+// Written by hand, because napi's `Either` builds an error message for each alternative that does not fit.
+#[expect(unsafe_code, reason = "the trait is unsafe, as is the C API of Node.js")]
+impl FromNapiValue for Octets {
+    unsafe fn from_napi_value(env: sys::napi_env, value: sys::napi_value) -> napi::Result<Self> {
+        let (mut short, mut length) = ([0_u8; SHORT_TEXT_BYTES], 0);
+        // SAFETY: napi passes a live value of this environment, and the buffer has the given size.
+        let status = unsafe {
+            sys::napi_get_value_string_utf8(
+                env,
+                value,
+                short.as_mut_ptr().cast(),
+                short.len(),
+                &raw mut length,
+            )
+        };
+        Ok(Self(match short.get(..length) {
+            _ if status != sys::Status::napi_ok => {
+                // SAFETY: as above. It checks the type of the value.
+                Bytes::copy_from_slice(&unsafe { BufferSlice::from_napi_value(env, value)? })
+            }
+            // Another character and the zero byte would have fitted, so the text is complete.
+            Some(text) if length + 4 < SHORT_TEXT_BYTES => Bytes::copy_from_slice(text),
+            // SAFETY: as above.
+            _ => unsafe { String::from_napi_value(env, value)? }.into(),
+        }))
     }
+}
+
+/// Returns the bytes of several keys or values.
+pub(crate) fn list(items: Vec<Octets>) -> Vec<Bytes> {
+    items.into_iter().map(|item| item.0).collect()
 }
 
 /// Options of one call.
@@ -33,6 +61,7 @@ struct Call {
     sloppy: Option<bool>,
     timeout_ms: Option<f64>,
     ttl_ms: Option<f64>,
+    wait_ms: Option<f64>,
     /// The expiry that a merged value keeps, in Unix milliseconds.
     expires_ms: Option<u64>,
     #[serde(default)]
@@ -46,8 +75,9 @@ struct Call {
 }
 
 impl Call {
-    fn parse(json: Option<&str>) -> Result<Self> {
-        json.map_or(Ok(Self::default()), parse)
+    fn parse(json: Option<String>) -> Result<Self> {
+        let Some(json) = json else { return Ok(Self::default()) };
+        serde_json::from_str(&json).map_err(|error| Error::invalid(format!("options: {error}")))
     }
 
     fn options(&self) -> Result<CallOptions<'_>> {
@@ -70,48 +100,29 @@ impl Call {
 }
 
 /// Parses the options of a read.
-pub(crate) fn read(json: Option<&str>) -> Result<ReadOptions> {
+pub(crate) fn read(json: Option<String>) -> Result<ReadOptions> {
     Call::parse(json)?.options()?.read()
 }
 
 /// Parses the options of a write and adds the context.
-pub(crate) fn write(json: Option<&str>, context: Option<&BufferSlice<'_>>) -> Result<WriteOptions> {
+pub(crate) fn write(json: Option<String>, context: Option<Octets>) -> Result<WriteOptions> {
     let call = Call::parse(json)?;
-    let context = context.map(|token| Context::from_bytes(Bytes::copy_from_slice(token)));
+    let context = context.map(|token| Context::from_bytes(token.0));
     let options = CallOptions { context, ..call.options()? }.write()?;
     Ok(WriteOptions { ttl: options.ttl.or(call.expires_ms.map(Ttl::At)), ..options })
 }
 
-/// The bounds of a scan, count or clear.
-#[derive(Debug, Default)]
-pub(crate) struct Bounds {
-    pub(crate) prefix: Bytes,
-    pub(crate) start: Bytes,
-    pub(crate) end: Bytes,
+/// Parses the options of a scan, count or clear. The bounds are its prefix, start and end.
+pub(crate) fn range(json: Option<String>, bounds: Vec<Octets>) -> Result<ScanOptions> {
+    let call = Call::parse(json)?;
+    let [prefix, start, end] = list(bounds).try_into().unwrap_or_default();
+    let limit = call.limit.map(options::limit).transpose()?;
+    Ok(ScanOptions { prefix, start, end, limit, read: call.options()?.read()? })
 }
 
-impl Bounds {
-    pub(crate) fn new(
-        prefix: Option<Octets<'_>>,
-        start: Option<Octets<'_>>,
-        end: Option<Octets<'_>>,
-    ) -> Self {
-        let bound = |octets: Option<_>| octets.map(bytes).unwrap_or_default();
-        Self { prefix: bound(prefix), start: bound(start), end: bound(end) }
-    }
-
-    /// Parses the options of a scan.
-    pub(crate) fn scan(self, json: Option<&str>) -> Result<ScanOptions> {
-        let call = Call::parse(json)?;
-        let limit = call.limit.map(options::limit).transpose()?;
-        Ok(ScanOptions {
-            prefix: self.prefix,
-            start: self.start,
-            end: self.end,
-            limit,
-            read: call.options()?.read()?,
-        })
-    }
+/// Parses the options of a lock.
+pub(crate) fn lock(json: Option<String>) -> Result<LockOptions> {
+    Call::parse(json).map(|call| LockOptions { ttl_ms: call.ttl_ms, wait_ms: call.wait_ms })
 }
 
 /// Parses the options of `connect`.
@@ -142,10 +153,6 @@ pub(crate) fn integer<T: FromStr>(name: &str, text: &str) -> Result<T> {
     text.parse().map_err(|_| Error::invalid(format!("{name}={text} is out of range")))
 }
 
-fn parse<T: DeserializeOwned>(json: &str) -> Result<T> {
-    serde_json::from_str(json).map_err(|error| Error::invalid(format!("options: {error}")))
-}
-
 #[cfg(test)]
 mod tests {
     use ringkeep_surface::{Condition, Version};
@@ -156,13 +163,13 @@ mod tests {
     fn every_call_says_that_its_thread_is_an_event_loop() {
         assert!(read(None).unwrap().event_loop);
         assert!(write(None, None).unwrap().event_loop);
-        assert!(Bounds::default().scan(None).unwrap().read.event_loop);
+        assert!(range(None, Vec::new()).unwrap().read.event_loop);
     }
 
     #[test]
     fn a_version_keeps_all_its_digits() {
         let number = (1 << 62) + 1;
-        let write = write(Some(&format!(r#"{{"if_match": "{number}"}}"#)), None).unwrap();
+        let write = write(Some(format!(r#"{{"if_match": "{number}"}}"#)), None).unwrap();
         assert_eq!(write.condition, Some(Condition::Version(Version::from_number(number))));
         for bad in ["-1", "18446744073709551616"] {
             let error = integer::<u64>("if_match", bad).unwrap_err();

@@ -13,15 +13,14 @@ use napi::threadsafe_function::ThreadsafeFunctionCallMode;
 use napi_derive::napi;
 use parking_lot::Mutex;
 use ringkeep_surface::{
-    ClusterHandle, Op, Queue, Result, Started, StoreHandle, Ticket, Variables, Wake, fork,
+    ClusterHandle, Op, Queue, Reply, Result, Started, StoreHandle, Ticket, Variables, Wake, fork,
 };
 
 use crate::arguments;
 use crate::cluster::Cluster;
 use crate::guard::guard;
-use crate::handles::Handles;
 use crate::job::Job;
-use crate::reply::{self, Reply};
+use crate::reply;
 use crate::store::Store;
 use crate::strong::{Lock, Transaction};
 
@@ -48,18 +47,19 @@ struct Shared {
 struct State {
     finished: Vec<u8>,
     tickets: BTreeMap<u32, Ticket>,
-    handles: Handles,
+    /// Handles that JavaScript has not fetched yet. A reply is plain bytes, so each crosses separately.
+    handles: BTreeMap<u32, Reply>,
     // Keeps nodes open until they are closed explicitly, even if JavaScript drops every handle.
     nodes: Vec<StoreHandle>,
 }
 
 impl Shared {
     /// Appends a completion: the operation's number, the length of its reply, the reply.
-    fn finish<T: Reply>(&self, id: u32, result: Result<T>) {
+    fn finish(&self, id: u32, result: Result<Reply>) {
         let State { finished, tickets, handles, .. } = &mut *self.state.lock();
         tickets.remove(&id);
         finished.extend_from_slice(&id.to_le_bytes());
-        reply::framed(finished, |out| reply::write(result, id, handles, out));
+        handles.extend(reply::framed(finished, |out| reply::write(result, out)).map(|handle| (id, handle)));
     }
 
     /// Cleans up when the thread ends.
@@ -75,52 +75,62 @@ impl Shared {
 }
 
 impl Local {
-    /// Starts an operation. `convert` turns its result into a reply. Errors and panics become replies too.
-    pub(crate) fn start<T, R>(
+    /// Starts an operation. Errors and panics become replies too.
+    pub(crate) fn start<T: Into<Reply> + Send + 'static>(
         &self,
         id: u32,
         operation: impl FnOnce() -> Result<Op<T>>,
-        convert: impl FnOnce(T) -> R + Clone + Send + 'static,
-    ) -> i64
-    where
-        T: Send + 'static,
-        R: Reply,
-    {
-        let shared = Arc::clone(&self.shared);
-        let later = convert.clone();
-        let done = move |result: Result<T>| shared.finish(id, result.map(later));
-        match guard(|| Ok(operation()?.start(&self.shared.queue, done))) {
-            Ok(Started::Ready(result)) => self.reply(id, result.map(convert)),
-            Ok(Started::Pending(ticket)) => self.pending(id, ticket),
-            Err(error) => self.reply::<()>(id, Err(error)),
-        }
+    ) -> i64 {
+        self.started(
+            id,
+            guard(|| {
+                Ok(match operation()?.now() {
+                    Ok(result) => Started::Ready(result),
+                    Err(pending) => pending.start_elsewhere(&self.shared.queue, self.completion(id)),
+                })
+            }),
+        )
     }
 
     /// Like `start`, but for operations that begin with disk access: nothing runs on this thread.
-    pub(crate) fn start_elsewhere<T>(&self, id: u32, operation: impl FnOnce() -> Result<Op<T>>) -> i64
-    where
-        T: Reply + Send + 'static,
-    {
+    pub(crate) fn start_elsewhere<T: Into<Reply> + Send + 'static>(
+        &self,
+        id: u32,
+        operation: impl FnOnce() -> Result<Op<T>>,
+    ) -> i64 {
+        self.started(id, guard(|| Ok(operation()?.start_elsewhere(&self.shared.queue, self.completion(id)))))
+    }
+
+    fn completion<T: Into<Reply>>(&self, id: u32) -> impl FnOnce(Result<T>) + use<T> {
         let shared = Arc::clone(&self.shared);
-        let done = move |result: Result<T>| shared.finish(id, result);
-        match guard(|| Ok(operation()?.start_elsewhere(&self.shared.queue, done))) {
+        move |result| shared.finish(id, result.map(Into::into))
+    }
+
+    fn started<T: Into<Reply>>(&self, id: u32, started: Result<Started<T>>) -> i64 {
+        match started {
             Ok(Started::Ready(result)) => self.reply(id, result),
-            Ok(Started::Pending(ticket)) => self.pending(id, ticket),
+            Ok(Started::Pending(ticket)) => {
+                self.shared.state.lock().tickets.insert(id, ticket);
+                0
+            }
             Err(error) => self.reply::<()>(id, Err(error)),
         }
     }
 
-    fn pending(&self, id: u32, ticket: Ticket) -> i64 {
-        self.shared.state.lock().tickets.insert(id, ticket);
-        0
-    }
-
     /// Replies with a result that is already known.
-    pub(crate) fn reply<T: Reply>(&self, id: u32, result: Result<T>) -> i64 {
+    pub(crate) fn reply<T: Into<Reply>>(&self, id: u32, result: Result<T>) -> i64 {
         let mut encoded = self.encoded.borrow_mut();
         encoded.clear();
-        reply::write(result, id, &mut self.shared.state.lock().handles, &mut encoded);
+        if let Some(handle) = reply::write(result.map(Into::into), &mut encoded) {
+            self.shared.state.lock().handles.insert(id, handle);
+        }
         self.pass(&mut encoded)
+    }
+
+    /// Returns the handle that an operation has created.
+    fn take<T: TryFrom<Reply>>(&self, id: u32) -> Option<T> {
+        let handle = self.shared.state.lock().handles.remove(&id);
+        handle?.try_into().ok()
     }
 
     /// Copies a reply to the shared buffer, or to a separate one if it does not fit. The sign of the returned
@@ -240,7 +250,7 @@ impl EventLoop {
     /// Returns the store that an operation has opened.
     #[napi]
     pub fn take_store(&self, id: u32) -> Option<Store> {
-        let store = self.0.shared.state.lock().handles.stores.remove(&id)?;
+        let store = self.0.take(id)?;
         self.0.keep(&store);
         Some(Store::new(Rc::clone(&self.0), store))
     }
@@ -248,28 +258,24 @@ impl EventLoop {
     /// Returns the job that an operation has started.
     #[napi]
     pub fn take_job(&self, id: u32) -> Option<Job> {
-        let job = self.0.shared.state.lock().handles.jobs.remove(&id)?;
-        Some(Job::new(Rc::clone(&self.0), job))
+        Some(Job::new(Rc::clone(&self.0), self.0.take(id)?))
     }
 
     /// Returns the transaction that `bucketBegin` has begun.
     #[napi]
     pub fn take_transaction(&self, id: u32) -> Option<Transaction> {
-        let transaction = self.0.shared.state.lock().handles.transactions.remove(&id)?;
-        Some(Transaction::new(Rc::clone(&self.0), transaction))
+        Some(Transaction::new(Rc::clone(&self.0), self.0.take(id)?))
     }
 
     /// Returns the lock that an operation has taken.
     #[napi]
     pub fn take_lock(&self, id: u32) -> Option<Lock> {
-        let lock = self.0.shared.state.lock().handles.locks.remove(&id)?;
-        Some(Lock::new(Rc::clone(&self.0), lock))
+        Some(Lock::new(Rc::clone(&self.0), self.0.take(id)?))
     }
 
     /// Returns the cluster that an operation has started.
     #[napi]
     pub fn take_cluster(&self, id: u32) -> Option<Cluster> {
-        let cluster = self.0.shared.state.lock().handles.clusters.remove(&id)?;
-        Some(Cluster::new(Rc::clone(&self.0), cluster))
+        Some(Cluster::new(Rc::clone(&self.0), self.0.take(id)?))
     }
 }

@@ -44,12 +44,12 @@ impl Job {
     /// Waits until the job has ended.
     #[napi]
     pub fn wait(&self, id: u32, timeout_ms: Option<f64>) -> i64 {
-        self.local.start(id, || Ok(self.job.wait(arguments::timeout(timeout_ms)?)), std::convert::identity)
+        self.local.start(id, || Ok(self.job.wait(arguments::timeout(timeout_ms)?)))
     }
 
     /// Requests cancellation.
     #[napi]
     pub fn cancel(&self, id: u32) -> i64 {
-        self.local.start(id, || Ok(self.job.cancel()), std::convert::identity)
+        self.local.start(id, || Ok(self.job.cancel()))
     }
 }

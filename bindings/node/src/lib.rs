@@ -13,9 +13,10 @@ mod bucket;
 mod cluster;
 mod event_loop;
 mod guard;
-mod handles;
 mod job;
 mod log;
+#[rustfmt::skip]
+mod operations;
 mod program;
 mod reply;
 mod store;

@@ -2,22 +2,22 @@
 //! result has this form, so a batch of completions crosses into JavaScript as one buffer.
 
 use bytes::Bytes;
-use ringkeep_surface::{Detail, Entry, Error, ErrorKind, Receipt, Result, ScanItem, Version};
+use ringkeep_surface::{Detail, Entry, Error, ErrorKind, Reply, Result, ScanItem, Version};
 use serde_json::{Value, json};
 
 use crate::guard::guard;
-use crate::handles::Handles;
 
 const FAILURE: u8 = 0;
-const ABSENT: u8 = 1;
+const NOTHING: u8 = 1;
 const VALUE: u8 = 2;
 const RECEIPT: u8 = 3;
 const ENTRY: u8 = 4;
-const NOTHING: u8 = 5;
+const FLAG: u8 = 5;
 const NUMBER: u8 = 6;
 const TEXT: u8 = 7;
 const LIST: u8 = 8;
-const ITEMS: u8 = 9;
+const PAGE: u8 = 9;
+const INTEGER: u8 = 10;
 
 /// Index of the shown sibling if there is none.
 const NONE: i32 = -1;
@@ -27,124 +27,93 @@ const CONFLICTED: i32 = -2;
 /// Maximum size of one reply. Every supported Node.js version can hold it in a Buffer.
 const REPLY_BYTES_MAX: usize = u32::MAX as usize;
 
-/// A result that can be sent to JavaScript. Handles are stored until JavaScript fetches them.
-pub(crate) trait Reply {
-    /// Appends the encoded reply.
-    fn write(self, id: u32, handles: &mut Handles, out: &mut Vec<u8>);
-}
-
-/// Appends the reply for a result, or an error if the reply cannot be encoded.
-pub(crate) fn write<T: Reply>(result: Result<T>, id: u32, handles: &mut Handles, out: &mut Vec<u8>) {
+/// Appends the reply for a result, or an error if it cannot be encoded. Returns the reply if it is a handle,
+/// which JavaScript fetches separately.
+pub(crate) fn write(result: Result<Reply>, out: &mut Vec<u8>) -> Option<Reply> {
     let start = out.len();
     let written = guard(|| {
-        result?.write(id, handles, out);
+        let handle = encode(result?, out);
         if out.len() - start > REPLY_BYTES_MAX {
             return Err(Error::new(
                 ErrorKind::Overloaded,
                 "the reply exceeds 4 GiB: ask for fewer keys at once",
             ));
         }
-        Ok(())
+        Ok(handle)
     });
-    if let Err(error) = written {
+    written.unwrap_or_else(|error| {
         out.truncate(start);
         failure(&error, out);
-    }
+        None
+    })
 }
 
-impl Reply for () {
-    fn write(self, _: u32, _: &mut Handles, out: &mut Vec<u8>) {
-        out.push(NOTHING);
-    }
-}
-
-impl Reply for u64 {
-    #[expect(clippy::cast_precision_loss, reason = "a JavaScript number; counts stay far below 2^53")]
-    fn write(self, _: u32, _: &mut Handles, out: &mut Vec<u8>) {
-        out.push(NUMBER);
-        out.extend_from_slice(&(self as f64).to_le_bytes());
-    }
-}
-
-impl Reply for String {
-    fn write(self, _: u32, _: &mut Handles, out: &mut Vec<u8>) {
-        out.push(TEXT);
-        out.extend_from_slice(self.as_bytes());
-    }
-}
-
-impl Reply for Option<Bytes> {
-    fn write(self, _: u32, _: &mut Handles, out: &mut Vec<u8>) {
-        match self {
-            None => out.push(ABSENT),
-            Some(value) => {
-                out.push(VALUE);
-                out.extend_from_slice(&value);
-            }
+#[expect(clippy::cast_precision_loss, reason = "a JavaScript number; counts stay far below 2^53")]
+fn encode(reply: Reply, out: &mut Vec<u8>) -> Option<Reply> {
+    match reply {
+        Reply::Nothing(()) | Reply::Value(None) => out.push(NOTHING),
+        Reply::Flag(flag) => tagged(FLAG, &[flag.into()], out),
+        Reply::Integer(number) => tagged(INTEGER, &number.to_le_bytes(), out),
+        Reply::Count(count) => tagged(NUMBER, &(count as f64).to_le_bytes(), out),
+        Reply::Text(text) => tagged(TEXT, text.as_bytes(), out),
+        Reply::Value(Some(value)) => tagged(VALUE, &value, out),
+        Reply::Entry(found) => {
+            out.push(ENTRY);
+            version(found.version().map(Version::number), out);
+            entry(&found, &found.context().to_bytes(), out);
+        }
+        Reply::Receipt(receipt) => {
+            tagged(RECEIPT, &receipt.owners().to_le_bytes(), out);
+            out.extend_from_slice(&receipt.fallbacks().to_le_bytes());
+            version(receipt.version().map(Version::number), out);
+            out.extend_from_slice(&receipt.context().to_bytes());
+        }
+        Reply::Values(values) => list(values, out),
+        Reply::Entries(entries) => list(entries, out),
+        Reply::Stored(stored) => list(stored, out),
+        Reply::Page(items) => page(&items, out),
+        Reply::Lock(_) | Reply::Transaction(_) | Reply::Job(_) | Reply::Store(_) | Reply::Cluster(_) => {
+            out.push(NOTHING);
+            return Some(reply);
         }
     }
+    None
 }
 
-impl Reply for Receipt {
-    fn write(self, _: u32, _: &mut Handles, out: &mut Vec<u8>) {
-        out.push(RECEIPT);
-        out.extend_from_slice(&self.owners().to_le_bytes());
-        out.extend_from_slice(&self.fallbacks().to_le_bytes());
-        version(self.version().map(Version::number), out);
-        out.extend_from_slice(&self.context().to_bytes());
+fn tagged(tag: u8, body: &[u8], out: &mut Vec<u8>) {
+    out.push(tag);
+    out.extend_from_slice(body);
+}
+
+fn list<T: Into<Reply>>(results: Vec<Result<T>>, out: &mut Vec<u8>) {
+    out.push(LIST);
+    length(results.len(), out);
+    for result in results {
+        framed(out, |out| write(result.map(Into::into), out));
     }
 }
 
-impl Reply for Entry {
-    fn write(self, _: u32, _: &mut Handles, out: &mut Vec<u8>) {
-        out.push(ENTRY);
-        version(self.version().map(Version::number), out);
-        entry(&self, &self.context().to_bytes(), out);
-    }
-}
-
-impl<T: Reply> Reply for Vec<Result<T>> {
-    fn write(self, id: u32, handles: &mut Handles, out: &mut Vec<u8>) {
-        out.push(LIST);
-        length(self.len(), out);
-        for item in self {
-            framed(out, |out| write(item, id, handles, out));
-        }
-    }
-}
-
-/// Items of a scan that were available together. `last` marks the end of the scan.
-#[derive(Debug)]
-pub(crate) struct Page {
-    pub(crate) items: Vec<ScanItem>,
-    pub(crate) last: bool,
-}
-
-impl Reply for Page {
-    fn write(self, _: u32, _: &mut Handles, out: &mut Vec<u8>) {
-        out.push(ITEMS);
-        out.push(u8::from(self.last));
-        length(self.items.len(), out);
-        for item in &self.items {
-            bytes(&item.key, out);
-            // Only a conflict needs its context. Sealing one for every key would cost more than reading the
-            // key.
-            let token =
-                if item.entry.value().is_err() { item.entry.context().to_bytes() } else { Bytes::new() };
-            entry(&item.entry, &token, out);
-        }
+fn page(items: &[ScanItem], out: &mut Vec<u8>) {
+    out.push(PAGE);
+    length(items.len(), out);
+    for item in items {
+        bytes(&item.key, out);
+        // Only a conflict needs its context. Sealing one for every key would cost more than reading the key.
+        let token = if item.entry.value().is_err() { item.entry.context().to_bytes() } else { Bytes::new() };
+        entry(&item.entry, &token, out);
     }
 }
 
 /// Appends a length prefix and the output of `write`.
-pub(crate) fn framed(out: &mut Vec<u8>, write: impl FnOnce(&mut Vec<u8>)) {
+pub(crate) fn framed<R>(out: &mut Vec<u8>, write: impl FnOnce(&mut Vec<u8>) -> R) -> R {
     let at = out.len();
     out.extend_from_slice(&[0; 4]);
-    write(out);
+    let result = write(out);
     let written = u32::try_from(out.len() - at - 4).unwrap_or(u32::MAX).to_le_bytes();
     if let Some(place) = out.get_mut(at..at + 4) {
         place.copy_from_slice(&written);
     }
+    result
 }
 
 fn entry(entry: &Entry, token: &[u8], out: &mut Vec<u8>) {
@@ -261,9 +230,9 @@ fn length(value: usize, out: &mut Vec<u8>) {
 mod tests {
     use super::*;
 
-    fn reply<T: Reply>(result: Result<T>) -> Vec<u8> {
+    fn reply<T: Into<Reply>>(result: Result<T>) -> Vec<u8> {
         let mut out = Vec::new();
-        write(result, 7, &mut Handles::default(), &mut out);
+        assert!(write(result.map(Into::into), &mut out).is_none());
         out
     }
 
@@ -271,7 +240,7 @@ mod tests {
     fn a_value_follows_its_tag() {
         assert_eq!(reply(Ok(Some(Bytes::from_static(b"ab")))), b"\x02ab");
         assert_eq!(reply(Ok(None::<Bytes>)), b"\x01");
-        assert_eq!(reply(Ok(())), b"\x05");
+        assert_eq!(reply(Ok(true)), b"\x05\x01");
         assert_eq!(reply(Ok(2_u64)), [6, 0, 0, 0, 0, 0, 0, 0, 64]);
     }
 

@@ -59,7 +59,7 @@ impl Store {
     pub fn open_bucket(&self, name: Option<String>, resolves: Option<bool>) -> i64 {
         let opened = guard(|| {
             let bucket = self.store.bucket(name.as_deref())?;
-            Ok(if resolves == Some(true) { bucket.with_siblings() } else { bucket })
+            if resolves == Some(true) { bucket.with_siblings() } else { Ok(bucket) }
         });
         self.local.reply(0, opened.map(|bucket| drop(self.opened.replace(Some(bucket)))))
     }
@@ -74,7 +74,7 @@ impl Store {
     /// Waits until the store can serve operations.
     #[napi]
     pub fn ready(&self, id: u32, timeout_ms: Option<f64>) -> i64 {
-        self.local.start(id, || Ok(self.store.ready(arguments::timeout(timeout_ms)?)), |done| done)
+        self.local.start(id, || Ok(self.store.ready(arguments::timeout(timeout_ms)?)))
     }
 
     /// Closes the store.
@@ -90,7 +90,7 @@ impl Store {
         let operation = || Ok(self.store.admin(&command, &json));
         if command == "events" {
             // Events come from memory. Polling here fixes the start of an event stream before this returns.
-            return self.local.start(id, operation, std::convert::identity);
+            return self.local.start(id, operation);
         }
         self.local.start_elsewhere(id, operation)
     }

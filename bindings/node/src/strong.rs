@@ -5,7 +5,7 @@ use std::rc::Rc;
 use napi_derive::napi;
 use ringkeep_surface::{LockHandle, TransactionHandle};
 
-use crate::arguments::{self, Octets, bytes};
+use crate::arguments::{self, Octets};
 use crate::event_loop::Local;
 use crate::guard::guard;
 
@@ -24,17 +24,16 @@ impl Transaction {
 
 #[napi]
 impl Transaction {
-    /// Prepares to repeat the call whose error had this request. Replies 1, or 0 if that call has taken effect.
+    /// Prepares to repeat the call whose error had this request. Replies true, or false if that call has taken effect.
     #[napi]
     pub fn retry(&self, id: u32, request: String) -> i64 {
-        self.local.start(id, || Ok(self.transaction.retry(request)), u64::from)
+        self.local.start(id, || Ok(self.transaction.retry(request)))
     }
 
     /// Reads a key.
     #[napi]
-    pub fn get(&self, id: u32, key: Octets<'_>) -> i64 {
-        let key = bytes(key);
-        self.local.start(id, || Ok(self.transaction.get(key)), |value| value)
+    pub fn get(&self, id: u32, key: Octets) -> i64 {
+        self.local.start(id, || Ok(self.transaction.get(key.0)))
     }
 
     /// Whether a read has failed because another writer changed a key that was read before.
@@ -45,22 +44,20 @@ impl Transaction {
 
     /// Writes a value at the commit.
     #[napi]
-    pub fn put(&self, key: Octets<'_>, value: Octets<'_>, ttl_ms: Option<f64>) -> i64 {
-        let (key, value) = (bytes(key), bytes(value));
-        self.local.reply(0, guard(|| self.transaction.put(key, value, arguments::ttl(ttl_ms)?)))
+    pub fn put(&self, key: Octets, value: Octets, ttl_ms: Option<f64>) -> i64 {
+        self.local.reply(0, guard(|| self.transaction.put(key.0, value.0, arguments::ttl(ttl_ms)?)))
     }
 
     /// Deletes a key at the commit.
     #[napi]
-    pub fn delete(&self, key: Octets<'_>) -> i64 {
-        let key = bytes(key);
-        self.local.reply(0, guard(|| self.transaction.delete(key)))
+    pub fn delete(&self, key: Octets) -> i64 {
+        self.local.reply(0, guard(|| self.transaction.delete(key.0)))
     }
 
-    /// Carries out all changes. Replies 1, or 0 after a conflict: the steps must run again.
+    /// Carries out all changes. Replies true, or false after a conflict: the steps must run again.
     #[napi]
     pub fn commit(&self, id: u32) -> i64 {
-        self.local.start(id, || Ok(self.transaction.commit()), u64::from)
+        self.local.start(id, || Ok(self.transaction.commit()))
     }
 }
 
@@ -94,6 +91,6 @@ impl Lock {
     /// Gives the lock to the next one that waits. Does nothing if it was released before.
     #[napi]
     pub fn release(&self, id: u32) -> i64 {
-        self.local.start(id, || Ok(self.lock.release()), std::convert::identity)
+        self.local.start(id, || Ok(self.lock.release()))
     }
 }

@@ -1,37 +1,64 @@
-//! The sync bucket: operations that run on the caller's thread, and the dict protocol.
+//! The methods of a bucket that `operations.rs` does not have: those that call a function, return a handle or
+//! take several keys, and the dict protocol. Methods whose names begin with `_` are parts that `ringkeep.aio`
+//! combines itself.
 
-use pyo3::exceptions::PyException;
-use pyo3::exceptions::PyTypeError;
+use pyo3::exceptions::{PyException, PyKeyError, PyTypeError};
 use pyo3::prelude::*;
-use pyo3::types::{PyBool, PyDict};
-use pyo3::{PyTraverseError, PyVisit};
+use pyo3::sync::PyOnceLock;
+use pyo3::types::PyTuple;
+use pyo3::{IntoPyObjectExt, PyTraverseError, PyVisit};
+use ringkeep_surface::{BucketHandle, Operation, Reply, Result, WriteOptions};
 
-use crate::buffers::frozen_key;
-use crate::call;
-use crate::keyspace::{Keyspace, item};
-use crate::many;
-use crate::scan::Scan;
+use crate::buffers::{bytes_of, frozen_key};
+use crate::call::{Caller, callback, or_raise};
+use crate::entry::Entry;
+use crate::many::{self, Keys, Puts};
+use crate::scan::{Scan, Yields};
 use crate::strong::{Lock, Transaction};
-
-type Object<'py> = Bound<'py, PyAny>;
-type Named<'py> = Bound<'py, PyDict>;
+use crate::view::View;
+use crate::{Named, Object, options};
 
 /// A named keyspace with its own replication and conflict rules.
 #[pyclass(frozen, generic, mapping, subclass, module = "ringkeep")]
-pub(crate) struct Bucket(pub(crate) Keyspace);
+pub(crate) struct Bucket {
+    pub(crate) handle: BucketHandle,
+    pub(crate) view: View,
+    pub(crate) caller: Caller,
+}
 
 impl Bucket {
-    fn value(
+    /// Runs an operation and converts its reply.
+    pub(crate) fn run(&self, py: Python<'_>, operation: Operation) -> PyResult<Py<PyAny>> {
+        self.run_then(py, operation, |py, view, reply| view.object(py, reply))
+    }
+
+    /// Like `run`, for an operation that may read a lot of data.
+    pub(crate) fn run_long(&self, py: Python<'_>, operation: Operation) -> PyResult<Py<PyAny>> {
+        let view = self.view.share(py);
+        self.caller.run_long(py, self.handle.run(operation), |py: Python<'_>, reply| view.object(py, reply))
+    }
+
+    /// Like `run`, with another conversion.
+    fn run_then(
         &self,
-        key: &Object<'_>,
-        default: Option<Py<PyAny>>,
-        options: Option<&Named<'_>>,
+        py: Python<'_>,
+        operation: Operation,
+        finish: impl FnOnce(Python<'_>, View, Result<Reply>) -> PyResult<Py<PyAny>> + Send + 'static,
     ) -> PyResult<Py<PyAny>> {
-        let py = key.py();
-        if self.0.resolve.is_some() {
-            return self.0.get_resolved(key, default, options)?.now(py);
-        }
-        self.0.get(key, default, options)?.now(py)
+        let view = self.view.share(py);
+        self.caller.run(py, self.handle.run(operation), |py: Python<'_>, reply| finish(py, view, reply))
+    }
+
+    fn begin(
+        &self,
+        py: Python<'_>,
+        operation: &'static str,
+        timeout: Option<&Object<'_>>,
+        retry: Option<&Object<'_>>,
+    ) -> PyResult<Transaction> {
+        let WriteOptions { timeout, retry, .. } = options::change(None, timeout, retry)?;
+        let handle = or_raise(py, self.handle.begin(operation, timeout, retry.as_deref()))?;
+        Ok(Transaction::new(handle, self.view.codec, self.caller.clone()))
     }
 }
 
@@ -40,7 +67,7 @@ impl Bucket {
     /// The bucket's name.
     #[getter]
     fn name(&self) -> &str {
-        self.0.handle.name()
+        self.handle.name()
     }
 
     /// Returns the value that the resolver picks, or the default if the key is absent.
@@ -51,38 +78,13 @@ impl Bucket {
         default: Option<Py<PyAny>>,
         options: Option<&Named<'_>>,
     ) -> PyResult<Py<PyAny>> {
-        self.value(key, default, options)
-    }
-
-    /// Returns all live siblings and the context that covers them.
-    #[pyo3(signature = (key, /, **options))]
-    fn read(&self, key: &Object<'_>, options: Option<&Named<'_>>) -> PyResult<Py<PyAny>> {
-        self.0.read(key, options)?.now(key.py())
-    }
-
-    /// Stores a value. In a strong bucket, `if_absent`, `if_present` or `if_match` makes the write conditional.
-    /// It raises ConditionFailed if the condition does not hold.
-    #[pyo3(signature = (key, value, /, *, context=None, **options))]
-    fn put(
-        &self,
-        key: &Object<'_>,
-        value: &Object<'_>,
-        context: Option<&Object<'_>>,
-        options: Option<&Named<'_>>,
-    ) -> PyResult<Py<PyAny>> {
-        self.0.put(key, value, context, options)?.now(key.py())
-    }
-
-    /// Deletes a key. Without a context, this deletes the versions that the coordinator has stored. Takes the
-    /// same conditions as `put`.
-    #[pyo3(signature = (key, /, *, context=None, **options))]
-    fn delete(
-        &self,
-        key: &Object<'_>,
-        context: Option<&Object<'_>>,
-        options: Option<&Named<'_>>,
-    ) -> PyResult<Py<PyAny>> {
-        self.0.delete(key, context, options)?.now(key.py())
+        let (py, key, options) = (key.py(), bytes_of(key, "key")?, options::read(options)?);
+        // A `resolve` function needs all siblings.
+        let operation = match self.view.resolve {
+            None => Operation::Get { key, options },
+            Some(_) => Operation::Read { key, options },
+        };
+        self.run_then(py, operation, |py, view, reply| view.value(py, reply, default))
     }
 
     /// Reads all siblings, calls `fn` with them and stores the value that it returns. If `fn` returns None,
@@ -91,40 +93,45 @@ impl Bucket {
     #[pyo3(signature = (key, r#fn, /, **options))]
     fn merge(&self, key: &Object<'_>, r#fn: &Object<'_>, options: Option<&Named<'_>>) -> PyResult<Py<PyAny>> {
         let (py, key) = (key.py(), &frozen_key(key)?);
-        let entry = self.0.read_to_merge(key, options)?.now(py)?;
-        let entry = entry.bind(py).cast()?;
-        let value = call::callback(r#fn, entry.as_any().getattr("siblings")?)?;
-        self.0.write_merged(key, entry, &value, options)?.now(py)
+        let entry = self._read_to_merge(key, options)?.into_bound(py);
+        let value = callback(r#fn, entry.getattr("siblings")?)?;
+        self._write_merged(key, entry.cast()?, &value, options)
     }
 
-    /// Adds to a decimal integer and returns the sum. An absent key counts as 0. Only in strong buckets.
-    #[pyo3(
-        signature = (key, /, by=None, *, ttl=None, timeout=None, retry=None),
-        text_signature = "($self, key, /, by=1, *, ttl=None, timeout=None, retry=None)"
-    )]
-    fn incr(
-        &self,
-        key: &Object<'_>,
-        by: Option<&Object<'_>>,
-        ttl: Option<&Object<'_>>,
-        timeout: Option<&Object<'_>>,
-        retry: Option<&Object<'_>>,
-    ) -> PyResult<Py<PyAny>> {
-        self.0.incr(key, by, ttl, timeout, retry)?.now(key.py())
+    /// First half of `merge`: reads all siblings with the options of the write.
+    #[pyo3(signature = (key, /, **options))]
+    fn _read_to_merge(&self, key: &Object<'_>, options: Option<&Named<'_>>) -> PyResult<Py<PyAny>> {
+        let (py, key, options) = (key.py(), bytes_of(key, "key")?, options::write(options, None)?);
+        let limit = Some(or_raise(py, self.handle.time_limit(options.timeout))?);
+        self.run_then(py, Operation::ReadToMerge { key, options }, move |py, view, reply| {
+            Entry { entry: view.content(py, reply)?, view, limit }.into_py_any(py)
+        })
     }
 
-    /// Appends to a value and returns its new length in bytes. An absent key counts as empty. Only in strong
-    /// buckets.
-    #[pyo3(signature = (key, value, /, *, ttl=None, timeout=None, retry=None))]
-    fn append(
+    /// Second half of `merge`: stores the value that the user's function returned, with the context of the
+    /// read. None deletes the key.
+    #[pyo3(signature = (key, entry, value, /, **options))]
+    fn _write_merged(
         &self,
         key: &Object<'_>,
+        entry: &Bound<'_, Entry>,
         value: &Object<'_>,
-        ttl: Option<&Object<'_>>,
-        timeout: Option<&Object<'_>>,
-        retry: Option<&Object<'_>>,
+        options: Option<&Named<'_>>,
     ) -> PyResult<Py<PyAny>> {
-        self.0.append(key, value, ttl, timeout, retry)?.now(key.py())
+        let (py, key, read) = (key.py(), bytes_of(key, "key")?, entry.get());
+        let mut options = options::write(options, None)?;
+        options.context = Some(read.entry.context().clone());
+        options.ttl = options.ttl.or(read.entry.kept_ttl());
+        if let Some(limit) = read.limit {
+            options.timeout = or_raise(py, limit.left().map_err(|error| error.during("merge")))?;
+        }
+        let (stored, operation) = if value.is_none() {
+            (py.None(), Operation::Delete { key, options })
+        } else {
+            let bytes = self.view.codec.encode(value)?;
+            (self.view.codec.stored(value, &bytes), Operation::Put { key, value: bytes, options })
+        };
+        self.run_then(py, operation, |py, view, reply| view.or_raise(py, reply).map(|_| stored))
     }
 
     /// Replaces a value atomically by what `fn` returns for it. Returns the new value. Only in strong buckets.
@@ -144,23 +151,20 @@ impl Bucket {
         retry: Option<&Object<'_>>,
     ) -> PyResult<Py<PyAny>> {
         let (py, key) = (key.py(), &frozen_key(key)?);
-        let steps = self.0.begin(py, "update", timeout, retry)?;
-        if let Some(request) = retry
-            && !call::wait(py, steps.retry(request)?)?
-        {
-            return steps.get(key, None)?.now(py);
+        let transaction = self.begin(py, "update", timeout, retry)?;
+        if transaction.has_taken_effect(retry)? {
+            return transaction.get(key, None);
         }
         loop {
-            let before = steps.get(key, None)?.now(py)?;
-            let value = call::callback(r#fn, before)?;
+            let value = callback(r#fn, transaction.get(key, None)?)?;
             if value.is_none() {
-                steps.delete(key)?;
+                transaction.delete(key)?;
             } else {
-                steps.put(key, &value, ttl)?;
+                transaction.put(key, &value, ttl)?;
             }
             // A transaction reads its own writes.
-            let after = steps.get(key, None)?.now(py)?;
-            if call::wait(py, steps.transaction.commit())? {
+            let after = transaction.get(key, None)?;
+            if transaction._commit(py)?.is_truthy(py)? {
                 return Ok(after);
             }
         }
@@ -183,21 +187,24 @@ impl Bucket {
         retry: Option<&Object<'_>>,
     ) -> PyResult<Py<PyAny>> {
         let py = r#fn.py();
-        let steps = self.0.begin(py, "transaction", timeout, retry)?;
-        if let Some(request) = retry
-            && !call::wait(py, steps.retry(request)?)?
-        {
+        let transaction = self.begin(py, "transaction", timeout, retry)?;
+        if transaction.has_taken_effect(retry)? {
             return Ok(py.None());
         }
         loop {
-            let result = Transaction::run(&steps, r#fn);
+            let result = transaction.run(r#fn);
             // After a conflict, an exception only ends this run. Ctrl-C still ends the call.
-            let ends =
-                |error: &PyErr| !steps.transaction.conflicted() || !error.is_instance_of::<PyException>(py);
-            if result.as_ref().is_err_and(ends) || call::wait(py, steps.transaction.commit())? {
+            let ends = |error: &PyErr| !transaction._conflicted() || !error.is_instance_of::<PyException>(py);
+            if result.as_ref().is_err_and(ends) || transaction._commit(py)?.is_truthy(py)? {
                 return result.map(Bound::unbind);
             }
         }
+    }
+
+    /// Begins a transaction, or one for an `update`.
+    #[pyo3(signature = (timeout, is_update, /))]
+    fn _begin(&self, py: Python<'_>, timeout: Option<&Object<'_>>, is_update: bool) -> PyResult<Transaction> {
+        self.begin(py, if is_update { "update" } else { "transaction" }, timeout, None)
     }
 
     /// Takes a lock, which is free again after `with`. Only in strong buckets.
@@ -209,17 +216,34 @@ impl Bucket {
         signature = (key, /, *, ttl=None, wait=None),
         text_signature = "($self, key, /, *, ttl=10, wait=None)"
     )]
-    fn lock(&self, key: &Object<'_>, ttl: Option<&Object<'_>>, wait: Option<&Object<'_>>) -> PyResult<Lock> {
-        call::wait(key.py(), self.0.lock(key, ttl, wait)?).map(Lock)
+    fn lock(
+        &self,
+        key: &Object<'_>,
+        ttl: Option<&Object<'_>>,
+        wait: Option<&Object<'_>>,
+    ) -> PyResult<Py<PyAny>> {
+        let operation = Operation::Lock { key: bytes_of(key, "key")?, options: options::lock(ttl, wait)? };
+        let caller = self.caller.clone();
+        self.run_then(key.py(), operation, |py, view, reply| {
+            Lock { handle: view.content(py, reply)?, caller }.into_py_any(py)
+        })
     }
 
     /// Returns a dict of the keys that have a value. Raises PartialFailure with the keys that failed.
     #[pyo3(signature = (keys, /, **options))]
     fn get_many(&self, keys: &Object<'_>, options: Option<&Named<'_>>) -> PyResult<Py<PyAny>> {
-        if self.0.resolve.is_some() {
-            return self.0.get_many_resolved(keys, options)?.now(keys.py());
-        }
-        self.0.get_many(keys, options)?.now(keys.py())
+        let (py, given, options) = (keys.py(), Keys::new(keys)?, options::read(options)?);
+        let keys = given.bytes();
+        let operation = match self.view.resolve {
+            None => Operation::GetMany { keys, options },
+            Some(_) => Operation::ReadMany { keys, options },
+        };
+        self.run_then(py, operation, |py, view, reply| match reply {
+            Ok(Reply::Entries(entries)) => {
+                given.dict(py, entries, view.codec, |entry| view.resolved(py, &entry))
+            }
+            reply => given.dict(py, view.content(py, reply)?, view.codec, |value| view.decoded(py, value)),
+        })
     }
 
     /// Stores any number of values, from a mapping or an iterable of pairs.
@@ -229,11 +253,17 @@ impl Bucket {
     #[pyo3(signature = (items, /, **options))]
     fn put_many(&self, items: &Object<'_>, options: Option<&Named<'_>>) -> PyResult<Py<PyAny>> {
         let (py, pairs) = (items.py(), many::pairs(items)?);
-        let mut puts = self.0.put_many(py, options)?;
+        let mut puts = self._puts(py, options)?;
         while puts.read(&pairs)? {
-            puts.store(false).now(py)?;
+            puts.store(py, false)?;
         }
-        puts.store(true).now(py)
+        puts.store(py, true)
+    }
+
+    /// Begins to store any number of values.
+    #[pyo3(signature = (**options))]
+    fn _puts(&self, py: Python<'_>, options: Option<&Named<'_>>) -> PyResult<Puts> {
+        Puts::new(py, self, options::write(options, None)?)
     }
 
     /// Streams pairs of key and value in key order. The scan is not a snapshot.
@@ -250,46 +280,44 @@ impl Bucket {
         limit: Option<&Object<'_>>,
         options: Option<&Named<'_>>,
     ) -> PyResult<Scan> {
-        Ok(Scan::items(self.0.share(py), self.0.scan(false, prefix, start, end, limit, options)?))
-    }
-
-    /// Counts the keys that have a value.
-    #[pyo3(signature = (*, prefix=None), text_signature = "($self, *, prefix=b'')")]
-    fn count(&self, py: Python<'_>, prefix: Option<&Object<'_>>) -> PyResult<Py<PyAny>> {
-        self.0.count(false, prefix)?.away(py)
-    }
-
-    /// Deletes all keys that a scan returns. Returns their number.
-    #[pyo3(signature = (*, prefix=None), text_signature = "($self, *, prefix=b'')")]
-    fn clear(&self, py: Python<'_>, prefix: Option<&Object<'_>>) -> PyResult<Py<PyAny>> {
-        self.0.clear(false, prefix)?.away(py)
+        Ok(Scan::new(
+            py,
+            self,
+            options::range(&self.caller, [prefix, start, end], limit, options)?,
+            Yields::Items,
+        ))
     }
 
     /// Shows which nodes store a key, what each replica holds and what reads would return now.
     #[pyo3(signature = (key, /))]
     fn explain(&self, key: &Object<'_>) -> PyResult<Py<PyAny>> {
-        self.0.explain(key)?.now(key.py())
+        static EXPLANATION: PyOnceLock<Py<PyAny>> = PyOnceLock::new();
+        self.run_then(key.py(), Operation::Explain { key: bytes_of(key, "key")? }, |py, view, reply| {
+            let json = view.object(py, reply)?;
+            Ok(EXPLANATION.import(py, "ringkeep._admin", "_explanation")?.call1((json,))?.unbind())
+        })
     }
 
     fn __getitem__(&self, key: &Object<'_>) -> PyResult<Py<PyAny>> {
-        item(key, |absent| self.value(key, Some(absent), None))
+        item(key, |absent| self.get(key, Some(absent), None))
     }
 
     fn __setitem__(&self, key: &Object<'_>, value: &Object<'_>) -> PyResult<()> {
-        self.0.put(key, value, None, None)?.now(key.py()).map(drop)
+        self.put(key.py(), key, value, None, None).map(drop)
     }
 
     fn __delitem__(&self, key: &Object<'_>) -> PyResult<()> {
-        self.0.delete(key, None, None)?.now(key.py()).map(drop)
+        self.delete(key.py(), key, None, None).map(drop)
     }
 
+    /// Whether a key has a value, even if it is in conflict.
     fn __contains__(&self, key: &Object<'_>) -> PyResult<bool> {
-        let found = self.0.contains(key)?.now(key.py())?;
-        Ok(found.bind(key.py()).cast::<PyBool>()?.is_true())
+        let entry = self.read(key.py(), key, None)?.into_bound(key.py());
+        Ok(!entry.cast::<Entry>()?.get().entry.siblings().is_empty())
     }
 
     fn __iter__(&self, py: Python<'_>) -> PyResult<Scan> {
-        Ok(Scan::keys(self.0.share(py), self.0.scan(false, None, None, None, None, None)?))
+        Ok(Scan::new(py, self, options::range(&self.caller, [None; 3], None, None)?, Yields::Keys))
     }
 
     fn __bool__(&self) -> bool {
@@ -306,6 +334,18 @@ impl Bucket {
     }
 
     fn __traverse__(&self, visit: PyVisit<'_>) -> Result<(), PyTraverseError> {
-        visit.call(&self.0.resolve)
+        visit.call(&self.view.resolve)
     }
+}
+
+/// Returns the value of `object[key]`, or raises `KeyError`. `get` returns its argument if the key is absent.
+pub(crate) fn item(
+    key: &Object<'_>,
+    get: impl FnOnce(Py<PyAny>) -> PyResult<Py<PyAny>>,
+) -> PyResult<Py<PyAny>> {
+    let py = key.py();
+    // JSON null decodes to None, so absence needs a marker that no value can equal.
+    let absent = PyTuple::new(py, [key])?.into_any().unbind();
+    let value = get(absent.clone_ref(py))?;
+    if value.is(&absent) { Err(PyKeyError::new_err(key.clone().unbind())) } else { Ok(value) }
 }

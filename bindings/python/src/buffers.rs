@@ -10,31 +10,40 @@ use crate::errors::{invalid, invalid_from};
 
 /// Copies the bytes of a `str` or bytes-like object. `what` names the argument in errors.
 pub(crate) fn bytes_of(object: &Bound<'_, PyAny>, what: &str) -> PyResult<Bytes> {
+    with_bytes(object, what, Bytes::copy_from_slice)
+}
+
+/// Lends the bytes of a `str` or bytes-like object to `take`.
+pub(crate) fn with_bytes<T>(
+    object: &Bound<'_, PyAny>,
+    what: &str,
+    take: impl FnOnce(&[u8]) -> T,
+) -> PyResult<T> {
     if let Ok(bytes) = object.cast::<PyBytes>() {
-        return Ok(Bytes::copy_from_slice(bytes.as_bytes()));
+        return Ok(take(bytes.as_bytes()));
     }
     let py = object.py();
     if let Ok(text) = object.cast::<PyString>() {
-        return match text.to_str() {
-            Ok(text) => Ok(Bytes::copy_from_slice(text.as_bytes())),
-            Err(cause) => {
-                Err(invalid_from(py, format!("the {what} is a str that cannot be encoded as UTF-8"), cause))
-            }
-        };
+        return text.to_str().map(|text| take(text.as_bytes())).map_err(|cause| {
+            invalid_from(
+                py,
+                format!("the {what} is a str that cannot be encoded as UTF-8: pass bytes"),
+                cause,
+            )
+        });
     }
     let kind = object.get_type().name()?;
     let Ok(view) = PyMemoryView::from(object) else {
-        return Err(invalid(py, format!("the {what} is {kind}, not str or bytes-like")));
+        return Err(invalid(py, format!("the {what} is {kind}: convert it to str or bytes")));
     };
-    let bytes = view.call_method0("tobytes")?;
-    Ok(Bytes::copy_from_slice(bytes.cast::<PyBytes>()?.as_bytes()))
+    Ok(take(view.call_method0("tobytes")?.cast::<PyBytes>()?.as_bytes()))
 }
 
 /// Copies a key that a call uses several times. The caller may change a `bytearray` in between.
 #[pyfunction]
 #[pyo3(signature = (key, /))]
 pub(crate) fn frozen_key<'py>(key: &Bound<'py, PyAny>) -> PyResult<Bound<'py, PyAny>> {
-    Ok(PyBytes::new(key.py(), &bytes_of(key, "key")?).into_any())
+    with_bytes(key, "key", |bytes| PyBytes::new(key.py(), bytes).into_any())
 }
 
 /// The value type of a bucket handle.
@@ -66,6 +75,14 @@ impl Codec {
             }
             Self::Json => to_json(value),
         }
+    }
+
+    /// Encodes the end of a value, for `append`.
+    pub(crate) fn encode_suffix(self, value: &Bound<'_, PyAny>) -> PyResult<Bytes> {
+        if self == Self::Json {
+            return Err(invalid(value.py(), "cannot append to a JSON value: use update"));
+        }
+        self.encode(value)
     }
 
     /// Decodes a stored value.

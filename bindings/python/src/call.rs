@@ -1,80 +1,99 @@
-//! An operation together with the conversion of its result to a Python object. Each operation is defined
-//! once. The sync API runs it with `now`, the asyncio API with `start`.
+//! Runs operations for the sync and the asyncio API, which differ only in how they wait.
+
+use std::sync::Arc;
 
 use pyo3::prelude::*;
 use pyo3::sync::PyOnceLock;
-use ringkeep_surface::Op;
-use ringkeep_surface::{Error, ErrorKind, Result};
+use ringkeep_surface::{Error, ErrorKind, Op, Reply, Result};
 
-use crate::buffers::Codec;
-use crate::errors::{raise, raise_decoded};
-use crate::keyspace::Finish;
+use crate::errors::raise;
 use crate::loops::{Loops, begin};
+use crate::view::View;
 use crate::{exit, gevent};
 
-/// An operation and the conversion of its result.
-pub(crate) struct Call<T, F> {
-    op: Op<T>,
-    finish: F,
-    /// Decodes the values in an error.
-    codec: Codec,
+/// The API that an object belongs to.
+#[derive(Clone)]
+pub(crate) enum Caller {
+    /// Its methods wait for their results.
+    Thread,
+    /// Its methods return a `Pending` in place of a result that is not there yet. `ringkeep.aio` wraps these
+    /// objects, so users never see one.
+    EventLoop(Arc<Loops>),
 }
 
-impl<T, F> Call<T, F>
-where
-    T: Send + 'static,
-    F: FnOnce(Python<'_>, T) -> PyResult<Py<PyAny>> + Send + 'static,
+/// Converts the result or the error of an operation to Python.
+pub(crate) trait Finish<T>:
+    FnOnce(Python<'_>, Result<T>) -> PyResult<Py<PyAny>> + Send + 'static
 {
-    pub(crate) fn new(op: Op<T>, finish: F) -> Self {
-        Self { op, finish, codec: Codec::Bytes }
+}
+impl<T, F: FnOnce(Python<'_>, Result<T>) -> PyResult<Py<PyAny>> + Send + 'static> Finish<T> for F {}
+
+impl Caller {
+    pub(crate) fn new(is_async: bool) -> Self {
+        if is_async { Self::EventLoop(Arc::new(Loops::new())) } else { Self::Thread }
     }
 
-    /// Sets the codec for the values in an error.
-    pub(crate) fn with_codec(self, codec: Codec) -> Self {
-        Self { codec, ..self }
-    }
-
-    /// Returns the operation, and the conversion of its result or error.
-    fn split(self) -> (Op<T>, impl Finish<Result<T>>) {
-        let Self { op, finish, codec } = self;
-        (op, move |py: Python<'_>, result: Result<T>| {
-            finish(py, result.map_err(|error| raise_decoded(py, &error, codec))?)
-        })
-    }
-
-    /// Runs the operation on this thread and converts its result.
-    pub(crate) fn now(self, py: Python<'_>) -> PyResult<Py<PyAny>> {
-        let (op, convert) = self.split();
-        convert(py, op.now().or_else(|op| block(py, op))?)
-    }
-
-    /// Like `now`, but releases the GIL first. For operations that may read a lot of data.
-    pub(crate) fn away(self, py: Python<'_>) -> PyResult<Py<PyAny>> {
-        let (op, convert) = self.split();
-        convert(py, block(py, op)?)
-    }
-
-    /// Returns the converted result if the first poll completes the operation, otherwise a `Pending` of the
-    /// running loop. After a while of such operations, one is `Pending` too, so that the loop gets a turn.
-    pub(crate) fn start(self, py: Python<'_>, loops: &Loops) -> PyResult<Py<PyAny>> {
-        let (op, convert) = self.split();
-        match op.now() {
-            Ok(result) if loops.needs_turn(py) => begin(py, loops, Op::ready(result), convert),
-            Ok(result) => convert(py, result),
-            Err(op) => begin(py, loops, op, convert),
+    /// Runs an operation, whose first poll keeps the GIL. After a while of local operations, one completes
+    /// through the event loop, so that the loop gets a turn.
+    pub(crate) fn run<T: Send + 'static>(
+        &self,
+        py: Python<'_>,
+        op: Op<T>,
+        finish: impl Finish<T>,
+    ) -> PyResult<Py<PyAny>> {
+        match (op.now(), self) {
+            (Ok(result), Self::EventLoop(loops)) if loops.needs_turn(py) => {
+                begin(py, loops, Op::ready(result), finish)
+            }
+            (Ok(result), _) => finish(py, result),
+            (Err(op), _) => self.run_elsewhere(py, op, finish),
         }
     }
 
-    /// Like `start`, but for operations that begin with disk access: nothing runs on the loop's thread.
-    pub(crate) fn start_elsewhere(self, py: Python<'_>, loops: &Loops) -> PyResult<Py<PyAny>> {
-        let (op, convert) = self.split();
-        begin(py, loops, op, convert)
+    /// Like `run`, for an operation that may read a lot of data: a thread releases the GIL first.
+    pub(crate) fn run_long<T: Send + 'static>(
+        &self,
+        py: Python<'_>,
+        op: Op<T>,
+        finish: impl Finish<T>,
+    ) -> PyResult<Py<PyAny>> {
+        match self {
+            Self::Thread => self.run_elsewhere(py, op, finish),
+            Self::EventLoop(_) => self.run(py, op, finish),
+        }
+    }
+
+    /// Like `run`, for an operation that begins with disk access: no part of it runs with the GIL.
+    pub(crate) fn run_elsewhere<T: Send + 'static>(
+        &self,
+        py: Python<'_>,
+        op: Op<T>,
+        finish: impl Finish<T>,
+    ) -> PyResult<Py<PyAny>> {
+        match self {
+            Self::Thread => finish(py, block(py, op)?),
+            Self::EventLoop(loops) => begin(py, loops, op, finish),
+        }
+    }
+
+    /// Like `run`, for an operation whose result contains no values.
+    pub(crate) fn run_plain<T: Into<Reply> + Send + 'static>(
+        &self,
+        py: Python<'_>,
+        op: Op<T>,
+    ) -> PyResult<Py<PyAny>> {
+        self.run(py, op, plain)
     }
 }
 
-/// Converts the result of an operation that returns nothing.
-pub(crate) fn to_none(py: Python<'_>, (): ()) -> PyResult<Py<PyAny>> {
-    Ok(py.None())
+/// Converts a result that contains no values.
+pub(crate) fn plain<T: Into<Reply>>(py: Python<'_>, result: Result<T>) -> PyResult<Py<PyAny>> {
+    View::BYTES.object(py, result.map(Into::into))
+}
+
+/// Converts an error to an exception.
+pub(crate) fn or_raise<T>(py: Python<'_>, result: Result<T>) -> PyResult<T> {
+    result.map_err(|error| raise(py, &error))
 }
 
 /// Calls a function of the application. Raises TypeError if it returns a coroutine or a generator.
@@ -90,12 +109,7 @@ pub(crate) fn callback<'py>(
 /// Waits for an operation. The first poll never blocks and keeps the GIL. Releasing it would cost more than a
 /// local operation, and getting it back could take a whole switch interval of another thread.
 pub(crate) fn wait<T: Send + 'static>(py: Python<'_>, op: Op<T>) -> PyResult<T> {
-    op.now().or_else(|op| block(py, op))?.map_err(|error| raise(py, &error))
-}
-
-/// Waits for an operation with the GIL released.
-pub(crate) fn wait_away<T: Send + 'static>(py: Python<'_>, op: Op<T>) -> PyResult<T> {
-    block(py, op)?.map_err(|error| raise(py, &error))
+    or_raise(py, op.now().or_else(|op| block(py, op))?)
 }
 
 /// Lets other threads and greenlets run until the operation ends. Fails if an exception ends the wait.

@@ -11,7 +11,7 @@ use ringkeep_surface::{TimeLimit, Version};
 
 use crate::buffers::bytes_of;
 use crate::errors::invalid;
-use crate::keyspace::Keyspace;
+use crate::view::View;
 
 /// The causal context of a key, from a read or a write. Opaque, and valid only for that key.
 #[pyclass(frozen, module = "ringkeep")]
@@ -97,7 +97,7 @@ impl Receipt {
 #[pyclass(frozen, generic, module = "ringkeep")]
 pub(crate) struct Entry {
     pub(crate) entry: ringkeep_surface::Entry,
-    pub(crate) keyspace: Keyspace,
+    pub(crate) view: View,
     /// The time limit of the `merge` that read this entry.
     pub(crate) limit: Option<TimeLimit>,
 }
@@ -107,7 +107,7 @@ impl Entry {
     /// The live values, oldest first. Empty if the key is absent.
     #[getter]
     fn siblings<'py>(&self, py: Python<'py>) -> PyResult<Bound<'py, PyTuple>> {
-        PyTuple::new(py, self.keyspace.siblings(py, &self.entry)?)
+        PyTuple::new(py, self.view.siblings(py, &self.entry)?)
     }
 
     /// Pass it to `put` or `delete` to replace all siblings of this entry.
@@ -126,7 +126,7 @@ impl Entry {
     /// The value that the resolver picks. Raises Conflict if it cannot decide.
     #[getter]
     fn value(&self, py: Python<'_>) -> PyResult<Option<Py<PyAny>>> {
-        self.keyspace.shown(py, &self.entry)
+        self.view.resolved(py, &self.entry)
     }
 
     /// Whether the key has more than one live sibling.
@@ -148,7 +148,7 @@ impl Entry {
     }
 
     fn __traverse__(&self, visit: PyVisit<'_>) -> Result<(), PyTraverseError> {
-        visit.call(&self.keyspace.resolve)
+        visit.call(&self.view.resolve)
     }
 }
 

@@ -2,14 +2,13 @@
 //!
 //! The first poll of an operation never blocks and runs with the GIL held. If the operation is still pending,
 //! the sync API releases the GIL and waits, or yields to gevent; the asyncio API creates a future. No thread
-//! of Ringkeep ever acquires the GIL.
+//! of Ringkeep ever acquires the GIL. Both APIs use the same classes: see `call::Caller`.
 //!
 //! Python without a GIL needs a build of its own. There, "holding the GIL" means that the thread is attached to
 //! the interpreter. A fork waits until no thread runs attached, so the same rules apply.
 
 #![forbid(unsafe_op_in_unsafe_fn)]
 
-mod async_bucket;
 mod bucket;
 mod buffers;
 mod call;
@@ -19,25 +18,31 @@ mod exit;
 mod fork;
 mod gevent;
 mod job;
-mod keyspace;
 mod log;
 mod loops;
 mod many;
+#[rustfmt::skip]
+mod operations;
 mod options;
 mod program;
 mod scan;
 mod store;
 mod strong;
 mod testing;
+mod view;
 
 use pyo3::prelude::*;
+use pyo3::types::PyDict;
+
+/// An argument of any type.
+type Object<'py> = Bound<'py, PyAny>;
+/// The keyword arguments that a signature does not name.
+type Named<'py> = Bound<'py, PyDict>;
 
 #[pymodule(gil_used = false)]
 mod _ringkeep {
     use pyo3::prelude::*;
 
-    #[pymodule_export]
-    use crate::async_bucket::{AsyncBucket, AsyncPuts};
     #[pymodule_export]
     use crate::bucket::Bucket;
     #[pymodule_export]
@@ -49,22 +54,21 @@ mod _ringkeep {
     #[pymodule_export]
     use crate::gevent::Completions;
     #[pymodule_export]
-    use crate::job::{AsyncJob, Job};
+    use crate::job::Job;
     #[pymodule_export]
     use crate::log::{LogListener, log_end, log_listen};
     #[pymodule_export]
     use crate::loops::Pending;
     #[pymodule_export]
+    use crate::many::Puts;
+    #[pymodule_export]
     use crate::program::run_program;
     #[pymodule_export]
-    use crate::scan::{AsyncScan, Scan};
+    use crate::scan::Scan;
     #[pymodule_export]
-    use crate::store::{
-        AsyncStore, Client, Node, Store, connect_client, open_from_env, open_node, start_connect,
-        start_from_env, start_open,
-    };
+    use crate::store::{Client, Node, Store, connect_client, open_from_env, open_node};
     #[pymodule_export]
-    use crate::strong::{AsyncLock, AsyncTransaction, Lock, Transaction};
+    use crate::strong::{Lock, Transaction};
     #[pymodule_export]
     use crate::testing::TestCluster;
 

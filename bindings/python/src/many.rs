@@ -1,6 +1,7 @@
 //! Arguments and results of `get_many` and `put_many`, in which single items can fail.
 
 use std::mem::take;
+use std::ops::Range;
 use std::sync::Arc;
 
 use bytes::Bytes;
@@ -8,12 +9,13 @@ use parking_lot::Mutex;
 use pyo3::intern;
 use pyo3::prelude::*;
 use pyo3::types::{PyBytes, PyDict, PyIterator, PyString};
-use ringkeep_surface::{BucketHandle, Error, Op, Receipt, Result, TimeLimit, WriteOptions};
+use ringkeep_surface::{BucketHandle, Error, Op, Operation, Reply, Result, TimeLimit, WriteOptions};
 
-use crate::buffers::{Codec, bytes_of};
-use crate::call::Call;
+use crate::bucket::Bucket;
+use crate::buffers::{Codec, bytes_of, frozen_key, with_bytes};
+use crate::call::{Caller, or_raise};
 use crate::errors::{instance, invalid, make};
-use crate::keyspace::Finish;
+use crate::view::View;
 
 /// Most items of `put_many` in memory, and most of their bytes. Enough that each shard gets several items, which
 /// then share a disk write.
@@ -21,26 +23,6 @@ const BATCH_ITEMS: usize = 8_192;
 const BATCH_BYTES: usize = 8 << 20;
 /// The number of failed items after which `put_many` reads no more.
 const FAILURES_MAX: usize = 1_000;
-
-/// Each key as given and as bytes.
-pub(crate) struct Keys(Vec<(Py<PyAny>, Bytes)>);
-
-/// Converts the keys of `get_many`.
-pub(crate) fn keys(given: &Bound<'_, PyAny>) -> PyResult<Keys> {
-    let py = given.py();
-    if given.is_instance_of::<PyString>() || given.is_instance_of::<PyBytes>() {
-        return Err(invalid(py, "the keys are one str or bytes, not several"));
-    }
-    let keys = given.try_iter()?.map(|key| {
-        let key = key?;
-        let bytes = bytes_of(&key, "key")?;
-        // Mutable objects are not hashable, so the result uses their bytes as the key.
-        let known = key.is_instance_of::<PyString>() || key.is_instance_of::<PyBytes>();
-        let key = if known { key.unbind() } else { PyBytes::new(py, &bytes).into_any().unbind() };
-        Ok((key, bytes))
-    });
-    keys.collect::<PyResult<Vec<_>>>().map(Keys)
-}
 
 /// Iterates over the items of `put_many`: a mapping or an iterable of pairs.
 pub(crate) fn pairs<'py>(given: &Bound<'py, PyAny>) -> PyResult<Bound<'py, PyIterator>> {
@@ -52,14 +34,23 @@ pub(crate) fn pairs<'py>(given: &Bound<'py, PyAny>) -> PyResult<Bound<'py, PyIte
 
 /// A `put_many` in progress. It reads and stores one batch after the other, so that the items may exceed the
 /// memory.
+#[pyclass(module = "ringkeep._ringkeep")]
 pub(crate) struct Puts {
     bucket: BucketHandle,
     codec: Codec,
+    caller: Caller,
     options: WriteOptions,
     limit: TimeLimit,
-    batch: Vec<(Bytes, Bytes)>,
-    bytes: usize,
+    batch: Batch,
     ended: Arc<Mutex<Ended>>,
+}
+
+/// Items that were read and not stored yet.
+#[derive(Default)]
+struct Batch {
+    keys: Vec<Bytes>,
+    values: Vec<Bytes>,
+    bytes: usize,
 }
 
 /// The outcome of the batches so far.
@@ -70,21 +61,37 @@ struct Ended {
 }
 
 impl Puts {
-    pub(crate) fn new(bucket: BucketHandle, codec: Codec, options: WriteOptions, limit: TimeLimit) -> Self {
-        Self { bucket, codec, options, limit, batch: Vec::new(), bytes: 0, ended: Arc::default() }
+    pub(crate) fn new(py: Python<'_>, bucket: &Bucket, options: WriteOptions) -> PyResult<Self> {
+        Ok(Self {
+            bucket: bucket.handle.clone(),
+            codec: bucket.view.codec,
+            caller: bucket.caller.clone(),
+            limit: or_raise(py, bucket.handle.time_limit(options.timeout))?,
+            options,
+            batch: Batch::default(),
+            ended: Arc::default(),
+        })
     }
+}
 
-    /// Reads items until the batch is full. Returns false if they end before.
-    pub(crate) fn read(&mut self, pairs: &Bound<'_, PyIterator>) -> PyResult<bool> {
-        for pair in pairs {
+#[pymethods]
+impl Puts {
+    /// Reads pairs until the batch is full. Returns False if they end before.
+    #[pyo3(signature = (pairs, /))]
+    pub(crate) fn read(&mut self, pairs: &Bound<'_, PyAny>) -> PyResult<bool> {
+        for pair in pairs.try_iter()? {
             let pair = pair?;
             let Ok((key, value)) = pair.extract::<(Bound<'_, PyAny>, Bound<'_, PyAny>)>() else {
-                return Err(invalid(pairs.py(), "an item is not a pair of key and value"));
+                return Err(invalid(
+                    pairs.py(),
+                    "an item is not a pair: pass a dict, or tuples of key and value",
+                ));
             };
-            let (key, value) = (bytes_of(&key, "key")?, self.codec.encode(&value)?);
-            self.bytes += key.len() + value.len();
-            self.batch.push((key, value));
-            if self.batch.len() >= BATCH_ITEMS || self.bytes >= BATCH_BYTES {
+            let (key, value, batch) = (bytes_of(&key, "key")?, self.codec.encode(&value)?, &mut self.batch);
+            batch.bytes += key.len() + value.len();
+            batch.keys.push(key);
+            batch.values.push(value);
+            if batch.keys.len() >= BATCH_ITEMS || batch.bytes >= BATCH_BYTES {
                 return Ok(true);
             }
         }
@@ -93,18 +100,19 @@ impl Puts {
 
     /// Stores the batch. Raises PartialFailure after the last batch if any item has failed, and earlier if many
     /// have.
-    pub(crate) fn store(
-        &mut self,
-        last: bool,
-    ) -> Call<Vec<Result<Receipt>>, impl Finish<Vec<Result<Receipt>>> + use<>> {
-        let (batch, ended, codec) = (take(&mut self.batch), Arc::clone(&self.ended), self.codec);
-        self.bytes = 0;
-        let keys: Vec<Bytes> = batch.iter().map(|(key, _)| key.clone()).collect();
+    #[pyo3(signature = (*, last))]
+    pub(crate) fn store(&mut self, py: Python<'_>, last: bool) -> PyResult<Py<PyAny>> {
+        let (Batch { keys, values, .. }, ended, codec) =
+            (take(&mut self.batch), Arc::clone(&self.ended), self.codec);
         let op = match self.limit.left() {
-            Ok(timeout) => self.bucket.put_many(batch, WriteOptions { timeout, ..self.options.clone() }),
-            Err(error) => Op::ready(Ok(vec![Err(error.during("put")); batch.len()])),
+            Ok(timeout) => {
+                let options = WriteOptions { timeout, ..self.options.clone() };
+                self.bucket.run(Operation::PutMany { keys: keys.clone(), values, options })
+            }
+            Err(error) => Op::ready(Ok(Reply::Stored(vec![Err(error.during("put")); keys.len()]))),
         };
-        Call::new(op, move |py: Python<'_>, results: Vec<Result<Receipt>>| {
+        self.caller.run(py, op, move |py: Python<'_>, reply| {
+            let results: Vec<Result<()>> = View::BYTES.content(py, reply)?;
             let mut ended = ended.lock();
             ended.stored |= results.iter().any(Result::is_ok);
             let failed = keys.into_iter().zip(results);
@@ -118,9 +126,36 @@ impl Puts {
     }
 }
 
+/// The keys of a `get_many`. Their bytes share one allocation.
+pub(crate) struct Keys {
+    /// Each key as it was given, and where its bytes are.
+    given: Vec<(Py<PyAny>, Range<usize>)>,
+    bytes: Bytes,
+}
+
 impl Keys {
-    pub(crate) fn bytes(&self) -> impl Iterator<Item = Bytes> {
-        self.0.iter().map(|(_, bytes)| bytes.clone())
+    pub(crate) fn new(keys: &Bound<'_, PyAny>) -> PyResult<Self> {
+        let is_one =
+            |key: &Bound<'_, PyAny>| key.is_instance_of::<PyString>() || key.is_instance_of::<PyBytes>();
+        if is_one(keys) {
+            return Err(invalid(
+                keys.py(),
+                "the keys are one str or bytes, not several: pass a list, or use get",
+            ));
+        }
+        let (mut given, mut bytes) = (Vec::new(), Vec::new());
+        for key in keys.try_iter()? {
+            let (key, start) = (key?, bytes.len());
+            // Mutable objects are not hashable, so the result uses their bytes as the key.
+            let key = if is_one(&key) { key } else { frozen_key(&key)? };
+            with_bytes(&key, "key", |key| bytes.extend_from_slice(key))?;
+            given.push((key.unbind(), start..bytes.len()));
+        }
+        Ok(Self { given, bytes: bytes.into() })
+    }
+
+    pub(crate) fn bytes(&self) -> Vec<Bytes> {
+        self.given.iter().map(|(_, range)| self.bytes.slice(range.clone())).collect()
     }
 
     /// Returns a dict of the values that were found, or PartialFailure if any key failed.
@@ -133,14 +168,14 @@ impl Keys {
     ) -> PyResult<Py<PyAny>> {
         let values = PyDict::new(py);
         let mut failed = Vec::new();
-        for ((key, bytes), result) in self.0.into_iter().zip(found) {
+        for ((key, range), result) in self.given.into_iter().zip(found) {
             match result {
                 Ok(value) => {
                     if let Some(value) = decode(value)? {
                         values.set_item(key, value)?;
                     }
                 }
-                Err(error) => failed.push((bytes, error)),
+                Err(error) => failed.push((self.bytes.slice(range), error)),
             }
         }
         match failed.first() {

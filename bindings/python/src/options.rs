@@ -8,21 +8,20 @@ use pyo3::types::{PyBool, PyDict, PyFloat, PyInt, PyString};
 use ringkeep_surface::{CallOptions, LockOptions, ReadOptions, ScanOptions, Ttl, WriteOptions, options};
 
 use crate::buffers::bytes_of;
+use crate::call::{Caller, or_raise};
 use crate::entry::Context;
 use crate::errors::{invalid, raise};
-
-type Object<'py> = Bound<'py, PyAny>;
-type Options<'a, 'py> = Option<&'a Bound<'py, PyDict>>;
+use crate::{Named, Object};
 
 /// Converts the options of a read.
-pub(crate) fn read_options(given: Options<'_, '_>) -> PyResult<ReadOptions> {
+pub(crate) fn read(given: Option<&Named<'_>>) -> PyResult<ReadOptions> {
     let Some(given) = given else { return Ok(ReadOptions { event_loop: true, ..ReadOptions::default() }) };
     let level = level(given)?;
     call_options(given, level.as_deref(), None)?.read().map_err(|error| raise(given.py(), &error))
 }
 
 /// Converts the options of a write.
-pub(crate) fn write_options(given: Options<'_, '_>, context: Option<&Object<'_>>) -> PyResult<WriteOptions> {
+pub(crate) fn write(given: Option<&Named<'_>>, context: Option<&Object<'_>>) -> PyResult<WriteOptions> {
     let context = match context {
         None => None,
         Some(context) => match context.cast::<Context>() {
@@ -42,30 +41,25 @@ pub(crate) fn write_options(given: Options<'_, '_>, context: Option<&Object<'_>>
     call_options(given, level.as_deref(), context)?.write().map_err(|error| raise(given.py(), &error))
 }
 
-/// Converts the range and options of a scan. `event_loop` says whether an event loop reads the pages, which
-/// must not wait for the disk.
-pub(crate) fn scan_options(
-    event_loop: bool,
-    prefix: Option<&Object<'_>>,
-    start: Option<&Object<'_>>,
-    end: Option<&Object<'_>>,
+/// Converts the options of a scan, count or clear. The bounds are its prefix, start and end.
+pub(crate) fn range(
+    caller: &Caller,
+    [prefix, start, end]: [Option<&Object<'_>>; 3],
     limit: Option<&Object<'_>>,
-    given: Options<'_, '_>,
+    given: Option<&Named<'_>>,
 ) -> PyResult<ScanOptions> {
     let bound =
         |name: &str, key: Option<&Object<'_>>| key.map_or(Ok(Bytes::new()), |key| bytes_of(key, name));
-    let limit = match limit {
-        None => None,
-        Some(limit) => {
-            Some(options::limit(whole("limit", limit)?).map_err(|error| raise(limit.py(), &error))?)
-        }
-    };
+    let limit =
+        limit.map(|limit| or_raise(limit.py(), options::limit(whole("limit", limit)?))).transpose()?;
+    // A thread reads the pages without the GIL, so it may wait for the disk.
+    let event_loop = matches!(caller, Caller::EventLoop(_));
     Ok(ScanOptions {
         prefix: bound("prefix", prefix)?,
         start: bound("start", start)?,
         end: bound("end", end)?,
         limit,
-        read: ReadOptions { event_loop, ..read_options(given)? },
+        read: ReadOptions { event_loop, ..read(given)? },
     })
 }
 
@@ -76,26 +70,24 @@ pub(crate) fn timeout(given: Option<&Object<'_>>) -> PyResult<Option<Duration>> 
     options::timeout(ms).map(Some).map_err(|error| raise(given.py(), &error))
 }
 
-/// Converts an optional time to live.
-pub(crate) fn time_to_live(given: Option<&Object<'_>>) -> PyResult<Option<Ttl>> {
-    let Some(given) = given else { return Ok(None) };
-    let ms = milliseconds("ttl", given)?;
-    options::ttl(ms).map(Some).map_err(|error| raise(given.py(), &error))
+/// Converts a time to live.
+pub(crate) fn ttl(given: &Object<'_>) -> PyResult<Ttl> {
+    or_raise(given.py(), options::ttl(milliseconds("ttl", given)?))
 }
 
-/// Converts the options of `incr` and `append`.
-pub(crate) fn step_options(
+/// Converts the options of a change in a strong bucket.
+pub(crate) fn change(
     ttl: Option<&Object<'_>>,
     timeout: Option<&Object<'_>>,
     retry: Option<&Object<'_>>,
 ) -> PyResult<WriteOptions> {
-    let (ttl, timeout) = (time_to_live(ttl)?, self::timeout(timeout)?);
+    let (ttl, timeout) = (ttl.map(self::ttl).transpose()?, self::timeout(timeout)?);
     let retry = retry.map(|request| text("retry", request)).transpose()?;
     Ok(WriteOptions { ttl, timeout, retry, event_loop: true, ..WriteOptions::default() })
 }
 
 /// Converts the options of `lock`.
-pub(crate) fn lock_options(ttl: Option<&Object<'_>>, wait: Option<&Object<'_>>) -> PyResult<LockOptions> {
+pub(crate) fn lock(ttl: Option<&Object<'_>>, wait: Option<&Object<'_>>) -> PyResult<LockOptions> {
     Ok(LockOptions {
         ttl_ms: ttl.map(|ttl| milliseconds("ttl", ttl)).transpose()?,
         wait_ms: wait.map(|wait| milliseconds("wait", wait)).transpose()?,

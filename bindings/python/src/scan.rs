@@ -1,19 +1,17 @@
 //! Scans. Items that are already buffered are returned without releasing the GIL.
 
-use std::sync::Arc;
-
 use parking_lot::Mutex;
 use pyo3::prelude::*;
 use pyo3::types::PyBytes;
-use pyo3::{PyTraverseError, PyVisit};
-use ringkeep_surface::{Op, ScanHandle};
+use pyo3::{IntoPyObjectExt, PyTraverseError, PyVisit};
+use ringkeep_surface::{Op, ScanHandle, ScanItem, ScanOptions};
 
-use crate::call::{Call, wait_away};
-use crate::keyspace::{Keyspace, pair};
-use crate::loops::Loops;
+use crate::bucket::Bucket;
+use crate::call::Caller;
+use crate::view::View;
 
-#[derive(Clone, Copy, PartialEq, Eq)]
-enum Gives {
+#[derive(Clone, Copy)]
+pub(crate) enum Yields {
     Items,
     Keys,
 }
@@ -22,19 +20,17 @@ enum Gives {
 /// after it.
 #[pyclass(frozen, generic, module = "ringkeep")]
 pub(crate) struct Scan {
-    keyspace: Keyspace,
+    view: View,
+    caller: Caller,
     // None after `close`.
     handle: Mutex<Option<ScanHandle>>,
-    gives: Gives,
+    yields: Yields,
 }
 
 impl Scan {
-    pub(crate) fn items(keyspace: Keyspace, handle: ScanHandle) -> Self {
-        Self { keyspace, handle: Mutex::new(Some(handle)), gives: Gives::Items }
-    }
-
-    pub(crate) fn keys(keyspace: Keyspace, handle: ScanHandle) -> Self {
-        Self { gives: Gives::Keys, ..Self::items(keyspace, handle) }
+    pub(crate) fn new(py: Python<'_>, bucket: &Bucket, options: ScanOptions, yields: Yields) -> Self {
+        let handle = Mutex::new(Some(bucket.handle.scan(options)));
+        Self { view: bucket.view.share(py), caller: bucket.caller.clone(), handle, yields }
     }
 }
 
@@ -45,15 +41,23 @@ impl Scan {
     }
 
     fn __next__(&self, py: Python<'_>) -> PyResult<Option<Py<PyAny>>> {
-        let Some(handle) = self.handle.lock().clone() else { return Ok(None) };
-        let item = match handle.buffered() {
-            Some(item) => Some(item),
-            None => wait_away(py, handle.next())?,
+        Ok(Some(self._next(py)?).filter(|item| !item.is_none(py)))
+    }
+
+    /// Returns the next item, or None at the end.
+    fn _next(&self, py: Python<'_>) -> PyResult<Py<PyAny>> {
+        let Some(handle) = self.handle.lock().clone() else { return Ok(py.None()) };
+        let (view, yields) = (self.view.share(py), self.yields);
+        let finish = move |py: Python<'_>, item| {
+            let Some(ScanItem { key, entry, .. }) = view.or_raise(py, item)? else { return Ok(py.None()) };
+            match yields {
+                Yields::Items => (PyBytes::new(py, &key), view.resolved(py, &entry)?).into_py_any(py),
+                Yields::Keys => PyBytes::new(py, &key).into_py_any(py),
+            }
         };
-        let Some(item) = item else { return Ok(None) };
-        match self.gives {
-            Gives::Items => pair(py, &self.keyspace, &item).map(Some),
-            Gives::Keys => Ok(Some(PyBytes::new(py, &item.key).into_any().unbind())),
+        match handle.buffered() {
+            Some(item) => self.caller.run(py, Op::ready(Ok(Some(item))), finish),
+            None => self.caller.run_long(py, handle.next(), finish),
         }
     }
 
@@ -74,42 +78,6 @@ impl Scan {
     }
 
     fn __traverse__(&self, visit: PyVisit<'_>) -> Result<(), PyTraverseError> {
-        visit.call(&self.keyspace.resolve)
-    }
-}
-
-/// The native part of `ringkeep.aio.Scan`.
-#[pyclass(frozen, generic, module = "ringkeep._ringkeep")]
-pub(crate) struct AsyncScan {
-    pub(crate) keyspace: Keyspace,
-    pub(crate) handle: Mutex<Option<ScanHandle>>,
-    pub(crate) loops: Arc<Loops>,
-}
-
-#[pymethods]
-impl AsyncScan {
-    /// Returns the next pair, None at the end, or a `Pending` to await.
-    fn next(&self, py: Python<'_>) -> PyResult<Py<PyAny>> {
-        let Some(handle) = self.handle.lock().clone() else { return Ok(py.None()) };
-        let next = match handle.buffered() {
-            Some(item) => Op::ready(Ok(Some(item))),
-            None => handle.next(),
-        };
-        let keyspace = self.keyspace.share(py);
-        let finish = move |py: Python<'_>, item: Option<ringkeep_surface::ScanItem>| match item {
-            Some(item) => pair(py, &keyspace, &item),
-            None => Ok(py.None()),
-        };
-        Call::new(next, finish).start(py, &self.loops)
-    }
-
-    /// Ends the scan.
-    fn close(&self) {
-        let handle = self.handle.lock().take();
-        drop(handle);
-    }
-
-    fn __traverse__(&self, visit: PyVisit<'_>) -> Result<(), PyTraverseError> {
-        visit.call(&self.keyspace.resolve)
+        visit.call(&self.view.resolve)
     }
 }

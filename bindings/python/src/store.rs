@@ -1,31 +1,28 @@
-//! Stores (nodes and clients) for the sync and the asyncio API.
+//! Stores: nodes and clients.
 
 use std::collections::BTreeMap;
 use std::ffi::OsString;
-use std::sync::Arc;
 
 use parking_lot::Mutex;
+use pyo3::IntoPyObjectExt;
 use pyo3::prelude::*;
 use pyo3::sync::PyOnceLock;
-use ringkeep_surface::{JobHandle, Op, StoreHandle, Variables, options};
+use ringkeep_surface::{Op, StoreHandle, Variables, options};
 
-use crate::async_bucket::AsyncBucket;
+use crate::Object;
 use crate::bucket::Bucket;
-use crate::buffers::Codec;
-use crate::call::{Call, to_none, wait, wait_away};
-use crate::errors::{invalid, raise};
+use crate::call::{Caller, or_raise, plain};
+use crate::errors::invalid;
 use crate::exit::Registered;
-use crate::job::{AsyncJob, Job};
-use crate::keyspace::{Keyspace, typed};
-use crate::loops::Loops;
+use crate::job::Job;
 use crate::options::close_timeout;
-
-type Object<'py> = Bound<'py, PyAny>;
+use crate::view::View;
 
 /// A node or a client. It is also its default bucket.
 #[pyclass(frozen, extends = Bucket, subclass, module = "ringkeep")]
 pub(crate) struct Store {
     handle: StoreHandle,
+    caller: Caller,
     // None after `close`.
     registered: Mutex<Option<Registered>>,
 }
@@ -38,26 +35,18 @@ pub(crate) struct Node;
 #[pyclass(frozen, extends = Store, module = "ringkeep")]
 pub(crate) struct Client;
 
-fn default_keyspace(py: Python<'_>, handle: &StoreHandle) -> PyResult<Keyspace> {
-    let bucket = handle.bucket(None).map_err(|error| raise(py, &error))?;
-    Ok(Keyspace::new(bucket, Codec::Bytes, None))
-}
-
-fn base(py: Python<'_>, handle: StoreHandle) -> PyResult<PyClassInitializer<Store>> {
-    let bucket = Bucket(default_keyspace(py, &handle)?);
-    let registered = Mutex::new(Some(Registered::new(&handle)));
-    Ok(PyClassInitializer::from(bucket).add_subclass(Store { handle, registered }))
-}
-
-impl Node {
-    pub(crate) fn object(py: Python<'_>, handle: StoreHandle) -> PyResult<Py<Self>> {
-        Py::new(py, base(py, handle)?.add_subclass(Self))
-    }
-}
-
-impl Client {
-    pub(crate) fn object(py: Python<'_>, handle: StoreHandle) -> PyResult<Py<Self>> {
-        Py::new(py, base(py, handle)?.add_subclass(Self))
+impl Store {
+    /// Creates a `Node` or a `Client`.
+    pub(crate) fn object(py: Python<'_>, handle: StoreHandle, caller: Caller) -> PyResult<Py<PyAny>> {
+        let bucket =
+            Bucket { handle: or_raise(py, handle.bucket(None))?, view: View::BYTES, caller: caller.clone() };
+        let (is_client, registered) = (handle.is_client(), Mutex::new(Some(Registered::new(&handle))));
+        let store = PyClassInitializer::from(bucket).add_subclass(Self { handle, caller, registered });
+        Ok(if is_client {
+            Py::new(py, store.add_subclass(Client))?.into_any()
+        } else {
+            Py::new(py, store.add_subclass(Node))?.into_any()
+        })
     }
 }
 
@@ -87,44 +76,67 @@ impl Store {
         codec: Option<&Object<'_>>,
         resolve: Option<Object<'_>>,
     ) -> PyResult<Bucket> {
-        Ok(Bucket(named(&self.handle, name, codec, resolve)?))
+        let py = name.py();
+        let name = name.extract::<String>().map_err(|_| invalid(py, "the name of a bucket must be a str"))?;
+        let (mut handle, view) = (or_raise(py, self.handle.bucket(Some(&name)))?, View::new(codec, resolve)?);
+        if view.resolve.is_some() {
+            handle = or_raise(py, handle.with_siblings())?;
+        }
+        Ok(Bucket { handle, view, caller: self.caller.clone() })
     }
 
     /// Metrics: counters and gauges by name.
     fn metrics(&self, py: Python<'_>) -> PyResult<BTreeMap<String, f64>> {
-        self.handle.metrics().map_err(|error| raise(py, &error))
+        or_raise(py, self.handle.metrics())
     }
 
     /// Waits until the store can serve operations, at most `timeout` seconds, by default a minute.
     ///
     /// A node must have joined a cluster and reach enough of its members. Otherwise this raises Timeout, with the
     /// reason.
-    #[pyo3(signature = (timeout=None), name = "ready")]
-    fn ready_within(&self, py: Python<'_>, timeout: Option<&Object<'_>>) -> PyResult<()> {
-        wait(py, self.handle.ready(crate::options::timeout(timeout)?))
+    #[pyo3(signature = (timeout=None))]
+    fn ready(&self, py: Python<'_>, timeout: Option<&Object<'_>>) -> PyResult<Py<PyAny>> {
+        self.caller.run_plain(py, self.handle.ready(crate::options::timeout(timeout)?))
     }
 
     /// Waits for running operations, up to the timeout, and closes the store. Idempotent. None uses the
     /// configured timeout.
     #[pyo3(signature = (timeout=None))]
-    fn close(&self, py: Python<'_>, timeout: Option<&Object<'_>>) -> PyResult<()> {
+    fn close(&self, py: Python<'_>, timeout: Option<&Object<'_>>) -> PyResult<Py<PyAny>> {
         let timeout = close_timeout(timeout)?;
-        if !self.handle.has_ended() {
-            wait_away(py, self.handle.close(timeout))?;
+        if let Caller::EventLoop(_) = self.caller {
+            // `ringkeep.aio` calls `_release` after it has awaited this.
+            return self.caller.run_elsewhere(py, self.handle.close(timeout), plain);
         }
-        let registered = self.registered.lock().take();
-        drop(registered);
-        Ok(())
+        if !self.handle.has_ended() {
+            self.caller.run_elsewhere(py, self.handle.close(timeout), plain)?;
+        }
+        self._release(py);
+        Ok(py.None())
+    }
+
+    /// Removes a closed store from the list for the exit, and from its event loops.
+    fn _release(&self, py: Python<'_>) {
+        if self.handle.has_ended() {
+            let registered = self.registered.lock().take();
+            drop(registered);
+            if let Caller::EventLoop(loops) = &self.caller {
+                loops.detach(py, false);
+            }
+        }
     }
 
     #[pyo3(signature = (command, arguments, /))]
-    fn _admin(&self, py: Python<'_>, command: &str, arguments: &str) -> PyResult<String> {
-        wait(py, self.handle.admin(command, arguments))
+    fn _admin(&self, py: Python<'_>, command: &str, arguments: &str) -> PyResult<Py<PyAny>> {
+        self.caller.run_plain(py, self.handle.admin(command, arguments))
     }
 
     #[pyo3(signature = (command, arguments, /))]
-    fn _start_job(&self, py: Python<'_>, command: &str, arguments: &str) -> PyResult<Job> {
-        wait(py, self.handle.start_job(command, arguments)).map(Job)
+    fn _start_job(&self, py: Python<'_>, command: &str, arguments: &str) -> PyResult<Py<PyAny>> {
+        let caller = self.caller.clone();
+        self.caller.run(py, self.handle.start_job(command, arguments), |py: Python<'_>, handle| {
+            Job { handle: or_raise(py, handle)?, caller }.into_py_any(py)
+        })
     }
 
     fn __enter__(slf: Py<Self>) -> Py<Self> {
@@ -140,7 +152,7 @@ impl Store {
         trace: &Object<'_>,
     ) -> PyResult<()> {
         let _unused = (kind, error, trace);
-        self.close(py, None)
+        self.close(py, None).map(drop)
     }
 }
 
@@ -159,179 +171,47 @@ impl Node {
     }
 }
 
-/// The native part of `ringkeep.aio.Store`.
-#[pyclass(frozen, extends = AsyncBucket, module = "ringkeep._ringkeep")]
-pub(crate) struct AsyncStore {
-    handle: StoreHandle,
-    loops: Arc<Loops>,
-    registered: Mutex<Option<Registered>>,
-}
-
-impl AsyncStore {
-    fn object(py: Python<'_>, handle: StoreHandle, loops: Arc<Loops>) -> PyResult<Py<PyAny>> {
-        let bucket = AsyncBucket { keyspace: default_keyspace(py, &handle)?, loops: Arc::clone(&loops) };
-        let registered = Mutex::new(Some(Registered::new(&handle)));
-        let store = PyClassInitializer::from(bucket).add_subclass(Self { handle, loops, registered });
-        Ok(Py::new(py, store)?.into_any())
-    }
-}
-
-#[pymethods]
-impl AsyncStore {
-    #[getter]
-    fn is_client(&self) -> bool {
-        self.handle.is_client()
-    }
-
-    #[getter]
-    fn id(&self) -> Option<String> {
-        self.handle.node_id()
-    }
-
-    #[getter]
-    fn address(&self) -> Option<String> {
-        self.handle.address()
-    }
-
-    #[pyo3(
-        signature = (name, *, codec=None, resolve=None),
-        text_signature = "($self, name, *, codec='bytes', resolve=None)"
-    )]
-    fn bucket(
-        &self,
-        name: &Object<'_>,
-        codec: Option<&Object<'_>>,
-        resolve: Option<Object<'_>>,
-    ) -> PyResult<AsyncBucket> {
-        let keyspace = named(&self.handle, name, codec, resolve)?;
-        Ok(AsyncBucket { keyspace, loops: Arc::clone(&self.loops) })
-    }
-
-    fn metrics(&self, py: Python<'_>) -> PyResult<BTreeMap<String, f64>> {
-        self.handle.metrics().map_err(|error| raise(py, &error))
-    }
-
-    #[pyo3(signature = (timeout=None), name = "ready")]
-    fn ready_within(&self, py: Python<'_>, timeout: Option<&Object<'_>>) -> PyResult<Py<PyAny>> {
-        Call::new(self.handle.ready(crate::options::timeout(timeout)?), to_none).start(py, &self.loops)
-    }
-
-    #[pyo3(signature = (timeout=None))]
-    fn close(&self, py: Python<'_>, timeout: Option<&Object<'_>>) -> PyResult<Py<PyAny>> {
-        Call::new(self.handle.close(close_timeout(timeout)?), to_none).start_elsewhere(py, &self.loops)
-    }
-
-    /// Removes a closed store from its event loops.
-    fn detach(&self, py: Python<'_>) {
-        if self.handle.has_ended() {
-            let registered = self.registered.lock().take();
-            drop(registered);
-            self.loops.detach(py, false);
-        }
-    }
-
-    #[pyo3(signature = (command, arguments, /))]
-    fn start_job(&self, py: Python<'_>, command: &str, arguments: &str) -> PyResult<Py<PyAny>> {
-        let loops = Arc::clone(&self.loops);
-        let finish =
-            move |py: Python<'_>, handle: JobHandle| Ok(Py::new(py, AsyncJob { handle, loops })?.into_any());
-        Call::new(self.handle.start_job(command, arguments), finish).start(py, &self.loops)
-    }
-
-    #[pyo3(signature = (command, arguments, /))]
-    fn admin(&self, py: Python<'_>, command: &str, arguments: &str) -> PyResult<Py<PyAny>> {
-        let finish = |py: Python<'_>, answer: String| Ok(answer.into_pyobject(py)?.into_any().unbind());
-        Call::new(self.handle.admin(command, arguments), finish).start(py, &self.loops)
-    }
-}
-
-fn named(
-    handle: &StoreHandle,
-    name: &Object<'_>,
-    codec: Option<&Object<'_>>,
-    resolve: Option<Object<'_>>,
-) -> PyResult<Keyspace> {
-    let py = name.py();
-    let Ok(name) = name.extract::<String>() else {
-        return Err(invalid(py, "the bucket's name is not a str"));
-    };
-    let bucket = handle.bucket(Some(&name)).map_err(|error| raise(py, &error))?;
-    typed(bucket, codec, resolve)
-}
-
-fn opened(py: Python<'_>, path: Option<&str>, settings: &str) -> PyResult<Op<StoreHandle>> {
-    let settings = options::settings_from_json(path, settings).map_err(|error| raise(py, &error))?;
-    Ok(StoreHandle::open(settings))
-}
-
-fn connected(py: Python<'_>, uris: &[String], json: &str) -> PyResult<Op<StoreHandle>> {
-    let options = options::connect_from_json(json).map_err(|error| raise(py, &error))?;
-    Ok(StoreHandle::connect(uris, options))
-}
-
 /// Opens a node.
 #[pyfunction]
-#[pyo3(signature = (path, settings, /))]
-pub(crate) fn open_node(py: Python<'_>, path: Option<&str>, settings: &str) -> PyResult<Py<Node>> {
-    let handle = wait_away(py, opened(py, path, settings)?)?;
-    Node::object(py, handle)
+#[pyo3(signature = (path, settings, /, *, is_async=false))]
+pub(crate) fn open_node(
+    py: Python<'_>,
+    path: Option<&str>,
+    settings: &str,
+    is_async: bool,
+) -> PyResult<Py<PyAny>> {
+    open(py, StoreHandle::open(or_raise(py, options::settings_from_json(path, settings))?), is_async)
 }
 
 /// Connects a client.
 #[pyfunction]
-#[pyo3(signature = (uris, options, /))]
+#[pyo3(signature = (uris, options, /, *, is_async=false))]
 #[expect(clippy::needless_pass_by_value, reason = "arguments from Python are owned")]
-pub(crate) fn connect_client(py: Python<'_>, uris: Vec<String>, options: &str) -> PyResult<Py<Client>> {
-    let handle = wait(py, connected(py, &uris, options)?)?;
-    Client::object(py, handle)
+pub(crate) fn connect_client(
+    py: Python<'_>,
+    uris: Vec<String>,
+    options: &str,
+    is_async: bool,
+) -> PyResult<Py<PyAny>> {
+    open(py, StoreHandle::connect(&uris, or_raise(py, options::connect_from_json(options))?), is_async)
 }
 
 /// Opens the node or the client that the variables describe.
 #[pyfunction]
-#[pyo3(signature = (path, variables, /))]
+#[pyo3(signature = (path, variables, /, *, is_async=false))]
 pub(crate) fn open_from_env(
     py: Python<'_>,
     path: Option<&str>,
     variables: Vec<(OsString, OsString)>,
+    is_async: bool,
 ) -> PyResult<Py<PyAny>> {
-    let handle = wait_away(py, StoreHandle::from_env(path, &Variables::new(variables)))?;
-    Ok(if handle.is_client() {
-        Client::object(py, handle)?.into_any()
-    } else {
-        Node::object(py, handle)?.into_any()
-    })
+    open(py, StoreHandle::from_env(path, &Variables::new(variables)), is_async)
 }
 
-/// The same from a coroutine.
-#[pyfunction]
-#[pyo3(signature = (path, variables, /))]
-pub(crate) fn start_from_env(
-    py: Python<'_>,
-    path: Option<&str>,
-    variables: Vec<(OsString, OsString)>,
-) -> PyResult<Py<PyAny>> {
-    start(py, StoreHandle::from_env(path, &Variables::new(variables)))
-}
-
-/// Opens a node from a coroutine.
-#[pyfunction]
-#[pyo3(signature = (path, settings, /))]
-pub(crate) fn start_open(py: Python<'_>, path: Option<&str>, settings: &str) -> PyResult<Py<PyAny>> {
-    start(py, opened(py, path, settings)?)
-}
-
-/// Connects a client from a coroutine.
-#[pyfunction]
-#[pyo3(signature = (uris, options, /))]
-#[expect(clippy::needless_pass_by_value, reason = "arguments from Python are owned")]
-pub(crate) fn start_connect(py: Python<'_>, uris: Vec<String>, options: &str) -> PyResult<Py<PyAny>> {
-    start(py, connected(py, &uris, options)?)
-}
-
-/// Opens a store. The queue that completes this operation becomes the store's own.
-fn start(py: Python<'_>, op: Op<StoreHandle>) -> PyResult<Py<PyAny>> {
-    let loops = Arc::new(Loops::new());
-    let of_store = Arc::clone(&loops);
-    Call::new(op, move |py: Python<'_>, handle| AsyncStore::object(py, handle, of_store))
-        .start_elsewhere(py, &loops)
+/// Opens a store. With asyncio, the queue that completes this operation becomes the store's own.
+fn open(py: Python<'_>, op: Op<StoreHandle>, is_async: bool) -> PyResult<Py<PyAny>> {
+    let caller = Caller::new(is_async);
+    caller
+        .clone()
+        .run_elsewhere(py, op, |py: Python<'_>, handle| Store::object(py, or_raise(py, handle)?, caller))
 }

@@ -4,15 +4,15 @@ use parking_lot::Mutex;
 use pyo3::prelude::*;
 use ringkeep_surface::ClusterHandle;
 
-use crate::call::wait;
+use crate::call::{Caller, wait};
 use crate::errors::invalid;
-use crate::store::{Client, Node};
+use crate::store::Store;
 
 /// A cluster of real nodes in this process.
 #[pyclass(frozen, module = "ringkeep._ringkeep")]
 pub(crate) struct TestCluster {
     cluster: ClusterHandle,
-    nodes: Mutex<Vec<Py<Node>>>,
+    nodes: Mutex<Vec<Py<PyAny>>>,
 }
 
 #[pymethods]
@@ -22,18 +22,21 @@ impl TestCluster {
     fn new(py: Python<'_>, size: i64, n: i64, path: Option<&str>) -> PyResult<Self> {
         let (size, n) = (natural(py, "size", size)?, natural(py, "n", n)?);
         let cluster = wait(py, ClusterHandle::start(size, n, path))?;
-        let nodes =
-            cluster.nodes().into_iter().map(|node| Node::object(py, node)).collect::<PyResult<_>>()?;
+        let nodes = cluster
+            .nodes()
+            .into_iter()
+            .map(|node| Store::object(py, node, Caller::Thread))
+            .collect::<PyResult<_>>()?;
         Ok(Self { cluster, nodes: Mutex::new(nodes) })
     }
 
-    fn nodes(&self, py: Python<'_>) -> Vec<Py<Node>> {
+    fn nodes(&self, py: Python<'_>) -> Vec<Py<PyAny>> {
         self.nodes.lock().iter().map(|node| node.clone_ref(py)).collect()
     }
 
-    fn client(&self, py: Python<'_>) -> PyResult<Py<Client>> {
+    fn client(&self, py: Python<'_>) -> PyResult<Py<PyAny>> {
         let client = wait(py, self.cluster.client())?;
-        Client::object(py, client)
+        Store::object(py, client, Caller::Thread)
     }
 
     #[pyo3(signature = (i, /))]
@@ -46,7 +49,7 @@ impl TestCluster {
         let i = natural(py, "node", i)?;
         wait(py, self.cluster.restart(i))?;
         let Some(handle) = self.cluster.nodes().into_iter().nth(i) else { return Ok(()) };
-        let restarted = Node::object(py, handle)?;
+        let restarted = Store::object(py, handle, Caller::Thread)?;
         let before = self.nodes.lock().get_mut(i).map(|place| std::mem::replace(place, restarted));
         drop(before);
         Ok(())

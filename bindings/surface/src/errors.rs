@@ -1,6 +1,8 @@
 //! The numbers of C's `rk_status`, for outcomes and error kinds. They are stable and never change their
 //! meaning.
 
+use std::ffi::CStr;
+
 use ringkeep_base::error::ErrorKind;
 
 /// Success.
@@ -16,51 +18,53 @@ pub const NOMEM: i32 = -13;
 /// A bug in Ringkeep.
 pub const INTERNAL: i32 = -99;
 
-const KINDS: [(ErrorKind, i32); 20] = [
-    (ErrorKind::Conflict, CONFLICT),
-    (ErrorKind::Timeout, -1),
-    (ErrorKind::QuorumUnavailable, -2),
-    (ErrorKind::InvalidArgument, -3),
-    (ErrorKind::Closed, -4),
-    (ErrorKind::Locked, -5),
-    (ErrorKind::Forked, -6),
-    (ErrorKind::Overloaded, -7),
-    (ErrorKind::Corruption, -8),
-    (ErrorKind::Io, -9),
-    (ErrorKind::Unauthorized, -10),
-    (ErrorKind::VersionMismatch, -11),
-    (ErrorKind::Canceled, -12),
-    (ErrorKind::TooManySiblings, -14),
-    (ErrorKind::StorageFull, -15),
-    (ErrorKind::NoSuchBucket, -16),
-    (ErrorKind::ClockSkew, -17),
-    (ErrorKind::Partial, -18),
-    (ErrorKind::ConditionFailed, -19),
-    (ErrorKind::Internal, INTERNAL),
+/// Every status with its name, which is its C constant without the prefix.
+pub const STATUSES: &[(i32, &CStr)] = &[
+    (OK, c"OK"),
+    (NOT_FOUND, c"NOT_FOUND"),
+    (END, c"END"),
+    (NOMEM, c"NOMEM"),
+    // Start of the numbers that scripts/generate writes. Do not edit.
+    (-1, c"TIMEOUT"),
+    (-2, c"QUORUM_UNAVAILABLE"),
+    (2, c"CONFLICT"),
+    (-19, c"CONDITION_FAILED"),
+    (-14, c"TOO_MANY_SIBLINGS"),
+    (-3, c"INVALID_ARGUMENT"),
+    (-16, c"NO_SUCH_BUCKET"),
+    (-4, c"CLOSED"),
+    (-5, c"LOCKED"),
+    (-6, c"FORKED"),
+    (-7, c"OVERLOADED"),
+    (-17, c"CLOCK_SKEW"),
+    (-15, c"STORAGE_FULL"),
+    (-8, c"CORRUPTION"),
+    (-10, c"UNAUTHORIZED"),
+    (-12, c"CANCELED"),
+    (-9, c"IO"),
+    (-11, c"VERSION_MISMATCH"),
+    (-99, c"INTERNAL"),
+    (-18, c"PARTIAL"),
+    // End of the generated numbers.
 ];
 
 /// Converts an error kind to its number.
 #[must_use]
 pub fn status(kind: ErrorKind) -> i32 {
-    KINDS.iter().find(|(known, _)| *known == kind).map_or(INTERNAL, |(_, status)| *status)
+    let found = STATUSES.iter().find(|(_, name)| name.to_bytes() == kind.code().as_bytes());
+    found.map_or(INTERNAL, |(status, _)| *status)
 }
 
 /// Converts a number to its error kind; `None` for outcomes and unknown numbers.
 #[must_use]
 pub fn kind(status: i32) -> Option<ErrorKind> {
-    KINDS.iter().find(|(_, known)| *known == status).map(|(kind, _)| *kind)
+    ErrorKind::from_code(name(status).to_str().ok()?)
 }
 
-/// The name of a number: its C constant without the prefix.
+/// The name of a number.
 #[must_use]
-pub fn name(status: i32) -> &'static str {
-    match status {
-        OK => "OK",
-        NOT_FOUND => "NOT_FOUND",
-        END => "END",
-        NOMEM => "NOMEM",
-        other => kind(other).map_or("UNKNOWN", ErrorKind::code),
-    }
+pub fn name(status: i32) -> &'static CStr {
+    STATUSES.iter().find(|(known, _)| *known == status).map_or(c"UNKNOWN", |(_, name)| name)
 }
 
 #[cfg(test)]
@@ -71,11 +75,11 @@ mod tests {
     fn every_kind_has_one_number_of_its_own() {
         for known in ErrorKind::ALL {
             assert_eq!(kind(status(known)), Some(known), "{known:?}");
-            assert_eq!(name(status(known)), known.code());
         }
-        let mut numbers: Vec<_> = KINDS.iter().map(|(_, number)| number).collect();
+        let mut numbers: Vec<_> = STATUSES.iter().map(|(number, _)| number).collect();
         numbers.sort_unstable();
         numbers.dedup();
-        assert_eq!(numbers.len(), KINDS.len());
+        assert_eq!(numbers.len(), STATUSES.len());
+        assert_eq!((kind(CONFLICT), kind(INTERNAL)), (Some(ErrorKind::Conflict), Some(ErrorKind::Internal)));
     }
 }

@@ -3,31 +3,18 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use ringkeep_base::error::{Error, ErrorKind, Result};
+use ringkeep_base::error::Result;
 use ringkeep_store::{Job, JobReport};
 use serde::Deserialize;
 use serde_json::json;
 
 use crate::admin::parse_operation;
-use crate::op::{Kind, Op, leak_if_forked};
-use crate::store::Inner;
+use crate::op::{Kind, Op};
+use crate::store::{Inner, Shared};
 
 /// An admin operation. It continues if the handle is dropped.
 #[derive(Clone, Debug)]
-pub struct JobHandle(Arc<Shared>);
-
-#[derive(Debug)]
-struct Shared {
-    inner: Arc<Inner>,
-    // Taken by `drop`, which leaks it in a forked child.
-    job: Option<Job>,
-}
-
-impl Drop for Shared {
-    fn drop(&mut self) {
-        leak_if_forked(&self.inner.scope, self.job.take());
-    }
-}
+pub struct JobHandle(Arc<Shared<Job>>);
 
 impl JobHandle {
     /// Starts the job for a command.
@@ -43,13 +30,13 @@ impl JobHandle {
         let inner_of_job = Arc::clone(inner);
         Op::new(&inner.scope, Kind::Write, async move {
             let job = store.start_job(operation).await?;
-            Ok(Self(Arc::new(Shared { inner: inner_of_job, job: Some(job) })))
+            Ok(Self(Shared::new(&inner_of_job, job)))
         })
     }
 
     fn job(&self) -> Result<&Job> {
         self.0.inner.scope.check_process()?;
-        self.0.job.as_ref().ok_or_else(|| Error::new(ErrorKind::Internal, "the job is gone"))
+        self.0.object()
     }
 
     /// The job's id. Any member or client can look it up with `admin("job", …)`.

@@ -1,7 +1,8 @@
 //! The layer that all language bindings share: handles, operations, options, error codes, the completion
 //! queue. A binding only converts arguments and results.
 //!
-//! An operation is an [`Op`]. It starts when the caller waits for it ([`Op::wait`]) or starts it
+//! A binding passes an [`Operation`] to a bucket, and converts the [`Reply`]. In between, the operation is an
+//! [`Op`]. It starts when the caller waits for it ([`Op::wait`]) or starts it
 //! ([`Op::start`]). The first poll runs on the calling thread, so local operations complete without a context
 //! switch.
 
@@ -20,9 +21,12 @@ mod generations;
 mod job;
 pub mod log;
 mod op;
+#[rustfmt::skip]
+mod operations;
 pub mod options;
 mod park;
 mod queue;
+mod reply;
 mod runtime;
 mod scan;
 mod scope;
@@ -36,8 +40,10 @@ pub use bucket::BucketHandle;
 pub use cluster::ClusterHandle;
 pub use job::JobHandle;
 pub use op::{Op, Started, Ticket};
+pub use operations::Operation;
 pub use options::{CallOptions, ConnectOptions};
 pub use queue::{Queue, Wake};
+pub use reply::Reply;
 pub use ringkeep_base::Variables;
 pub use ringkeep_base::error::{Detail, Error, ErrorKind, Result};
 pub use ringkeep_base::secrets::redact;

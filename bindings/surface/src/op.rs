@@ -122,7 +122,7 @@ impl<T: Send + 'static> Op<T> {
         Parker::of_this_thread(|parker, waker| {
             let mut context = Context::from_waker(waker);
             loop {
-                if let Poll::Ready(result) = open.poll(&mut context) {
+                if let Poll::Ready(result) = Open::poll(&mut open.future, &mut context) {
                     return result;
                 }
                 if !parker.park() {
@@ -291,8 +291,11 @@ impl<T> Open<T> {
         Ok(())
     }
 
-    fn poll(&mut self, context: &mut Context<'_>) -> Poll<Result<T>> {
-        match &mut self.future {
+    fn poll(
+        future: &mut Option<BoxFuture<'static, Result<T>>>,
+        context: &mut Context<'_>,
+    ) -> Poll<Result<T>> {
+        match future {
             Some(future) => log::heard(|| future.as_mut().poll(context)),
             None => Poll::Ready(Err(Error::new(ErrorKind::Internal, "the operation has no future"))),
         }
@@ -311,9 +314,8 @@ impl<T> Open<T> {
     /// Polls without a waker. The caller must poll again at once if the future is pending, so no wake-up is
     /// lost.
     fn poll_unwatched(&mut self) -> Poll<Result<T>> {
-        let scope = Arc::clone(&self.scope);
-        let _inside = scope.handle().enter();
-        self.poll(&mut Context::from_waker(Waker::noop()))
+        let _inside = self.scope.handle().enter();
+        Self::poll(&mut self.future, &mut Context::from_waker(Waker::noop()))
     }
 }
 

@@ -9,6 +9,10 @@ use ringkeep_store::{Scan, ScanItem};
 use crate::op::{Kind, Op, leak_if_forked};
 use crate::store::Inner;
 
+/// Limits of a page. Large enough to amortise the cost of a call, small enough to buffer.
+const PAGE_ITEMS_MAX: usize = 256;
+const PAGE_BYTES_MAX: usize = 256 << 10;
+
 /// A stream of entries in key order.
 #[derive(Clone, Debug)]
 pub struct ScanHandle(Arc<Shared>);
@@ -38,13 +42,35 @@ impl ScanHandle {
     /// Returns the next item, or `None` at the end. Only one step may run at a time. A failed or canceled
     /// step can be retried.
     pub fn next(&self) -> Op<Option<ScanItem>> {
+        self.step(|_, first| first)
+    }
+
+    /// Like `next`, but adds the items that are already in memory. The page is empty at the end.
+    pub fn page(&self) -> Op<Vec<ScanItem>> {
+        self.step(|scan, first| {
+            let (mut page, mut bytes, mut next) = (Vec::new(), 0, first);
+            while let Some(item) = next {
+                bytes +=
+                    item.key.len() + item.entry.siblings().iter().map(|each| each.bytes.len()).sum::<usize>();
+                page.push(item);
+                next = if page.len() < PAGE_ITEMS_MAX && bytes < PAGE_BYTES_MAX {
+                    scan.buffered()
+                } else {
+                    None
+                };
+            }
+            page
+        })
+    }
+
+    fn step<T: Send + 'static>(&self, finish: fn(&Self, Option<ScanItem>) -> T) -> Op<T> {
         if let Err(error) = self.0.inner.scope.check() {
             return Op::ready(Err(error));
         }
-        let shared = Arc::clone(&self.0);
+        let scan = self.clone();
         Op::new(&self.0.inner.scope, Kind::Read, async move {
-            let mut lease = Lease::take(shared)?;
-            lease.next().await
+            let first = Lease::take(Arc::clone(&scan.0))?.next().await?;
+            Ok(finish(&scan, first))
         })
     }
 

@@ -90,6 +90,30 @@ impl Drop for Inner {
     }
 }
 
+/// An object of the core that all clones of a handle share.
+#[derive(Debug)]
+pub(crate) struct Shared<T> {
+    pub(crate) inner: Arc<Inner>,
+    // Taken by `drop`, which leaks it in a forked child.
+    object: Option<T>,
+}
+
+impl<T> Shared<T> {
+    pub(crate) fn new(inner: &Arc<Inner>, object: T) -> Arc<Self> {
+        Arc::new(Self { inner: Arc::clone(inner), object: Some(object) })
+    }
+
+    pub(crate) fn object(&self) -> Result<&T> {
+        self.object.as_ref().ok_or_else(|| Error::new(ErrorKind::Internal, "the object is gone"))
+    }
+}
+
+impl<T> Drop for Shared<T> {
+    fn drop(&mut self) {
+        leak_if_forked(&self.inner.scope, self.object.take());
+    }
+}
+
 /// Opens a directory that several processes share. The process that is the node serves the web page, if
 /// enabled.
 async fn attach(settings: Settings, env: Env) -> Result<Opened> {
@@ -219,12 +243,20 @@ impl StoreHandle {
     /// # Errors
     /// `Closed`, `Forked`, `InvalidArgument` for an empty name.
     pub fn bucket(&self, name: Option<&str>) -> Result<BucketHandle> {
-        self.0.scope.check()?;
+        let store = self.checked()?;
         let name = name.unwrap_or(BUCKET_DEFAULT);
         if name.is_empty() {
             return Err(Error::invalid("the bucket's name is empty"));
         }
-        Ok(BucketHandle::new(Arc::clone(&self.0), name.into()))
+        Ok(BucketHandle::new(&self.0, store.bucket(name)))
+    }
+
+    /// Checks that the store is open, and belongs to this process.
+    ///
+    /// # Errors
+    /// `Closed`, `Forked`.
+    pub fn check(&self) -> Result<()> {
+        self.0.scope.check()
     }
 
     /// Waits until the store can serve operations, by default for up to a minute.

@@ -4,12 +4,12 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
-use ringkeep_base::error::{Error, ErrorKind, Result};
+use ringkeep_base::error::{Error, Result};
 use ringkeep_store::{Entry, Lock, Transaction, Ttl};
 
-use crate::op::{Kind, Op, leak_if_forked};
+use crate::op::{Kind, Op};
 use crate::options;
-use crate::store::Inner;
+use crate::store::{Inner, Shared};
 
 /// A transaction: reads and writes that take effect atomically. The caller runs its steps, then
 /// commits. After a conflict, it runs the steps again. Operations may overlap.
@@ -19,30 +19,6 @@ pub struct TransactionHandle(Arc<Shared<Transaction>>);
 /// A distributed lock, which is renewed until it is released or dropped.
 #[derive(Clone, Debug)]
 pub struct LockHandle(Arc<Shared<Lock>>);
-
-/// An object of the core that all clones of a handle share.
-#[derive(Debug)]
-struct Shared<T> {
-    inner: Arc<Inner>,
-    // Taken by `drop`, which leaks it in a forked child.
-    object: Option<T>,
-}
-
-impl<T> Shared<T> {
-    fn new(inner: &Arc<Inner>, object: T) -> Arc<Self> {
-        Arc::new(Self { inner: Arc::clone(inner), object: Some(object) })
-    }
-
-    fn object(&self) -> Result<&T> {
-        self.object.as_ref().ok_or_else(|| Error::new(ErrorKind::Internal, "the object is gone"))
-    }
-}
-
-impl<T> Drop for Shared<T> {
-    fn drop(&mut self) {
-        leak_if_forked(&self.inner.scope, self.object.take());
-    }
-}
 
 impl TransactionHandle {
     pub(crate) fn new(inner: &Arc<Inner>, transaction: Transaction) -> Self {
