@@ -29,9 +29,9 @@ use parking_lot::Mutex;
 
 use administration::{Administration, AuditLog};
 use ephemeral::{Departures, Incarnation, Incarnations};
-use health::{Latencies, NodeClock, ProblemMonitor, Rejections};
+use health::{Latencies, NodeClock, ProblemMonitor};
 use lifecycle::{Identity, Serving, ShutdownGate};
-use requests::{ReplicaService, RequestChecks, Service};
+use requests::Service;
 use ringkeep_base::account::Accounts;
 use ringkeep_base::env::{BoxFuture, Env};
 use ringkeep_base::error::Result;
@@ -39,8 +39,9 @@ use ringkeep_base::events::Events;
 use ringkeep_base::hlc::Hlc;
 use ringkeep_base::settings::Settings;
 use ringkeep_base::throttle::Throttle;
+use ringkeep_engines::Rejections;
+use ringkeep_engines::{Lease, RequestChecks};
 use ringkeep_peers::{Peers, Router, TopologySource};
-use ringkeep_replica::{Hints, Lease};
 use ringkeep_storage::Engine;
 use ringkeep_store::Store;
 use ringkeep_wire::{Limits, LocalTransport, Tokens, Transport, serve};
@@ -135,7 +136,7 @@ impl Node {
     #[doc(hidden)]
     #[must_use]
     pub fn writes_in_flight(&self) -> usize {
-        self.core().serving().map_or(0, |serving| serving.coordinator.writes_in_flight())
+        self.core().serving().map_or(0, |serving| serving.eventual.coordinator.writes_in_flight())
     }
 
     /// Compares this node's copies with those of all other owners now. Returns what was exchanged.
@@ -143,8 +144,8 @@ impl Node {
     /// # Errors
     /// The error of the first failed comparison.
     #[doc(hidden)]
-    pub async fn repair_now(&self) -> Result<ringkeep_repair::Exchanged> {
-        self.core().serving()?.anti_entropy.repair_now().await
+    pub async fn repair_now(&self) -> Result<ringkeep_eventual::repair::Exchanged> {
+        self.core().serving()?.eventual.anti_entropy.repair_now().await
     }
 
     /// Verifies the Merkle trees of this node's copies against their records. Returns the differences.
@@ -153,7 +154,7 @@ impl Node {
     /// Errors of the engine.
     #[doc(hidden)]
     pub fn check_trees(&self) -> Result<Vec<String>> {
-        self.core().serving()?.replica.check_trees()
+        self.core().serving()?.eventual.replica.check_trees()
     }
 
     /// Counts the partitions with leftover records of buckets that this node no longer owns there. `None` if
@@ -164,7 +165,7 @@ impl Node {
     #[doc(hidden)]
     pub fn leftover_copies(&self) -> Result<Option<usize>> {
         let core = self.core();
-        let replica = &core.serving()?.replica;
+        let replica = &core.serving()?.eventual.replica;
         let topology = core.topology.current().ok_or_else(ringkeep_peers::no_cluster)?;
         let leftovers = replica.copies().all().into_iter().map(|(partition, _)| {
             let leftovers = replica.leftover_buckets(&topology, partition)?;
@@ -208,7 +209,6 @@ pub(crate) struct NodeCore {
     identity: Identity,
     hlc: Arc<Hlc>,
     lease: Arc<Lease>,
-    hints: Arc<Hints>,
     peers: Arc<Peers>,
     router: Router,
     events: Arc<Events>,
@@ -226,7 +226,6 @@ pub(crate) struct NodeCore {
     // Requests.
     checks: Arc<RequestChecks>,
     accounts: Arc<Accounts>,
-    replicas: ReplicaService,
     tokens: Option<Arc<Tokens>>,
 
     // Topology.

@@ -168,7 +168,7 @@ impl Administration {
         go_on: &dyn Fn(u64, u64) -> bool,
     ) -> Result<(BackedUp, Unfinished)> {
         let topology = self.topology.current().ok_or_else(no_cluster)?;
-        let number = self.serving()?.replica.number();
+        let number = self.serving()?.number;
         prepare(directory)?;
         // If this fails, another node may have made its backup here in the meantime.
         self.engine.checkpoint(&data_of(directory), &|done, all| go_on(done / 2, all))?;

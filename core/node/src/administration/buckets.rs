@@ -91,8 +91,8 @@ impl Administration {
 
     async fn has_swept(&self, node: NodeNumber, epoch: Epoch) -> Result<bool> {
         let serving = self.serving()?;
-        if serving.replica.number() == node {
-            return Ok(serving.sweep.swept() >= epoch);
+        if serving.number == node {
+            return Ok(serving.eventual.sweep.swept() >= epoch);
         }
         let deadline = self.env.deadline(Duration::from_millis(self.settings.timeouts.peer_ms));
         let status = Kind::SweepStatus(proto::SweepStatus { epoch: Some(epoch.into()) });
@@ -106,7 +106,7 @@ impl Administration {
     pub(crate) async fn answer_sweep(&self, status: proto::SweepStatus) -> Result<Kind> {
         let epoch = control::epoch(status.epoch);
         self.topology.catch_up(epoch).await;
-        let swept = self.serving()?.sweep.swept() >= epoch;
+        let swept = self.serving()?.eventual.sweep.swept() >= epoch;
         Ok(Kind::SweepReply(proto::SweepReply { swept }))
     }
 }

@@ -42,7 +42,7 @@ impl Administration {
             }
             self.topology.standing.begin_leave();
         }
-        let (admin, number) = (Arc::clone(self), self.serving()?.replica.number());
+        let (admin, number) = (Arc::clone(self), self.serving()?.number);
         Ok(body(async move |progress: Progress| {
             let whole = before.held_by(number);
             let look = |topology: &Topology| tell(&progress, topology, number, whole, "handed over");

@@ -138,7 +138,7 @@ impl Administration {
 
     /// Reports a short operation as done.
     fn ended_job(&self, kind: &str) -> Result<JobWatch> {
-        let id = JobId { node: self.serving()?.replica.number(), number: self.env.random() };
+        let id = JobId { node: self.serving()?.number, number: self.env.random() };
         let (kind, outcome) = (kind.to_owned(), Some(Ok(())));
         let report = JobReport { id, kind, progress: 1.0, detail: String::new(), outcome };
         Ok(Arc::new(Watched::new(report)))
@@ -146,7 +146,7 @@ impl Administration {
 
     /// Runs a job under a new id.
     fn run_job(&self, kind: &str, work: Body) -> Result<JobWatch> {
-        let node = self.serving()?.replica.number();
+        let node = self.serving()?.number;
         self.jobs.start(&self.env, JobId { node, number: self.env.random() }, kind, work)
     }
 

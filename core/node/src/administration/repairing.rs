@@ -173,7 +173,7 @@ impl Administration {
         deadline: Deadline,
     ) -> Result<Body> {
         let bucket = self.bucket_to_compare(bucket, deadline).await?;
-        let scheduler = Arc::clone(&self.serving()?.scheduler);
+        let scheduler = Arc::clone(&self.serving()?.eventual.scheduler);
         let env = self.env.clone();
         Ok(body(async move |progress: Progress| {
             let noted = scheduler.note(bucket)?;

@@ -14,13 +14,13 @@ use super::backup::{OnProgress, Restored, verify_backup};
 use super::backup_set::{Backup, check_set, fingerprint, notes};
 use super::restore_strong::load_strong;
 use crate::NodeCore;
-use crate::lifecycle::Serving;
 use ringkeep_base::error::{Error, ErrorKind, Result};
 use ringkeep_base::ids::{BucketId, PartitionId, Time, TraceId};
 use ringkeep_causality::encoding;
+use ringkeep_eventual::Eventual;
+use ringkeep_eventual::repair::{Batcher, Delivery};
 use ringkeep_membership::chain::TopologyChange;
 use ringkeep_peers::{Caller, ScanRequest, TopologySource, current};
-use ringkeep_repair::{Batcher, Delivery};
 use ringkeep_ring::{BucketChanges, Consistency, Kind, Level, Topology};
 use ringkeep_storage::backup::{RESTORING, data_of, unpack};
 use ringkeep_storage::key::{Bounds, DATA, after, copy_bounds, split_data_key};
@@ -145,7 +145,7 @@ async fn check_empty(core: &Arc<NodeCore>, here: &Topology) -> Result<()> {
         };
         let page = match bucket_settings.kind {
             Kind::Strong => core.scan_strong(&request).await?,
-            Kind::Eventual => core.serving()?.coordinator.scan(&request).await?,
+            Kind::Eventual => core.serving()?.eventual.coordinator.scan(&request).await?,
         };
         if let Some((key, _)) = page.items.first() {
             let remedy = match here.restoring {
@@ -262,7 +262,7 @@ async fn send_all(core: &NodeCore, mut records: Vec<MergedRecord>) -> Result<()>
 
 /// Sends a batch until all of its owners have confirmed it.
 async fn send(core: &NodeCore, batch: &Ingest) -> Result<()> {
-    let Serving { replica, exchange, .. } = core.serving()?;
+    let Eventual { replica, exchange, .. } = &*core.serving()?.eventual;
     let mut tries = 0;
     loop {
         // The owners may have changed since the last try.

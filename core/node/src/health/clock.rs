@@ -9,13 +9,13 @@ use std::time::Duration;
 
 use parking_lot::Mutex;
 
-use super::Rejections;
 use ringkeep_base::env::Env;
 use ringkeep_base::hlc::Hlc;
 use ringkeep_base::ids::{NodeNumber, Time};
 use ringkeep_base::planted;
 use ringkeep_base::trusted::{TOLERANCE_MS, TrustedClock};
 use ringkeep_base::{Error, ErrorKind, Result};
+use ringkeep_engines::Rejections;
 use ringkeep_membership::Clocks;
 
 /// Ninety years. Members do not adopt a logical time that is further ahead, so that it cannot reach its limit.

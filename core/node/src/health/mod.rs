@@ -1,5 +1,5 @@
-//! The health of this node. `NodeClock` compares its clock with its peers', `Rejections` counts what it
-//! rejects, `Latencies` measures operations, and `ProblemMonitor` finds problems such as a full disk. `status`
+//! The health of this node. `NodeClock` compares its clock with its peers',
+//! `Latencies` measures operations, and `ProblemMonitor` finds problems such as a full disk. `status`
 //! and `metrics` combine these with the state of the other parts into reports.
 
 mod causes;
@@ -7,7 +7,6 @@ mod clock;
 mod latency;
 mod metrics;
 mod problems;
-mod rejections;
 mod status;
 
 pub(crate) use clock::NodeClock;
@@ -15,4 +14,3 @@ pub(crate) use latency::{Latencies, Served};
 pub use latency::{Operation, OperationLatency};
 pub use metrics::PeerLoad;
 pub(crate) use problems::{ProblemMonitor, shared_problems};
-pub(crate) use rejections::Rejections;

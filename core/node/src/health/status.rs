@@ -7,10 +7,10 @@ use std::time::Duration;
 use super::causes::{absence_notes, unreachable_notes};
 use super::problems::{ProblemKind, refuses_writes, shared_problems};
 use crate::NodeCore;
-use crate::lifecycle::Serving;
+use crate::lifecycle::{Serving, engines};
 use ringkeep_base::versions::RELEASE;
 use ringkeep_base::{Error, ErrorKind, NodeNumber, Result};
-use ringkeep_coordinator::available::partitions_available;
+use ringkeep_eventual::coordinator::available::partitions_available;
 use ringkeep_membership::Members;
 use ringkeep_peers::TopologySource;
 use ringkeep_ring::{BucketSettings, Departure, Kind, Topology, majority};
@@ -20,24 +20,9 @@ use ringkeep_store::{MemberInfo, Status};
 const POLL_INTERVAL: Duration = Duration::from_secs(1);
 
 impl NodeCore {
-    /// The amount of unfinished work: copies that recover or move, keys that only some owners have collected,
-    /// hints, and fallback copies, once for each owner that lacks one.
+    /// The amount of unfinished background work.
     pub(crate) fn unsettled(&self) -> usize {
-        let (copies, fallbacks) = self.serving.get().map_or((0, 0), |serving| {
-            let copies = serving.replica.copies().all();
-            let recovering = copies.iter().filter(|(_, copy)| copy.recovering).count();
-            let left = serving.collector.ordered() + serving.rebalance.left();
-            let left = left + serving.strong.unsettled();
-            (recovering + left, serving.replica.fallbacks().pending())
-        });
-        copies + usize::try_from(fallbacks + self.hints.len()).unwrap_or(usize::MAX)
-    }
-
-    /// Number of hints and fallback copies that this node holds for a member.
-    pub(crate) fn pending_for(&self, number: NodeNumber) -> u64 {
-        let fallbacks =
-            self.serving.get().map_or(0, |serving| serving.replica.fallbacks().pending_for(number));
-        self.hints.pending_for(number) + fallbacks
+        engines(&self.serving).map(|engine| engine.unsettled()).sum()
     }
 
     pub(crate) fn status_now(&self) -> Status {
@@ -58,7 +43,7 @@ impl NodeCore {
         let reachable =
             members.iter().filter(|member| matches!(member.state.as_str(), "up" | "suspect" | "leaving"));
         let reachable: Vec<_> = reachable.map(|member| NodeNumber(member.number)).collect();
-        let me = self.serving.get().map(|serving| serving.replica.number()).unwrap_or_default();
+        let me = self.serving.get().map(|serving| serving.number).unwrap_or_default();
         let read = |members: &mut Members| {
             let states = members.states().map(|state| (state.number, state.recovering.clone()));
             states.collect::<BTreeMap<_, _>>()
@@ -135,7 +120,8 @@ impl NodeCore {
 
     /// Names the members that delay the collection. Only the first owner of each partition reports them.
     fn collection_notes(&self, topology: &Topology) -> Vec<String> {
-        let waits_for = self.serving.get().map(|serving| serving.collector.waits_for()).unwrap_or_default();
+        let waits_for =
+            self.serving.get().map(|serving| serving.eventual.collector.waits_for()).unwrap_or_default();
         let note = |(number, partitions): (NodeNumber, u32)| {
             let id = topology.members.get(&number).map_or("", |member| member.id.as_str());
             format!(
@@ -231,7 +217,7 @@ impl NodeCore {
 
     fn member_info(&self, topology: &Topology, number: NodeNumber) -> MemberInfo {
         let member = topology.members.get(&number);
-        let me = self.serving.get().is_some_and(|serving| serving.replica.number() == number);
+        let me = self.serving.get().is_some_and(|serving| serving.number == number);
         MemberInfo {
             id: member.map(|member| member.id.clone()).unwrap_or_default(),
             number: number.0,
@@ -248,7 +234,7 @@ impl NodeCore {
                 _ => self.topology.state_of(number).to_owned(),
             },
             owns: topology.share(number),
-            hints_pending: self.pending_for(number),
+            hints_pending: self.serving.get().map_or(0, |serving| serving.eventual.pending_for(number)),
             version: if me { RELEASE.to_owned() } else { self.release_of(number) },
         }
     }

@@ -5,6 +5,7 @@ use std::sync::Arc;
 use std::sync::atomic::Ordering;
 use std::time::Duration;
 
+use super::engines;
 use crate::NodeCore;
 use ringkeep_base::env::{BoxFuture, poll_once};
 use ringkeep_base::error::Result;
@@ -51,20 +52,15 @@ impl NodeCore {
         self.gate.close();
         self.events.end();
         let _drained = deadline.limit(self.gate.empty()).await;
-        if let Some(serving) = self.serving.get() {
-            // If this fails, the next leaders count from an earlier checkpoint.
-            let limit = deadline.min(self.env.deadline(DRAIN_TIMEOUT));
-            let _stored = limit.limit(serving.strong.checkpoint_locks(u64::MAX)).await;
-            let _resigned = limit.limit(serving.strong.resign()).await;
+        let limit = deadline.min(self.env.deadline(DRAIN_TIMEOUT));
+        for engine in engines(&self.serving) {
+            let _handed_over = limit.limit(engine.hand_over()).await;
         }
-        let patience = deadline.min(self.env.deadline(DRAIN_TIMEOUT));
-        let _answered = patience.limit(self.answered()).await;
+        let limit = deadline.min(self.env.deadline(DRAIN_TIMEOUT));
+        let _answered = limit.limit(self.answered()).await;
         self.peers.pool().close();
         self.env.stop();
-        // If this fails, no hint is lost: the next start compares whole copies.
-        let _stored = self.hints.store();
-        // If this fails, the trees are rebuilt.
-        let _stored = self.serving.get().map(|serving| serving.replica.store_trees());
+        engines(&self.serving).for_each(|engine| engine.close());
         self.engine.close()
     }
 

@@ -5,10 +5,11 @@ use std::sync::{Arc, OnceLock};
 use super::identity::Identity;
 use super::serving::Serving;
 use crate::ephemeral::Incarnation;
-use crate::health::{NodeClock, Rejections};
+use crate::health::NodeClock;
 use ringkeep_base::env::Env;
 use ringkeep_base::events::Events;
 use ringkeep_base::settings::Settings;
+use ringkeep_engines::Rejections;
 use ringkeep_peers::Peers;
 use ringkeep_storage::Engine;
 

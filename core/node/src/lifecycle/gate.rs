@@ -6,10 +6,10 @@ use std::sync::{Arc, OnceLock};
 use tokio::sync::Notify;
 
 use super::context::NodeContext;
-use crate::health::Rejections;
 use crate::topology::NodeTopology;
 use ringkeep_base::error::{Error, ErrorKind, Result};
 use ringkeep_base::watched::Watched;
+use ringkeep_engines::Rejections;
 use ringkeep_peers::Peers;
 
 /// The state of a node between its start and its end.

@@ -15,4 +15,4 @@ pub(crate) use gate::ShutdownGate;
 pub(crate) use host::Host;
 pub(crate) use identity::Identity;
 pub(crate) use open::{engine, open, open_with, start};
-pub(crate) use serving::{Serving, renew};
+pub(crate) use serving::{Serving, engines};

@@ -13,8 +13,8 @@ use super::serving::Serving;
 use crate::administration::{Administration, AuditLog};
 use crate::attached::socket_in;
 use crate::ephemeral::{Departures, Incarnation, Incarnations};
-use crate::health::{Latencies, NodeClock, ProblemMonitor, Rejections};
-use crate::requests::{ReplicaService, RequestChecks, Service};
+use crate::health::{Latencies, NodeClock, ProblemMonitor};
+use crate::requests::Service;
 use crate::topology::{
     AcceptorState, Activate, Agreement, DEPARTED, FOREIGN, Gossip, Handshakes, Joining, Moves, NodeTopology,
     Paxos, Routing, first_topology, founders, is_ephemeral, member,
@@ -26,9 +26,10 @@ use ringkeep_base::events::Events;
 use ringkeep_base::hlc::Hlc;
 use ringkeep_base::settings::Settings;
 use ringkeep_base::throttle::Throttle;
+use ringkeep_engines::Rejections;
+use ringkeep_engines::{Lease, RequestChecks};
 use ringkeep_membership::chain::TopologyChange;
 use ringkeep_peers::{Check, Introduce, Peers, Pool, Router, TopologySource};
-use ringkeep_replica::{HintLimits, Hints, Lease};
 use ringkeep_ring::{Departure, Location, Topology};
 use ringkeep_storage::{DiskEngine, DiskSettings, Engine, MemoryDisk, MemoryEngine};
 use ringkeep_store::{Backend, Defaults, Store};
@@ -115,7 +116,6 @@ struct Loaded {
     clock: Arc<NodeClock>,
     events: Arc<Events>,
     rejections: Arc<Rejections>,
-    hints: Arc<Hints>,
     acceptor: AcceptorState,
     topology: Option<Topology>,
 }
@@ -131,27 +131,14 @@ async fn load(host: &Host, env: Env, engine: &Arc<dyn Engine>, incarnation: Inca
     lease.extend(hlc.read(env.reading()).next()).await?;
     let identity = Identity::start(engine.as_ref(), &env, &incarnation).await?;
     let acceptor = AcceptorState::load(engine.as_ref())?;
-    let (events, limits) = (Arc::<Events>::default(), HintLimits::of(settings));
-    let hints = Arc::new(Hints::load(Arc::clone(engine), limits, env.clone(), Arc::clone(&events))?);
+    let events = Arc::<Events>::default();
     let topology = NodeTopology::stored(engine.as_ref(), settings.versions())?;
     let rejections = Arc::new(Rejections::new(env.clone(), Arc::clone(&events)));
     let (reports, skew_ms_max) = (Arc::clone(&rejections), settings.limits.clock_skew_ms);
     let previous = Some(issued).filter(|_| has_peers && topology.is_some());
     let clock =
         Arc::new(NodeClock::new(env.clone(), Arc::clone(&hlc), trusted, reports, skew_ms_max, previous));
-    Ok(Loaded {
-        env,
-        identity,
-        incarnation,
-        hlc,
-        lease,
-        clock,
-        events,
-        rejections,
-        hints,
-        acceptor,
-        topology,
-    })
+    Ok(Loaded { env, identity, incarnation, hlc, lease, clock, events, rejections, acceptor, topology })
 }
 
 impl Loaded {
@@ -186,7 +173,7 @@ fn compose(
     loaded: Loaded,
     tokens: Option<Arc<Tokens>>,
 ) -> NodeCore {
-    let Loaded { hlc, lease, hints, acceptor, topology, .. } = loaded;
+    let Loaded { hlc, lease, acceptor, topology, .. } = loaded;
     let topology = NodeTopology::new(&context, topology);
     topology.on_change(activation(weak.clone()));
     let problems = Arc::new(ProblemMonitor::new(&context, &topology));
@@ -198,7 +185,9 @@ fn compose(
     let gossip = Gossip::new(&context, &topology, &gate, &handshakes, &problems);
     let throttle = Arc::new(Throttle::new(context.env.clone()));
     context.engine.set_throttle(Arc::clone(&throttle));
-    let checks = RequestChecks::new(&context, &topology, &throttle);
+    let (settings, rejections) = (Arc::clone(&context.settings), Arc::clone(&context.rejections));
+    let checks =
+        Arc::new(RequestChecks::new(settings, Arc::clone(&topology) as _, rejections, Arc::clone(&throttle)));
     let slow = Duration::from_millis(context.settings.slow_log_ms);
     let moves = Moves::new(&context, &topology, &agreement, &gate);
     let audit = AuditLog::new(&context.identity.id);
@@ -208,7 +197,6 @@ fn compose(
     NodeCore {
         router: router(&context, &topology),
         latencies: Latencies::new(Arc::clone(&topology), slow, &throttle),
-        replicas: ReplicaService::new(&context, &topology, &checks, &handshakes, &lease, &throttle),
         checks,
         throttle,
         accounts: Arc::clone(&host.accounts),
@@ -223,7 +211,6 @@ fn compose(
         lease,
         topology,
         peers: context.peers,
-        hints,
         events: context.events,
         clock: context.clock,
         rejections: context.rejections,
@@ -364,8 +351,12 @@ impl NodeCore {
         let Some(topology) = current.as_deref() else { return Ok(()) };
         let Some(member) = topology.member_with_id(&self.identity.id) else { return Ok(()) };
         let serving = Serving::open(self, topology, member.number).await?;
-        self.topology.meet(self.gossip.members(member.number), topology, self.handshakes.starts());
-        self.topology.hold(Arc::clone(&serving.replica), Arc::clone(&self.lease));
+        self.topology.meet(
+            member.number,
+            self.gossip.members(member.number),
+            topology,
+            self.handshakes.starts(),
+        );
         // Set only once: activations run one at a time.
         let _first = self.serving.set(serving);
         self.gate.open();
@@ -396,7 +387,7 @@ impl NodeCore {
             };
         }
         let topology = self.topology.current();
-        let number = self.serving.get().map(|serving| serving.replica.number());
+        let number = self.serving.get().map(|serving| serving.number);
         Hello {
             versions: self.settings.versions(),
             role: if number.is_some() { Role::Member } else { Role::Joiner },

@@ -144,7 +144,7 @@ impl NodeCore {
         }
         let barrier = self.engine.apply(Batch::new())?;
         self.engine.synced(barrier).await?;
-        let losses = self.serving()?.replica.copies().losses();
+        let losses = self.serving()?.eventual.replica.copies().losses();
         Ok(Kind::PersistReply(proto::PersistReply { start: self.identity.start, losses }))
     }
 

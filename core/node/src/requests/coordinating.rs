@@ -6,23 +6,23 @@ use std::sync::Arc;
 use bytes::Bytes;
 use tracing::{Instrument, Span};
 
-use super::checks::bucket_for;
-use super::pages::PAGE_ITEMS_MAX;
 use super::service::{closed, scan_response};
 use crate::NodeCore;
 use crate::health::{Operation, Served};
-use crate::lifecycle::Serving;
 use ringkeep_base::account;
 use ringkeep_base::env::{BoxFuture, Deadline};
 use ringkeep_base::error::{Error, ErrorKind, Result};
 use ringkeep_base::ids::{BucketId, NodeNumber, Time};
 use ringkeep_causality::{CausalContext, Record, encoding};
+use ringkeep_engines::bucket_for;
+use ringkeep_eventual::Eventual;
+use ringkeep_eventual::replica::CopyRole;
+use ringkeep_eventual::service::PAGE_ITEMS_MAX;
 use ringkeep_membership::chain::TopologyChange;
 use ringkeep_peers::{
     Caller, ReadRequest, ScanRequest, ScannedPage, TopologySource, TransactRequest, WriteRequest, Written,
     level_of, record_of,
 };
-use ringkeep_replica::CopyRole;
 use ringkeep_ring::Kind;
 use ringkeep_wire::strong::{Outcome, Step};
 use ringkeep_wire::{Connection, Request, Response, Role, Route};
@@ -35,7 +35,7 @@ impl NodeCore {
         request: &ReadRequest,
         from_member: bool,
     ) -> Result<(Option<Bytes>, Time)> {
-        let Serving { coordinator, replica, .. } = self.serving()?;
+        let Eventual { coordinator, replica, .. } = &*self.serving()?.eventual;
         let mut role = self.role(request.bucket, &request.key, request.sloppy, from_member)?;
         if coordinates(role, from_member) {
             match coordinator.get(request).await {
@@ -63,7 +63,7 @@ impl NodeCore {
         if !from_member && self.topology.is_outdated_for(bucket, key) {
             return Ok(None);
         }
-        self.serving()?.coordinator.holds(bucket, key, sloppy)
+        self.serving()?.eventual.coordinator.holds(bucket, key, sloppy)
     }
 
     /// This node's number, if it could not store the key's new owners. The router must then skip this node.
@@ -118,7 +118,7 @@ impl NodeCore {
             // Before there is data, seal the topology. From then on, partitions change owners only by moves.
             Box::pin(self.agreement.propose(&TopologyChange::Seal, request.deadline)).await?;
         }
-        let Serving { coordinator, replica, .. } = serving;
+        let Eventual { coordinator, replica, .. } = &*serving.eventual;
         let role = self.role(request.bucket, &request.key, request.sloppy, from_member)?;
         let fit = self.check_fitness(request.bucket, &request.key);
         if coordinates(role, from_member) && fit.is_ok() {
@@ -204,7 +204,7 @@ impl NodeCore {
         };
         let context = context.map(|bytes| CausalContext::decode(&bytes)).transpose()?;
         let level = level_of(need, bucket.w)?;
-        if from_member && self.checks.role(&topology, bucket, route)?.is_none() {
+        if from_member && self.replicas()?.role(&topology, bucket, route).is_none() {
             return Ok(Err(Response::NotOwner { epoch: topology.epoch }));
         }
         if from_member {
@@ -242,7 +242,7 @@ impl NodeCore {
             Ok(bucket) => bucket,
             Err(response) => return Ok(response),
         };
-        if from_member && self.checks.role(&topology, bucket, route)?.is_none() {
+        if from_member && self.replicas()?.role(&topology, bucket, route).is_none() {
             return Ok(Response::NotOwner { epoch: topology.epoch });
         }
         let request = ReadRequest {
@@ -316,7 +316,7 @@ impl NodeCore {
     pub(crate) async fn scan_here(self: &Arc<Self>, request: &ScanRequest) -> Result<ScannedPage> {
         let mut page = match self.topology.is_strong(request.bucket) {
             true => self.scan_strong(request).await?,
-            false => self.serving()?.coordinator.scan(request).await?,
+            false => self.serving()?.eventual.coordinator.scan(request).await?,
         };
         if let Some((key, record)) = page.items.last_mut().filter(|(_, record)| record.clock.is_empty()) {
             *record = Box::pin(self.read_left_out(request, key.clone())).await?;

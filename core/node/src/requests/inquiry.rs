@@ -11,7 +11,7 @@ use ringkeep_base::error::{Error, ErrorKind, Result};
 use ringkeep_base::events::Event;
 use ringkeep_base::ids::{Actor, BucketId, CopyNumber, Dot, NodeNumber, TraceId};
 use ringkeep_causality::{Payload, Record, Sibling};
-use ringkeep_coordinator::explain::{KeyState, ReadOutcome, ReplicaReply, inspect_reply};
+use ringkeep_eventual::coordinator::explain::{KeyState, ReadOutcome, ReplicaReply, inspect_reply};
 use ringkeep_peers::{
     ClusterEvent, EVENTS_PAGE_MAX, EventsPage, EventsRequest, ExplainRequest, Explanation, HeldRecord,
     ReadAnswer, ReplicaInfo, TopologySource, TransactRequest, no_cluster, role,
@@ -34,7 +34,7 @@ impl NodeCore {
         account::check_room()?;
         account::turn().await;
         let own = || self.key_state(request.bucket, &request.key);
-        let explained = serving.coordinator.explain(request, &own, now_ms).await?;
+        let explained = serving.eventual.coordinator.explain(request, &own, now_ms).await?;
         let topology = &explained.topology;
         let bucket = topology.buckets.get(&request.bucket).map(|settings| settings.name.clone());
         // Each replica that took a write may hold a hint for a node that missed it.
@@ -83,7 +83,7 @@ impl NodeCore {
     fn key_state(&self, bucket: BucketId, key: &Bytes) -> Result<KeyState> {
         let serving = self.serving()?;
         if !self.topology.is_strong(bucket) {
-            return serving.coordinator.inspect(bucket, key);
+            return serving.eventual.coordinator.inspect(bucket, key);
         }
         let partition = self.topology.current().ok_or_else(no_cluster)?.partition_of(bucket, key);
         let (found, counts) = serving.strong.inspect(ShardId { partition, bucket }, key)?;

@@ -5,13 +5,13 @@ use std::sync::{Arc, Weak};
 
 use tracing::{Instrument, Span, debug_span};
 
-use super::pages::PAGE_BYTES_MAX;
 use crate::NodeCore;
 use ringkeep_base::account::{self, Accounts};
 use ringkeep_base::env::{BoxFuture, Deadline};
 use ringkeep_base::error::{Error, ErrorKind, Result};
 use ringkeep_base::ids::{BucketId, TraceId};
 use ringkeep_causality::encoding;
+use ringkeep_eventual::service::{PAGE_BYTES_MAX, ReplicaService};
 use ringkeep_peers::TopologySource;
 use ringkeep_ring::Topology;
 use ringkeep_wire::{Connection, Grant, Handler, Hello, PageItem, Request, Response, Role, Token};
@@ -134,27 +134,32 @@ impl NodeCore {
             Request::Apply { route, key, captured, record } => {
                 self.topology.catch_up(route.epoch).await;
                 self.handshakes.check_sender(from_member, self.handshakes.speaker(hello))?;
-                Box::pin(self.replicas.apply(route, &key, captured, &record)).await
+                Box::pin(self.replicas()?.apply(route, &key, captured, &record)).await
             }
             Request::Fetch { route, key, full } => {
                 self.topology.catch_up(route.epoch).await;
                 self.handshakes.check_asker(hello)?;
-                let fetch = || self.replicas.fetch(route, &key, full);
+                let replicas = self.replicas()?;
+                let fetch = || replicas.fetch(route, &key, full);
                 account::attempt(self.env.deadline(self.settings.timeout()), fetch).await
             }
             Request::Ingest(batch) => {
                 self.topology.catch_up(batch.route.epoch).await;
                 self.handshakes.check_sender(from_member, self.handshakes.speaker(hello))?;
-                Box::pin(self.replicas.ingest(&batch)).await
+                Box::pin(self.replicas()?.ingest(&batch)).await
             }
             Request::Ship(shipment) => {
                 self.handshakes.check_sender(from_member, self.handshakes.speaker(hello))?;
-                Box::pin(self.replicas.take_shipment(&shipment)).await
+                let records = shipment.unpack()?;
+                let latest = records.iter().map(|shipped| shipped.route.epoch).max();
+                self.topology.catch_up(latest.unwrap_or_default()).await;
+                Box::pin(self.replicas()?.take_shipment(records)).await
             }
             page @ Request::Page { epoch, .. } => {
                 self.topology.catch_up(epoch).await;
                 self.handshakes.check_asker(hello)?;
-                let list = || self.replicas.page(page.clone(), self.handshakes.speaker(hello));
+                let replicas = self.replicas()?;
+                let list = || replicas.page(page.clone(), self.handshakes.speaker(hello));
                 Box::pin(account::attempt(self.env.deadline(self.settings.timeout()), list)).await
             }
             collect @ Request::Collect { epoch, .. } => {
@@ -162,12 +167,13 @@ impl NodeCore {
                     return Err(Error::invalid("only members may send this request"));
                 }
                 self.topology.catch_up(epoch).await;
-                Box::pin(self.replicas.collect(collect, self.handshakes.speaker(hello))).await
+                self.handshakes.check_sender(true, self.handshakes.speaker(hello))?;
+                Box::pin(self.replicas()?.collect(collect)).await
             }
             Request::Merkle(request) => {
                 self.topology.catch_up(request.epoch()).await;
                 self.handshakes.check_asker(hello)?;
-                Box::pin(self.replicas.answer_merkle(request, self.handshakes.speaker(hello))).await
+                Box::pin(self.replicas()?.answer_merkle(request, self.handshakes.speaker(hello))).await
             }
             strong @ (Request::Replicate { .. } | Request::Ballot(_) | Request::List(_)) => {
                 Box::pin(self.answer_strong(strong, peer)).await
@@ -186,6 +192,10 @@ impl NodeCore {
                 Box::pin(self.coordinate_scan(scan)).await
             }
         }
+    }
+
+    pub(super) fn replicas(&self) -> Result<&ReplicaService> {
+        Ok(&self.serving()?.eventual.service)
     }
 
     pub(crate) fn limit(&self, timeout_ms: u32) -> Deadline {

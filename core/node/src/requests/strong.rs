@@ -8,7 +8,6 @@ use std::time::Duration;
 use futures_util::TryFutureExt;
 use futures_util::future::{join, join_all};
 
-use super::checks::{bucket_for, check_kind};
 use crate::NodeCore;
 use crate::health::{Operation, Served};
 use crate::lifecycle::Serving;
@@ -18,7 +17,8 @@ use ringkeep_base::error::{Error, ErrorKind, Result};
 use ringkeep_base::ids::{NodeNumber, PartitionId, Time};
 use ringkeep_base::settings::Durability;
 use ringkeep_causality::Record;
-use ringkeep_coordinator::tally::Coverage;
+use ringkeep_engines::{bucket_for, check_kind};
+use ringkeep_eventual::coordinator::tally::Coverage;
 use ringkeep_membership::chain::TopologyChange;
 use ringkeep_peers::{
     Caller, LocalReplica, Origin, ScanRequest, ScannedPage, TopologySource, TransactRequest, Transacted,
@@ -34,7 +34,8 @@ impl NodeCore {
     /// Runs a transaction at the leader of its shard, which may be this node.
     pub(crate) async fn transact_anywhere(self: &Arc<Self>, request: &TransactRequest) -> Result<Transacted> {
         request.check_steps()?;
-        let Serving { strong, replica, .. } = self.serving()?;
+        let Serving { strong, eventual, .. } = self.serving()?;
+        let replica = &eventual.replica;
         if request.caller == Caller::EventLoop && self.may_wait_for_disk(request, strong) {
             // Leave the event loop's thread. Another thread continues.
             tokio::task::yield_now().await;
@@ -134,7 +135,7 @@ impl NodeCore {
             }
         }
         let serving = self.serving()?;
-        if !topology.leaders(route.partition, bucket).contains(&serving.replica.number()) {
+        if !topology.leaders(route.partition, bucket).contains(&serving.number) {
             return Ok(Response::NotOwner { epoch: topology.epoch });
         }
         let shard = ShardId { partition: route.partition, bucket: route.bucket };
@@ -142,7 +143,7 @@ impl NodeCore {
             && let Some(results) = serving.strong.read_stale(shard, steps)?
         {
             let outcome = Outcome::Done { version: None, results };
-            let (leader, now) = (serving.replica.number(), self.clock.trusted(serving.replica.now()));
+            let (leader, now) = (serving.number, self.clock.trusted(serving.eventual.replica.now()));
             return Ok(Response::Transacted { outcome, leader, now });
         }
         let transaction = Transaction { shard, id, again, seen, steps, deadline: *deadline };
@@ -152,9 +153,9 @@ impl NodeCore {
                 // a wrong clock, so only a client that has to repeat its request gets it.
                 let now = match outcome {
                     Outcome::Unknown => latest,
-                    _ => self.clock.trusted(serving.replica.now()),
+                    _ => self.clock.trusted(serving.eventual.replica.now()),
                 };
-                Response::Transacted { outcome, leader: serving.replica.number(), now }
+                Response::Transacted { outcome, leader: serving.number, now }
             }
             // A client with an old topology may not know the leader's address.
             Answer::Leader(leader) => self
@@ -215,7 +216,7 @@ impl NodeCore {
         self.topology.catch_up_or_refuse(route.epoch).await?;
         if route.sloppy && steps.is_empty() {
             // A client asks for the time.
-            let replica = &self.serving()?.replica;
+            let replica = &self.serving()?.eventual.replica;
             let (outcome, now) = (Outcome::Done { version: None, results: Vec::new() }, replica.now());
             return Ok(Response::Transacted {
                 outcome,
@@ -349,7 +350,8 @@ impl NodeCore {
 
     /// Asks the members that may have keys of the scan for their lists. Members that do not answer are left out.
     async fn ask_lists(&self, request: &ScanRequest, topology: &Topology) -> Result<Vec<Listed>> {
-        let Serving { coordinator, replica, strong, .. } = self.serving()?;
+        let Serving { strong, eventual, .. } = self.serving()?;
+        let (coordinator, replica) = (&eventual.coordinator, &eventual.replica);
         let members = listers(request, topology, strong, replica.number());
         let leaders = topology.partitions_with(request.bucket, &request.prefix).take(members.len()).count();
         let listing = Listing {

@@ -403,9 +403,9 @@ impl Agreement {
     pub(crate) fn report(&self) -> Report {
         let down = self.peers.down();
         let Some(serving) = self.serving.get() else { return Report { down, ..Report::default() } };
-        let (agreed, incomplete) = (serving.strong.agreed(), serving.strong.incomplete());
-        let recovering = serving.recovering_copies();
         let (missed, closing) = (self.topology.missed(), self.topology.standing.is_closing());
-        Report { down, agreed, incomplete, recovering, missed, closing, ..serving.rebalance.report() }
+        let mut report = Report { down, missed, closing, ..Report::default() };
+        serving.engines().iter().for_each(|engine| engine.report(&mut report));
+        report
     }
 }

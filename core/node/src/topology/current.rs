@@ -3,24 +3,24 @@
 use std::collections::BTreeMap;
 use std::fmt;
 use std::sync::atomic::{AtomicBool, Ordering};
-use std::sync::{Arc, OnceLock};
+use std::sync::{Arc, OnceLock, Weak};
 use std::time::Duration;
 
 use parking_lot::Mutex;
 
 use super::routing::Unstored;
-use super::standing::{Standing, renew_if_skipped};
-use crate::health::{NodeClock, Rejections};
-use crate::lifecycle::{NodeContext, renew};
+use super::standing::Standing;
+use crate::health::NodeClock;
+use crate::lifecycle::{NodeContext, Serving, engines};
 use ringkeep_base::env::{BoxFuture, Deadline, Env};
 use ringkeep_base::error::{Error, ErrorKind, Result};
 use ringkeep_base::events::{EventKind, Events};
 use ringkeep_base::ids::{BucketId, Epoch, NodeNumber};
 use ringkeep_base::versions::VersionRange;
 use ringkeep_base::watched::Watched;
+use ringkeep_engines::Rejections;
 use ringkeep_membership::{MemberState, Members};
 use ringkeep_peers::{Peers, TopologySource, no_cluster};
-use ringkeep_replica::{Lease, Replica};
 use ringkeep_ring::Topology;
 use ringkeep_storage::key::meta_key;
 use ringkeep_storage::{Batch, Engine};
@@ -72,8 +72,10 @@ pub(crate) struct NodeTopology {
     /// Lets one request at a time search for a newer epoch.
     catching_up: tokio::sync::Mutex<()>,
     fetching: AtomicBool,
-    /// This node's copies, and the lease from which they get new numbers.
-    copies: OnceLock<(Arc<Replica>, Arc<Lease>)>,
+    /// This node's number, once it is a member.
+    number: OnceLock<NodeNumber>,
+    /// Weak, because the engines hold the topology.
+    serving: Weak<OnceLock<Serving>>,
     pub(crate) confirming: tokio::sync::Mutex<()>,
 }
 
@@ -122,7 +124,8 @@ impl NodeTopology {
             unheard_of: Mutex::default(),
             catching_up: tokio::sync::Mutex::default(),
             fetching: AtomicBool::new(false),
-            copies: OnceLock::new(),
+            number: OnceLock::new(),
+            serving: Arc::downgrade(&context.serving),
             confirming: tokio::sync::Mutex::default(),
         })
     }
@@ -145,11 +148,6 @@ impl NodeTopology {
             if current.epoch >= topology.epoch {
                 return Ok(());
             }
-            if let (true, Some((replica, lease))) = (topology.gave_up(&current), self.copies.get()) {
-                // This node acted on epochs that the new era discarded. Its copies count again once they were
-                // compared with other owners.
-                renew(replica, lease, &topology, true).await?;
-            }
         }
         if let Err(error) = topology.check_versions(self.versions) {
             return Err(self.outgrown.get_or_init(|| error).clone());
@@ -158,8 +156,10 @@ impl NodeTopology {
         batch.put(meta_key(TOPOLOGY), encode_topology(&topology));
         self.note_departure(&topology, &mut batch);
         let stored = async {
-            if let Some((replica, lease)) = self.copies.get() {
-                renew_if_skipped(replica, lease, &topology).await?;
+            if let (Some(current), Some(serving)) = (self.current(), self.serving.upgrade()) {
+                for engine in engines(&serving) {
+                    engine.prepare(&current, &topology).await?;
+                }
             }
             self.engine.synced(self.engine.apply(batch)?).await
         };
@@ -215,24 +215,26 @@ impl NodeTopology {
     }
 
     /// Starts the gossip state. `starts` are the start numbers that members showed to earlier runs.
-    pub(crate) fn meet(&self, mut members: Members, topology: &Topology, starts: Vec<(NodeNumber, u64)>) {
+    pub(crate) fn meet(
+        &self,
+        me: NodeNumber,
+        mut members: Members,
+        topology: &Topology,
+        starts: Vec<(NodeNumber, u64)>,
+    ) {
         let now = self.env.now();
         members.admit(topology.epoch, topology.members.keys().copied(), now);
         for (node, start) in starts {
             members.recall(node, start, now);
         }
         *self.members.lock() = Some(members);
-    }
-
-    /// Sets this node's copies.
-    pub(crate) fn hold(&self, replica: Arc<Replica>, lease: Arc<Lease>) {
         // Set only once, because a node starts serving once.
-        let _first = self.copies.set((replica, lease));
+        let _first = self.number.set(me);
     }
 
     /// This node's number. `None` until it is a member.
     pub(crate) fn number(&self) -> Option<NodeNumber> {
-        self.copies.get().map(|(replica, _)| replica.number())
+        self.number.get().copied()
     }
 
     /// The state of a member, as `status` shows it.

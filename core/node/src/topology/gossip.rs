@@ -13,7 +13,7 @@ use parking_lot::Mutex;
 use tokio::sync::Notify;
 
 use super::{DEPARTED, FOREIGN, Handshakes, NodeTopology};
-use crate::health::{NodeClock, ProblemMonitor, Rejections, shared_problems};
+use crate::health::{NodeClock, ProblemMonitor, shared_problems};
 use crate::lifecycle::{NodeContext, Serving, ShutdownGate};
 use ringkeep_base::env::Env;
 use ringkeep_base::error::{Error, ErrorKind, Result};
@@ -21,6 +21,7 @@ use ringkeep_base::events::{EventKind, Events};
 use ringkeep_base::ids::{NodeNumber, Time};
 use ringkeep_base::settings::Settings;
 use ringkeep_base::versions::RELEASE;
+use ringkeep_engines::Rejections;
 use ringkeep_membership::gossip::{Ack, Syn};
 use ringkeep_membership::messages::check_lists;
 use ringkeep_membership::{Evidence, GossipState, MemberStateChange, Members, Refused, Timing};

@@ -8,10 +8,11 @@ use bytes::{BufMut, Bytes, BytesMut};
 use parking_lot::Mutex;
 
 use super::NodeTopology;
-use crate::health::{ProblemMonitor, Rejections};
+use crate::health::ProblemMonitor;
 use crate::lifecycle::{Identity, NodeContext};
 use ringkeep_base::error::{Error, ErrorKind, Result};
 use ringkeep_base::ids::NodeNumber;
+use ringkeep_engines::Rejections;
 use ringkeep_peers::{Peers, TopologySource, no_cluster};
 use ringkeep_ring::Departure;
 use ringkeep_storage::key::{after, meta_bounds, meta_key};

@@ -30,4 +30,4 @@ pub(crate) use moves::Moves;
 pub(crate) use paxos::{AcceptorState, Paxos};
 pub(crate) use routing::Routing;
 pub(crate) use seeds::own_address;
-pub(crate) use standing::{is_former_member, renew_if_skipped};
+pub(crate) use standing::is_former_member;

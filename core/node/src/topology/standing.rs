@@ -10,19 +10,15 @@ use parking_lot::Mutex;
 use tokio::time::Instant;
 
 use super::NodeTopology;
-use crate::lifecycle::renew;
 use ringkeep_base::error::Result;
-use ringkeep_base::ids::{Epoch, NodeNumber};
+use ringkeep_base::ids::NodeNumber;
 use ringkeep_peers::TopologySource;
-use ringkeep_replica::{Lease, Replica};
 use ringkeep_ring::{Departure, Topology};
 use ringkeep_storage::key::meta_key;
 use ringkeep_storage::{Batch, Engine};
 
 /// Exists once this node has stored a topology in which it has left or was removed.
 const FORMER: &str = "node/former";
-/// The last value of `Member::skipped` for which this node has marked its copies.
-const SKIPPED: &str = "node/skipped";
 /// The ephemeral members that this node misses, each with the seconds. It outlasts a change of the node's process,
 /// which a web server may make more often than `remove_after_ms`.
 const MISSED: &str = "node/missed";
@@ -91,21 +87,6 @@ impl Standing {
 /// Whether the node of this engine has left its cluster or was removed.
 pub(crate) fn is_former_member(engine: &dyn Engine) -> Result<bool> {
     Ok(engine.get(&meta_key(FORMER))?.is_some())
-}
-
-/// Marks all copies as recovering if this node has become an owner while it was down. Call it before the node
-/// serves under this topology.
-pub(crate) async fn renew_if_skipped(replica: &Replica, lease: &Lease, topology: &Topology) -> Result<()> {
-    let skipped = topology.members.get(&replica.number()).map(|member| member.skipped);
-    let Some(skipped) = skipped.filter(|epoch| *epoch != Epoch::default()) else { return Ok(()) };
-    let (engine, skipped) = (replica.engine(), Bytes::from(skipped.to_string()));
-    if engine.get(&meta_key(SKIPPED))?.as_ref() != Some(&skipped) {
-        renew(replica, lease, topology, true).await?;
-        let mut batch = Batch::new();
-        batch.put(meta_key(SKIPPED), skipped);
-        engine.apply(batch)?;
-    }
-    Ok(())
 }
 
 impl NodeTopology {

@@ -6,7 +6,7 @@ use std::collections::BTreeMap;
 use std::time::Duration;
 
 use ringkeep_base::{ClusterId, NodeNumber, PartitionId};
-use ringkeep_coordinator::quorum::Requirement;
+use ringkeep_eventual::coordinator::quorum::Requirement;
 use ringkeep_ring::moves::{MoveStep, Report, Reports};
 use ringkeep_ring::preference::Nodes;
 use ringkeep_ring::{BucketSettings, Consistency, Level, Member, Replicas, Stage as Moving, Topology};

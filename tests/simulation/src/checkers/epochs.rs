@@ -4,7 +4,7 @@
 use std::collections::BTreeMap;
 
 use ringkeep_base::{Epoch, NodeNumber, PartitionId};
-use ringkeep_coordinator::quorum::Requirement;
+use ringkeep_eventual::coordinator::quorum::Requirement;
 use ringkeep_ring::{BucketSettings, Consistency, Level, Topology};
 
 use super::Violation;

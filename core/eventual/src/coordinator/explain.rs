@@ -1,0 +1,369 @@
+//! Explains a key: asks every owner and fallback what it holds, and derives what a read would return. Records
+//! come without their values, so that the reply stays small.
+
+use std::collections::BTreeSet;
+use std::sync::Arc;
+
+use bytes::Bytes;
+
+use super::Coordinator;
+use super::tally::Coverage;
+use crate::replica::CopyRole;
+use ringkeep_base::error::{Error, ErrorKind, Result};
+use ringkeep_base::ids::{BucketId, NodeNumber, PartitionId, TraceId};
+use ringkeep_causality::{Payload, Record, encoding};
+use ringkeep_peers::ExplainRequest;
+use ringkeep_ring::preference::Nodes;
+use ringkeep_ring::{Kind as BucketKind, Resolver, Topology, scaled};
+use ringkeep_wire::control::{self, Kind, proto};
+use ringkeep_wire::{Request, Response};
+
+/// A replica's state of a key.
+#[derive(Clone, PartialEq, Eq, Default, Debug)]
+pub struct KeyState {
+    /// The record without its values, if there is one.
+    pub record: Option<Record>,
+    /// Whether the copy is recovering, and so counts in no read quorum.
+    pub recovering: bool,
+    /// The owners to which this replica still has to deliver the key.
+    pub missing_owners: BTreeSet<NodeNumber>,
+}
+
+/// A replica and its reply.
+#[derive(Clone, PartialEq, Eq, Debug)]
+pub struct ReplicaReply {
+    /// The node.
+    pub node: NodeNumber,
+    /// True for an owner, false for a fallback.
+    pub owner: bool,
+    /// The replica's data, or why it is unknown.
+    pub held: Result<KeyState, String>,
+}
+
+/// The result of a read.
+#[derive(Clone, PartialEq, Eq, Debug)]
+pub enum ReadOutcome {
+    /// One value.
+    Value,
+    /// No value: missing, deleted or expired.
+    Absent,
+    /// Several live siblings, which the client must merge.
+    Siblings(usize),
+    /// Too few owners can reply, and why.
+    Unavailable(String),
+}
+
+/// A key's partition, and what its replicas hold.
+#[derive(Clone, Debug)]
+pub struct Explained {
+    /// The topology that was used.
+    pub topology: std::sync::Arc<Topology>,
+    /// The key's partition.
+    pub partition: PartitionId,
+    /// The owners, then the fallbacks, in order of preference.
+    pub replies: Vec<ReplicaReply>,
+    /// The results of reads with r = 1 up to the bucket's n.
+    pub reads: Vec<ReadOutcome>,
+}
+
+impl Coordinator {
+    /// This node's data for a key, as an owner or as a fallback.
+    ///
+    /// # Errors
+    /// `NoSuchBucket`, and errors of the engine.
+    pub fn inspect(&self, bucket: BucketId, key: &Bytes) -> Result<KeyState> {
+        let replicas = self.key_replicas(bucket, key, true, TraceId::default())?;
+        let record = self.context.replica.read(replicas.copy, bucket, key)?;
+        let record = record.map(|bytes| encoding::decode(&bytes).map(without_values)).transpose()?;
+        let mut missing_owners: BTreeSet<NodeNumber> =
+            self.context.hints.owners_with_hint(replicas.partition, bucket, key).into_iter().collect();
+        if replicas.copy.role == CopyRole::Fallback && record.is_some() {
+            missing_owners.extend(self.context.replica.fallbacks().lacking(replicas.partition));
+        }
+        Ok(KeyState { record, recovering: !self.context.replica.counts(replicas.copy), missing_owners })
+    }
+
+    /// Asks every owner and fallback of a key what it holds; `own` is this node's answer. Replicas that do not
+    /// reply are part of the result.
+    ///
+    /// # Errors
+    /// `NoSuchBucket`, or `QuorumUnavailable` before there is a topology.
+    pub async fn explain(
+        &self,
+        request: &ExplainRequest,
+        own: &(dyn Fn() -> Result<KeyState> + Sync),
+        now_ms: u64,
+    ) -> Result<Explained> {
+        // This may read the disk, so it always leaves an event loop's thread first. It is rare enough for
+        // that.
+        tokio::task::yield_now().await;
+        let replicas = self.key_replicas(request.bucket, &request.key, false, TraceId::default())?;
+        let settings = replicas.settings();
+        let fallbacks = match settings.kind {
+            BucketKind::Strong => Nodes::new(),
+            BucketKind::Eventual => replicas.topology.fallbacks(replicas.partition, settings),
+        };
+        let roles = replicas.owners.iter().map(|node| (*node, true));
+        let roles: Vec<_> = roles.chain(fallbacks.iter().map(|node| (*node, false))).collect();
+        let others = roles.iter().map(|(node, _)| *node).filter(|node| *node != self.me());
+        let inspect = Request::Control(control::encode(Kind::Inspect(proto::Inspect {
+            bucket: request.bucket.0,
+            key: request.key.clone(),
+            epoch: Some(replicas.topology.epoch.into()),
+        })));
+        let accept = |response| match response {
+            Response::Control(bytes) => Ok(bytes),
+            other => Err(other),
+        };
+        let deadline = self.peer_deadline(request.deadline);
+        let mut received = self.ask_all(inspect, deadline, Coverage::all(others), accept).await;
+        let mut held = |node: NodeNumber| {
+            if node == self.me() {
+                return own();
+            }
+            if let Some(reply) = received.replies.remove(&node) {
+                return key_state_of(&reply);
+            }
+            let reason = received.failures.remove(&node);
+            let reason = reason.unwrap_or_else(|| "no answer before the deadline".to_owned());
+            Err(Error::new(ErrorKind::Timeout, reason))
+        };
+        let reply = |(node, owner)| {
+            let held = held(node).map_err(|error| error.message().to_owned());
+            ReplicaReply { node, owner, held }
+        };
+        let replies: Vec<_> = roles.into_iter().map(reply).collect();
+        let sets = replicas.topology.sets(replicas.partition, settings);
+        let counts = replicas.topology.counts(replicas.partition, settings);
+        let answers = |r| {
+            let needed = counts.iter().map(|n| scaled(r, &settings.n, n));
+            let sets: Vec<_> = sets.iter().zip(needed).collect();
+            answer_of_sets(&sets, self.me(), &replies, settings.resolver, now_ms)
+        };
+        let reads: Vec<ReadOutcome> = (1..=settings.n.total()).map(answers).collect();
+        let topology = Arc::clone(&replicas.topology);
+        Ok(Explained { partition: replicas.partition, topology, replies, reads })
+    }
+}
+
+/// Encodes a replica's state of a key for the reply.
+#[must_use]
+pub fn inspect_reply(key_state: KeyState) -> proto::InspectReply {
+    let record = key_state.record.map(|record| encoding::encode(&record)).unwrap_or_default();
+    let missing_owners = key_state.missing_owners.into_iter().map(|owner| owner.0).collect();
+    proto::InspectReply { record, recovering: key_state.recovering, owed: missing_owners }
+}
+
+fn key_state_of(reply: &Bytes) -> Result<KeyState> {
+    match control::accept_reply(control::decode(reply)?)? {
+        Kind::InspectReply(reply) => {
+            let record = (!reply.record.is_empty()).then(|| encoding::decode(&reply.record)).transpose()?;
+            let missing_owners = reply.owed.into_iter().map(NodeNumber).collect();
+            Ok(KeyState { record, recovering: reply.recovering, missing_owners })
+        }
+        _ => Err(control::unexpected_reply("an inspection")),
+    }
+}
+
+/// Removes the values. The hash does not cover them, so it stays the same.
+fn without_values(mut record: Record) -> Record {
+    for sibling in &mut record.siblings {
+        if let Payload::Value(bytes) = &mut sibling.payload {
+            *bytes = Bytes::new();
+        }
+    }
+    record
+}
+
+/// Like `answer`, for several sets of owners that must each give enough replies. The present owners' records
+/// decide what is shown.
+fn answer_of_sets(
+    sets: &[(&Nodes, usize)],
+    me: NodeNumber,
+    replies: &[ReplicaReply],
+    resolver: Resolver,
+    now_ms: u64,
+) -> ReadOutcome {
+    let of_set = |(set, r): &(&Nodes, usize)| {
+        let replies: Vec<ReplicaReply> =
+            replies.iter().filter(|reply| set.contains(&reply.node)).cloned().collect();
+        answer(*r, me, &replies, resolver, now_ms)
+    };
+    let answers: Vec<ReadOutcome> = sets.iter().map(of_set).collect();
+    let unavailable = answers.iter().find(|answer| matches!(answer, ReadOutcome::Unavailable(_)));
+    unavailable.or(answers.first()).cloned().unwrap_or(ReadOutcome::Absent)
+}
+
+/// Predicts a read of `r` owners, if the coordinator asks them in preference order and gets the same replies.
+/// The coordinator is `me` if that is an owner, else the first owner that replied. A real read uses the first
+/// replies and then repairs the owners, so below a majority its result may differ.
+#[must_use]
+pub fn answer(
+    r: usize,
+    me: NodeNumber,
+    replies: &[ReplicaReply],
+    resolver: Resolver,
+    now_ms: u64,
+) -> ReadOutcome {
+    let mut owners: Vec<&ReplicaReply> = replies.iter().filter(|reply| reply.owner).collect();
+    if owners.len() < r {
+        let there = owners.len();
+        return ReadOutcome::Unavailable(format!(
+            "r={r} needs {r} owners and the cluster has {there} for this key"
+        ));
+    }
+    let own = owners.iter().position(|owner| owner.node == me);
+    if let Some(first) = own.or_else(|| owners.iter().position(|owner| owner.held.is_ok())) {
+        let coordinator = owners.remove(first);
+        owners.insert(0, coordinator);
+    }
+    let (mut merged, mut counted, mut reasons) = (Record::default(), 0, String::new());
+    for (position, owner) in owners.iter().enumerate() {
+        if counted == r {
+            break;
+        }
+        match &owner.held {
+            Err(reason) => reasons.push_str(&format!("; n{}: {reason}", owner.node)),
+            Ok(key_state) => {
+                // The coordinator uses its own record even if its copy does not count.
+                if let Some(record) =
+                    key_state.record.as_ref().filter(|_| position == 0 || !key_state.recovering)
+                {
+                    merged = merged.merge(record);
+                }
+                if key_state.recovering {
+                    reasons.push_str(&format!("; n{}: its copy is recovering", owner.node));
+                } else {
+                    counted += 1;
+                }
+            }
+        }
+    }
+    if counted < r {
+        let there = owners.len();
+        return ReadOutcome::Unavailable(format!(
+            "r={r} needs {r} of {there} owners, {counted} can answer{reasons}"
+        ));
+    }
+    match (resolver, merged.live(now_ms).count()) {
+        (Resolver::Lww, _) if merged.shown(now_ms).is_some() => ReadOutcome::Value,
+        (Resolver::Lww, _) | (Resolver::Siblings, 0) => ReadOutcome::Absent,
+        (Resolver::Siblings, 1) => ReadOutcome::Value,
+        (Resolver::Siblings, more) => ReadOutcome::Siblings(more),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use ringkeep_base::ids::{Actor, CopyNumber, Dot, Time};
+    use ringkeep_causality::Sibling;
+
+    fn sibling(node: u32, time: u64, payload: Payload) -> Sibling {
+        let actor = Actor { node: NodeNumber(node), copy: CopyNumber(1) };
+        Sibling { dot: Dot { time: Time(time), actor }, payload, expires: None }
+    }
+
+    fn written(node: u32, time: u64) -> Option<Record> {
+        Some(Record::first(sibling(node, time, Payload::Value(Bytes::new()))))
+    }
+
+    fn replica(node: u32, held: Result<Option<Record>, &str>) -> ReplicaReply {
+        let held = held.map(|record| KeyState { record, ..KeyState::default() }).map_err(str::to_owned);
+        ReplicaReply { node: NodeNumber(node), owner: true, held }
+    }
+
+    fn answers(me: u32, replies: &[ReplicaReply], resolver: Resolver) -> Vec<ReadOutcome> {
+        (1..=3).map(|r| answer(r, NodeNumber(me), replies, resolver, 0)).collect()
+    }
+
+    fn reason(answer: &ReadOutcome) -> &str {
+        match answer {
+            ReadOutcome::Unavailable(reason) => reason,
+            other => panic!("{other:?} is available"),
+        }
+    }
+
+    #[test]
+    fn r_of_one_answers_what_the_coordinator_holds() {
+        let replies = [replica(1, Ok(written(1, 5))), replica(2, Ok(None)), replica(3, Ok(None))];
+        assert_eq!(
+            answers(1, &replies, Resolver::Lww),
+            [ReadOutcome::Value, ReadOutcome::Value, ReadOutcome::Value]
+        );
+        assert_eq!(
+            answers(2, &replies, Resolver::Lww),
+            [ReadOutcome::Absent, ReadOutcome::Value, ReadOutcome::Value]
+        );
+        // If `me` is no owner, the first owner that replies is the coordinator.
+        assert_eq!(
+            answers(9, &replies, Resolver::Lww),
+            [ReadOutcome::Value, ReadOutcome::Value, ReadOutcome::Value]
+        );
+    }
+
+    #[test]
+    fn versions_of_different_owners_meet_as_siblings() {
+        let replies =
+            [replica(1, Ok(written(1, 5))), replica(2, Ok(written(2, 6))), replica(3, Ok(written(3, 7)))];
+        let expected = [ReadOutcome::Value, ReadOutcome::Siblings(2), ReadOutcome::Siblings(3)];
+        assert_eq!(answers(1, &replies, Resolver::Siblings), expected);
+        assert_eq!(
+            answers(1, &replies, Resolver::Lww),
+            [ReadOutcome::Value, ReadOutcome::Value, ReadOutcome::Value]
+        );
+    }
+
+    #[test]
+    fn a_delete_that_wins_is_absent() {
+        let deleted = Some(Record::first(sibling(2, 9, Payload::Tombstone)));
+        let replies = [replica(1, Ok(written(1, 5))), replica(2, Ok(deleted)), replica(3, Ok(None))];
+        assert_eq!(
+            answers(1, &replies, Resolver::Lww),
+            [ReadOutcome::Value, ReadOutcome::Absent, ReadOutcome::Absent]
+        );
+    }
+
+    #[test]
+    fn an_impossible_quorum_gives_its_reason() {
+        let mut replies =
+            vec![replica(1, Ok(written(1, 5))), replica(2, Err("refused")), replica(3, Ok(None))];
+        if let Ok(key_state) = &mut replies[2].held {
+            key_state.recovering = true;
+        }
+        let found = answers(1, &replies, Resolver::Lww);
+        assert_eq!(found[0], ReadOutcome::Value);
+        assert_eq!(
+            reason(&found[1]),
+            "r=2 needs 2 of 3 owners, 1 can answer; n2: refused; n3: its copy is recovering"
+        );
+        let alone = answers(1, &replies[..1], Resolver::Lww);
+        assert_eq!(reason(&alone[2]), "r=3 needs 3 owners and the cluster has 1 for this key");
+    }
+
+    #[test]
+    fn a_recovering_coordinator_shows_what_it_has_and_does_not_count() {
+        let mut replies = vec![replica(1, Ok(written(1, 5))), replica(2, Ok(written(2, 6)))];
+        if let Ok(key_state) = &mut replies[0].held {
+            key_state.recovering = true;
+        }
+        assert_eq!(answer(1, NodeNumber(1), &replies, Resolver::Siblings, 0), ReadOutcome::Siblings(2));
+        assert!(reason(&answer(2, NodeNumber(1), &replies, Resolver::Siblings, 0)).contains("n1"));
+    }
+
+    #[test]
+    fn a_fallback_never_counts() {
+        let mut replies = vec![replica(1, Ok(None)), replica(2, Ok(written(2, 6)))];
+        replies[1].owner = false;
+        assert_eq!(answer(1, NodeNumber(1), &replies, Resolver::Lww, 0), ReadOutcome::Absent);
+        assert!(matches!(answer(2, NodeNumber(1), &replies, Resolver::Lww, 0), ReadOutcome::Unavailable(_)));
+    }
+
+    #[test]
+    fn a_record_keeps_its_hash_without_its_values() {
+        let full = Record::first(sibling(1, 5, Payload::Value(Bytes::from_static(b"a long value"))));
+        let bare = without_values(full.clone());
+        assert_eq!(bare.hash(), full.hash());
+        assert!(bare.byte_len() < full.byte_len());
+    }
+}

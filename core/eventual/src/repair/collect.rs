@@ -1,0 +1,430 @@
+//! Tombstone garbage collection. The first owner of a partition scans its copy for records without live
+//! values and for long version vectors. All nodes that may hold a key must confirm its record, and older
+//! records in flight must have expired. Only then do the owners remove or truncate it. See
+//! docs/decisions/0018-settled.md.
+
+use std::collections::{BTreeMap, VecDeque};
+use std::sync::Arc;
+use std::time::Duration;
+
+use parking_lot::Mutex;
+
+use super::gc_participant::{GcParticipant, GcReplies, GcRequest};
+use crate::Context;
+use crate::replica::{PageQuery, ReplicaItem};
+use ringkeep_base::error::{Error, ErrorKind, Result};
+use ringkeep_base::ids::{BucketId, NodeNumber, PartitionId, Time};
+use ringkeep_base::planted;
+use ringkeep_causality::{Collect, collectable, decode};
+use ringkeep_peers::current;
+use ringkeep_ring::preference::Nodes;
+use ringkeep_ring::{BucketSettings, HolderSet, Resolver, Topology};
+use ringkeep_wire::{Confirmation, Response, SettledItem};
+
+/// How often a node checks for records to collect.
+const POLL_INTERVAL: Duration = Duration::from_millis(500);
+/// Records read per page: few enough not to delay other requests.
+const PAGE_ITEMS: usize = 128;
+/// Most bytes of records read per page.
+const PAGE_BYTES: usize = 256 << 10;
+/// Keys confirmed together: enough to share one disk sync, few enough not to delay other requests.
+const BATCH: usize = 256;
+/// Most keys that wait for collection; they take some tens of megabytes.
+const PENDING_MAX: usize = 1 << 18;
+/// Bounds, in milliseconds, of the delay before unconfirmed keys are tried again.
+const RETRY_MS: (u64, u64) = (1_000, 60_000);
+
+/// Collects records in the partitions whose first owner is this node.
+#[derive(Debug)]
+pub struct Collector {
+    context: Context,
+    gc_participant: Arc<GcParticipant>,
+    peer_timeout: Duration,
+    clock_skew_max_ms: u64,
+    retry_ms: u64,
+    state: Mutex<State>,
+}
+
+/// Keys confirmed by every node that may hold them.
+#[derive(Debug)]
+struct Confirmed {
+    /// The keys are collected once the clock has passed this time.
+    past: Time,
+    /// The nodes that may hold the keys. If they change, the confirmations are void.
+    holder_set: HolderSet,
+    request: GcRequest,
+}
+
+#[derive(Debug, Default)]
+struct State {
+    /// Confirmed batches that wait for collection.
+    pending: VecDeque<Confirmed>,
+    /// The position where the scan of a partition stopped, and when the part before it has something to
+    /// collect.
+    stopped: BTreeMap<PartitionId, (Option<ReplicaItem>, u64)>,
+    /// Unavailable members, with the number of partitions where they block collection.
+    waits_for: BTreeMap<NodeNumber, u32>,
+    /// Keys that some owners have collected and others not yet.
+    ordered: usize,
+    counts: Collected,
+}
+
+/// Totals since the start, as the first owner.
+#[derive(Clone, Copy, PartialEq, Eq, Default, Debug)]
+pub struct Collected {
+    /// Records removed.
+    pub removed: u64,
+    /// Records whose version vectors were truncated.
+    pub truncated: u64,
+    /// Confirmed keys that wait until older records in flight have expired.
+    pub pending: u64,
+}
+
+impl Collector {
+    /// Creates a collector for this node's copies.
+    pub(crate) fn new(context: Context, gc_participant: Arc<GcParticipant>) -> Self {
+        let settings = &context.settings;
+        Self {
+            peer_timeout: Duration::from_millis(settings.timeouts.peer_ms),
+            clock_skew_max_ms: settings.limits.clock_skew_ms,
+            retry_ms: settings.limits.record_age_ms.clamp(RETRY_MS.0, RETRY_MS.1),
+            state: Mutex::default(),
+            gc_participant,
+            context,
+        }
+    }
+
+    /// Totals since the start.
+    #[must_use]
+    pub fn collected(&self) -> Collected {
+        let state = self.state.lock();
+        let pending = state.pending.iter().map(|confirmed| confirmed.request.items.len() as u64).sum();
+        Collected { pending, ..state.counts }
+    }
+
+    /// Unavailable members, with the number of partitions where they block collection.
+    #[must_use]
+    pub fn waits_for(&self) -> BTreeMap<NodeNumber, u32> {
+        self.state.lock().waits_for.clone()
+    }
+
+    /// Keys that some owners have collected and others not yet.
+    #[must_use]
+    pub fn ordered(&self) -> usize {
+        self.state.lock().ordered
+    }
+
+    /// Runs until the environment stops.
+    pub async fn run(self: Arc<Self>) {
+        loop {
+            if let Ok(topology) = current(self.context.source.as_ref()) {
+                self.round(&topology).await;
+            }
+            self.context.env.sleep(POLL_INTERVAL).await;
+        }
+    }
+
+    async fn round(&self, topology: &Topology) {
+        let mut waits_for = BTreeMap::new();
+        for partition in topology.partition_ids() {
+            self.order_due().await;
+            if !self.context.replica.is_due(partition) {
+                continue;
+            }
+            // Read again, as a round through much data outlasts epochs and other nodes answer only for the
+            // current one.
+            let Ok(topology) = current(self.context.source.as_ref()) else { continue };
+            if !topology.is_at_rest(partition) {
+                continue;
+            }
+            let Some(nodes) = self.driven(&topology, partition) else { continue };
+            let away: Vec<_> = nodes.into_iter().filter(|node| !self.is_here(*node)).collect();
+            for node in &away {
+                *waits_for.entry(*node).or_insert(0) += 1;
+            }
+            let full = self.collected().pending >= PENDING_MAX as u64;
+            if away.is_empty() && !full {
+                self.look_through(&topology, partition, &mut waits_for).await;
+            }
+        }
+        self.order_due().await;
+        self.state.lock().waits_for = waits_for;
+    }
+
+    fn is_here(&self, node: NodeNumber) -> bool {
+        node == self.context.replica.number() || self.context.peers.is_healthy(node)
+    }
+
+    /// All nodes that must confirm keys of a partition, over the buckets whose first owner is this node. None
+    /// if there is no such bucket.
+    fn driven(&self, topology: &Topology, partition: PartitionId) -> Option<Nodes> {
+        let mut nodes = Nodes::new();
+        for bucket_settings in topology
+            .buckets
+            .values()
+            .filter(|bucket_settings| self.drives(topology, partition, bucket_settings))
+        {
+            nodes.extend(self.confirmers(topology, partition, bucket_settings));
+        }
+        nodes.sort_unstable();
+        nodes.dedup();
+        (!nodes.is_empty()).then_some(nodes)
+    }
+
+    fn drives(&self, topology: &Topology, partition: PartitionId, bucket_settings: &BucketSettings) -> bool {
+        topology.owners(partition, bucket_settings).first() == Some(&self.context.replica.number())
+    }
+
+    /// Scans a copy and has candidates for collection confirmed.
+    async fn look_through(
+        &self,
+        topology: &Topology,
+        partition: PartitionId,
+        waits_for: &mut BTreeMap<NodeNumber, u32>,
+    ) {
+        self.context.replica.take_due(partition);
+        let (mut after, mut due_ms) =
+            self.state.lock().stopped.remove(&partition).unwrap_or((None, u64::MAX));
+        let mut stopped = false;
+        loop {
+            let began = self.context.env.now();
+            let Ok(page) = self.context.replica.page(&page_after(partition, after.as_ref())) else {
+                // The copy is damaged or the engine closed; try again much later.
+                due_ms = due_ms.min(self.context.env.unix_ms() + RETRY_MS.1);
+                break;
+            };
+            let found = self.candidates(topology, partition, &page.items, &mut due_ms);
+            self.context.throttle.rest(began).await;
+            for (bucket, items) in found {
+                if let Err(node) = self.confirm(topology, partition, bucket, items, &mut due_ms).await {
+                    // A member that does not answer now would not answer for the next batch either.
+                    stopped = true;
+                    *waits_for.entry(node).or_insert(0) += 1;
+                    break;
+                }
+            }
+            if stopped {
+                due_ms = due_ms.min(self.context.env.unix_ms() + self.retry_ms);
+                self.state.lock().stopped.insert(partition, (after, due_ms));
+                break;
+            }
+            after = page.items.into_iter().next_back();
+            if !page.more || after.is_none() {
+                break;
+            }
+        }
+        if due_ms < u64::MAX {
+            self.context.replica.expect_due(partition, due_ms);
+        }
+    }
+
+    /// The records of a page that may be collected, in batches per bucket. Lowers `due_ms` to the time when
+    /// others may be.
+    fn candidates(
+        &self,
+        topology: &Topology,
+        partition: PartitionId,
+        items: &[ReplicaItem],
+        due_ms: &mut u64,
+    ) -> Vec<(BucketId, Vec<SettledItem>)> {
+        let mut found: Vec<(BucketId, Vec<SettledItem>)> = Vec::new();
+        let now = self.context.replica.now();
+        let now_ms = self.context.env.unix_ms();
+        for item in items {
+            let Some(bucket_settings) = topology.buckets.get(&item.bucket) else { continue };
+            // Reads report damaged records; skip them here.
+            let Ok(record) = decode(&item.record) else { continue };
+            if !self.drives(topology, partition, bucket_settings) {
+                continue;
+            }
+            let Some(collect) = collectable(&record, bucket_settings.resolver == Resolver::Lww, now_ms)
+            else {
+                let expiries = record.siblings.iter().filter_map(|sibling| sibling.expires);
+                *due_ms = expiries.filter(|expires| *expires > now_ms).min().unwrap_or(u64::MAX).min(*due_ms);
+                continue;
+            };
+            if record.clock.greatest() > now {
+                let ahead_ms = record.clock.greatest().unix_ms() - now.unix_ms();
+                *due_ms = now_ms.saturating_add(ahead_ms).min(*due_ms);
+                continue;
+            }
+            let key = item.key.clone();
+            let settled = SettledItem { key, hash: record.hash().0, truncate: collect == Collect::Truncate };
+            match found.last_mut().filter(|(bucket, batch)| *bucket == item.bucket && batch.len() < BATCH) {
+                Some((_, batch)) => batch.push(settled),
+                None => found.push((item.bucket, vec![settled])),
+            }
+        }
+        found
+    }
+
+    /// Asks all nodes that may hold these keys to confirm them. Keys that all confirm wait for collection.
+    ///
+    /// # Errors
+    /// The node that did not answer, or whose clock is too far off.
+    async fn confirm(
+        &self,
+        topology: &Topology,
+        partition: PartitionId,
+        bucket: BucketId,
+        items: Vec<SettledItem>,
+        due_ms: &mut u64,
+    ) -> Result<(), NodeNumber> {
+        let Some(bucket_settings) = topology.buckets.get(&bucket) else { return Ok(()) };
+        let mut request =
+            GcRequest { epoch: topology.epoch, partition, bucket, confirmed: None, order: None, items };
+        let (mut latest, mut behind_ms) = (Time::default(), 0);
+        for node in self.confirmers(topology, partition, bucket_settings) {
+            let asked_ms = self.context.replica.now().unix_ms();
+            let GcReplies { answers, now } = self.ask(node, &request).await.map_err(|_| node)?;
+            let ahead_ms = now.unix_ms().saturating_sub(self.context.replica.now().unix_ms());
+            behind_ms = asked_ms.saturating_sub(now.unix_ms()).max(behind_ms);
+            if ahead_ms.max(behind_ms) > self.clock_skew_max_ms {
+                return Err(node);
+            }
+            self.context.replica.absorb(now);
+            latest = latest.max(now);
+            // The records differ, so one side lacks a write. Add a hint, so that the node gets this node's
+            // record.
+            self.add_hints(&request, &answers, Confirmation::Differs, &[node]);
+            if request.keep(&answers) > 0 {
+                // Written meanwhile, or a write is in flight: try again later.
+                *due_ms = (*due_ms).min(self.context.env.unix_ms() + self.retry_ms);
+            }
+            if request.items.is_empty() {
+                return Ok(());
+            }
+        }
+        request.confirmed = Some(latest);
+        // Also wait for the node whose clock is furthest behind. Otherwise it refuses to collect, and the
+        // others need the record back.
+        let past = self.context.replica.past(latest);
+        let past = Time::from_unix_ms(past.unix_ms().saturating_add(behind_ms));
+        planted!(CollectWithoutWaiting => let past = Time::default());
+        let holder_set = topology.holder_set(partition, bucket_settings);
+        self.state.lock().pending.push_back(Confirmed { past, holder_set, request });
+        Ok(())
+    }
+
+    fn confirmers(
+        &self,
+        topology: &Topology,
+        partition: PartitionId,
+        bucket_settings: &BucketSettings,
+    ) -> Nodes {
+        planted!(CollectWithoutFallbacks => return topology.owners(partition, bucket_settings));
+        topology.may_hold(partition, bucket_settings)
+    }
+
+    async fn ask(&self, node: NodeNumber, request: &GcRequest) -> Result<GcReplies> {
+        let response = if node == self.context.replica.number() {
+            self.gc_participant.answer(request).await?
+        } else {
+            let deadline = self.context.env.deadline(self.peer_timeout);
+            self.context.peers.call(node, request.message(), deadline).await?.into_result()?
+        };
+        match response {
+            Response::Collected { answers, now } if answers.len() == request.items.len() => {
+                Ok(GcReplies { answers, now })
+            }
+            Response::StaleEpoch { .. } | Response::NotOwner { .. } => {
+                Err(Error::new(ErrorKind::QuorumUnavailable, format!("n{node} is at another epoch")))
+            }
+            _ => Err(Error::corrupt("unexpected answer to a request to collect deleted keys")),
+        }
+    }
+
+    /// Collects all batches that have waited long enough.
+    async fn order_due(&self) {
+        loop {
+            let confirmed = {
+                let mut state = self.state.lock();
+                let now = self.context.replica.now();
+                let due = state.pending.iter().position(|confirmed| confirmed.past <= now);
+                let Some(confirmed) = due.and_then(|at| state.pending.remove(at)) else { return };
+                state.ordered += confirmed.request.items.len();
+                confirmed
+            };
+            let (partition, keys) = (confirmed.request.partition, confirmed.request.items.len());
+            if !self.order(confirmed).await {
+                self.context.replica.expect_due(partition, self.context.env.unix_ms() + self.retry_ms);
+            }
+            self.state.lock().ordered -= keys;
+        }
+    }
+
+    /// Tells the owners to collect keys, this node last. While it still has a record, it can restore it to
+    /// the others if one owner refuses. Returns whether all keys were collected.
+    async fn order(&self, confirmed: Confirmed) -> bool {
+        let Confirmed { mut request, holder_set, .. } = confirmed;
+        let Ok(topology) = current(self.context.source.as_ref()) else { return false };
+        let Some(bucket_settings) = topology.buckets.get(&request.bucket) else { return true };
+        if topology.holder_set(request.partition, bucket_settings) != holder_set
+            || !self.drives(&topology, request.partition, bucket_settings)
+        {
+            return false;
+        }
+        // Later epochs did not change these owners. Nodes at another epoch refuse to answer.
+        request.epoch = topology.epoch;
+        let me = self.context.replica.number();
+        let (asked, owners) = (request.items.len(), topology.owners(request.partition, bucket_settings));
+        // A down owner would keep its record, and the others would need theirs back.
+        if owners.iter().any(|owner| self.context.peers.is_down(*owner)) {
+            return false;
+        }
+        // Fallback nodes confirm once more. Only when their own clocks have passed the wait can no older
+        // record reach them.
+        for node in self.confirmers(&topology, request.partition, bucket_settings) {
+            if owners.contains(&node) {
+                continue;
+            }
+            match self.ask(node, &request).await {
+                Ok(GcReplies { answers, .. }) => drop(request.keep(&answers)),
+                Err(_) => return false,
+            }
+        }
+        let mut collected = Nodes::new();
+        let until = self.context.replica.now().unix_ms().saturating_add(self.peer_timeout_ms());
+        request.order = Some(Time::from_unix_ms(until));
+        for owner in owners.iter().copied().filter(|owner| *owner != me).chain([me]) {
+            if request.items.is_empty() {
+                return false;
+            }
+            let answers = match self.ask(owner, &request).await {
+                Ok(GcReplies { answers, .. }) => answers,
+                Err(_) => {
+                    // The order may have been executed although the answer was lost.
+                    collected.push(owner);
+                    vec![Confirmation::No; request.items.len()]
+                }
+            };
+            self.add_hints(&request, &answers, Confirmation::No, &collected);
+            request.keep(&answers);
+            collected.push(owner);
+        }
+        let mut state = self.state.lock();
+        let truncated = request.items.iter().filter(|item| item.truncate).count();
+        state.counts.truncated += truncated as u64;
+        state.counts.removed += (request.items.len() - truncated) as u64;
+        request.items.len() == asked
+    }
+
+    /// Adds hints for the keys that got this answer, so that the given nodes receive this node's record.
+    fn add_hints(&self, request: &GcRequest, answers: &[Confirmation], of: Confirmation, to: &[NodeNumber]) {
+        let keys = request.items.iter().zip(answers).filter(|(_, answer)| **answer == of);
+        for (item, _) in keys {
+            for node in to.iter().filter(|node| **node != self.context.replica.number()) {
+                self.context.hints.note(*node, request.partition, request.bucket, &item.key);
+            }
+        }
+    }
+
+    fn peer_timeout_ms(&self) -> u64 {
+        u64::try_from(self.peer_timeout.as_millis()).unwrap_or(u64::MAX)
+    }
+}
+
+fn page_after(partition: PartitionId, after: Option<&ReplicaItem>) -> PageQuery {
+    let after = after.map(|item| (item.bucket, item.key.clone()));
+    PageQuery::of(partition, after, PAGE_ITEMS, PAGE_BYTES)
+}

@@ -1,0 +1,36 @@
+//! Repair: brings the copies of a partition back into agreement. Hinted handoff delivers missed writes,
+//! and fallback copies are drained to the owners. Anti-entropy compares copies in the background by
+//! Merkle trees, or by an ordered listing where no trees are known. Tombstones that every owner holds are
+//! collected.
+
+mod anti_entropy;
+mod collect;
+mod cross_dc;
+mod drain;
+mod exchange;
+mod gc_participant;
+mod handoff;
+mod handoff_scheduler;
+mod hint_state;
+mod ingest;
+mod merkle;
+mod ordered;
+mod pace;
+mod pull;
+mod quarantine;
+mod rebalance;
+mod sweep;
+mod transfer;
+
+pub use anti_entropy::AntiEntropy;
+pub use collect::{Collected, Collector};
+pub use cross_dc::{CrossDcReplicator, Shipped};
+pub use drain::Drain;
+pub use exchange::{Exchange, Exchanged};
+pub use gc_participant::{GcParticipant, GcRequest};
+pub use handoff::{Handoff, Round};
+pub use handoff_scheduler::{Comparison, HandoffScheduler};
+pub use ingest::{Batcher, Delivery};
+pub use quarantine::{Quarantine, StrongDamageHandler};
+pub use rebalance::Rebalance;
+pub use sweep::Sweep;

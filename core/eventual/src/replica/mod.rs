@@ -1,0 +1,34 @@
+//! One node's copies of partitions: reads, merges, mints and lists records, keeps Merkle trees, and stores
+//! hints for other owners. It knows nothing of quorums; the coordinator handles those.
+
+mod collect;
+mod copies;
+mod damage;
+mod fallbacks;
+mod full;
+mod group;
+mod hints;
+mod leftover_records;
+pub mod merkle;
+mod mint;
+mod page;
+mod pending_fetch;
+mod prefetch;
+mod renew;
+mod retired;
+mod sibling_stats;
+mod store;
+mod stored_trees;
+mod trees;
+mod unsynced;
+
+pub use collect::{Settled, is_left_out};
+pub use copies::{Copies, CopyId, CopyRole, CopyState};
+pub use fallbacks::{FallbackMark, Fallbacks};
+pub use hints::{Hint, HintLimits, HintStats, Hints, Noted};
+pub use mint::{Basis, Mint, Minted, Refusal};
+pub use page::{CopySet, PageQuery, RegionPage, ReplicaItem, ReplicaPage};
+pub use pending_fetch::PendingFetch;
+pub use sibling_stats::SiblingStats;
+pub use store::{Limits, Merged, Replica};
+pub use trees::TreeSummary;

@@ -1,0 +1,430 @@
+//! Lists records in key order: one copy for an exchange, or all copies merged for a scan of a bucket.
+
+use std::collections::{BTreeSet, VecDeque};
+use std::sync::Arc;
+
+use bytes::Bytes;
+
+use super::copies::{CopyId, CopyRole, CopyState};
+use super::merkle::Region;
+use super::store::Replica;
+use ringkeep_base::account::{self, CURSOR_BYTES, ITEM_BYTES};
+use ringkeep_base::error::{Error, ErrorKind, Result};
+use ringkeep_base::ids::{BucketId, CopyNumber, PartitionId};
+use ringkeep_causality::{RecordHash, encoding};
+use ringkeep_storage::key::{
+    Bounds, DataKey, after, bucket_bounds, copy_bounds, data_key, prefix_bounds, split_data_key,
+};
+use ringkeep_storage::{NextKeys, refill};
+use ringkeep_wire::listing::share;
+
+/// Keys checked per region page, before other tasks get a turn.
+const REGION_ITEMS: usize = 128;
+/// Most bytes read per region page.
+const REGION_BYTES: usize = 128 << 10;
+
+/// Keys that are read before other tasks get a turn, in about a millisecond.
+const PIECE_ITEMS: usize = 1_024;
+/// Most bytes read from one copy at a time.
+const SCAN_BYTES_MAX: usize = 1 << 20;
+
+/// Which copies to list.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub enum CopySet {
+    /// A single copy.
+    One(CopyId),
+    /// Every copy that the node holds as an owner.
+    Owned,
+    /// All copies, including fallback copies.
+    All,
+}
+
+/// Selects copies and a range of keys.
+#[derive(Clone, Debug)]
+pub struct PageQuery {
+    /// The copies.
+    pub copies: CopySet,
+    /// The bucket. `None` lists all buckets in order, and needs a single copy.
+    pub bucket: Option<BucketId>,
+    /// The bucket and key to start after.
+    pub after: Option<(BucketId, Bytes)>,
+    /// Whether to include the start key.
+    pub inclusive: bool,
+    /// Only keys with this prefix; needs a bucket.
+    pub prefix: Bytes,
+    /// Only keys before this one; empty means no limit. Needs a bucket.
+    pub end: Bytes,
+    /// Most items.
+    pub items_max: usize,
+    /// The page ends once it has this many bytes, but has at least one item.
+    pub bytes_max: usize,
+}
+
+impl PageQuery {
+    /// A page of one copy after a position, over all its buckets.
+    #[must_use]
+    pub fn of(
+        copy: impl Into<CopyId>,
+        after: Option<(BucketId, Bytes)>,
+        items_max: usize,
+        bytes_max: usize,
+    ) -> Self {
+        Self {
+            copies: CopySet::One(copy.into()),
+            bucket: None,
+            after,
+            inclusive: false,
+            prefix: Bytes::new(),
+            end: Bytes::new(),
+            items_max,
+            bytes_max,
+        }
+    }
+}
+
+/// One record of a page.
+#[derive(Clone, Debug)]
+pub struct ReplicaItem {
+    /// The partition.
+    pub partition: PartitionId,
+    /// The bucket.
+    pub bucket: BucketId,
+    /// The key.
+    pub key: Bytes,
+    /// The record, encoded.
+    pub record: Bytes,
+}
+
+/// A page in order of bucket and key.
+#[derive(Clone, Debug, Default)]
+pub struct ReplicaPage {
+    /// The records.
+    pub items: Vec<ReplicaItem>,
+    /// Whether more records may follow.
+    pub more: bool,
+}
+
+impl ReplicaPage {
+    /// Ends the page at the first record that the coordinator has to read by itself, and leaves this one empty.
+    #[must_use]
+    pub fn without_large_records(mut self, bytes_max: u32) -> Self {
+        if let Some(at) =
+            self.items.iter().position(|item| account::is_left_out(item.record.len(), bytes_max))
+        {
+            self.items.truncate(at + 1);
+            self.more = true;
+            if let Some(item) = self.items.last_mut() {
+                item.record = Bytes::new();
+            }
+        }
+        self
+    }
+}
+
+impl Replica {
+    /// The buckets with records in a copy, in order.
+    ///
+    /// # Errors
+    /// Errors of the engine.
+    pub fn buckets_in(&self, copy: CopyId) -> Result<Vec<BucketId>> {
+        let mut buckets = Vec::new();
+        let mut next = Some(BucketId(0));
+        while let Some(from) = next {
+            let query = PageQuery::of(copy, Some((from, Bytes::new())), 1, usize::MAX);
+            let page = self.page(&PageQuery { inclusive: true, ..query })?;
+            let Some(item) = page.items.first() else { break };
+            buckets.push(item.bucket);
+            next = item.bucket.0.checked_add(1).map(BucketId);
+        }
+        Ok(buckets)
+    }
+
+    /// Lists a page.
+    ///
+    /// # Errors
+    /// Errors of the engine, and `QuorumUnavailable` if a copy was replaced or marked as recovering
+    /// meanwhile.
+    pub fn page(&self, query: &PageQuery) -> Result<ReplicaPage> {
+        let mut listing = PageListing::new(self, query);
+        listing.read(self, usize::MAX)?;
+        listing.finish(self)
+    }
+
+    /// Lists a page like `page`, and lets other tasks run in between. Reads a slow disk on another thread.
+    ///
+    /// # Errors
+    /// The same as for `page`.
+    pub async fn page_in_pieces(self: &Arc<Self>, query: &PageQuery) -> Result<ReplicaPage> {
+        let mut listing = PageListing::new(self, query);
+        account::hold(listing.sources.iter().map(|one| CURSOR_BYTES + one.from.len() + one.to.len()).sum())?;
+        loop {
+            let read = move |replica: &Self| {
+                let ended = listing.read(replica, PIECE_ITEMS)?;
+                Ok((listing, ended))
+            };
+            let ended;
+            (listing, ended) = self.read_off_thread(read).await?;
+            if ended {
+                return listing.finish(self);
+            }
+            tokio::task::yield_now().await;
+            account::turn().await;
+        }
+    }
+}
+
+/// The work of one search in the engine. Even if it finds nothing, it may read a block with a large value.
+const SEEK_WORK: usize = 256 << 10;
+
+/// A page while it is read. Each copy has its keys in order, and the page merges them.
+struct PageListing {
+    copies: Vec<(CopyId, CopyState)>,
+    sources: Vec<Source>,
+    /// How many sources are in `keys`.
+    opened: usize,
+    /// The next key of each source.
+    keys: NextKeys,
+    items_max: usize,
+    bytes_max: usize,
+    bytes: usize,
+    page: ReplicaPage,
+}
+
+impl PageListing {
+    fn new(replica: &Replica, query: &PageQuery) -> Self {
+        let owned =
+            || replica.copies.all().into_iter().map(|(partition, copy)| (CopyId::from(partition), copy));
+        let held = || replica.fallbacks.all().into_iter().map(|(p, copy)| (CopyId::fallback(p), copy));
+        let copies: Vec<(CopyId, CopyState)> = match query.copies {
+            CopySet::One(id) => replica.state(id).map(|copy| (id, copy)).into_iter().collect(),
+            CopySet::Owned => owned().collect(),
+            CopySet::All => owned().chain(held()).collect(),
+        };
+        // One more, to see whether the page is the last.
+        let items_max = share(u32::try_from(query.items_max).unwrap_or(u32::MAX), copies.len());
+        let items_max = (items_max as usize).saturating_add(1).min(PIECE_ITEMS);
+        let bytes_max = query.bytes_max.saturating_add(query.bytes_max / 4) / copies.len().max(1);
+        let chunk = (items_max, bytes_max.min(SCAN_BYTES_MAX));
+        let source = |(id, copy): &(CopyId, CopyState)| Source::new(query, *id, copy.generation, chunk);
+        Self {
+            sources: copies.iter().filter_map(source).collect(),
+            copies,
+            opened: 0,
+            keys: NextKeys::default(),
+            items_max: query.items_max,
+            bytes_max: query.bytes_max,
+            bytes: 0,
+            page: ReplicaPage::default(),
+        }
+    }
+
+    /// Reads about this many keys. Returns whether the page is complete.
+    fn read(&mut self, replica: &Replica, keys_max: usize) -> Result<bool> {
+        let mut keys = 0;
+        while let Some(source) = self.sources.get_mut(self.opened) {
+            if keys >= keys_max || keys > 0 && keys_max == PIECE_ITEMS && account::is_turn_over() {
+                return Ok(false);
+            }
+            if let Some(key) = source.next_key(replica)? {
+                self.keys.push(key, self.opened);
+            }
+            keys += source.chunk.0;
+            self.opened += 1;
+        }
+        while let Some(source) = self.keys.first().and_then(|(_, index)| self.sources.get_mut(index)) {
+            let is_full = self.bytes >= self.bytes_max && !self.page.items.is_empty();
+            if self.page.items.len() >= self.items_max || is_full {
+                self.page.more = true;
+                return Ok(true);
+            }
+            if keys >= keys_max {
+                return Ok(false);
+            }
+            let item = source.items.pop_front();
+            source.taken += 1;
+            if source.items.is_empty() {
+                let merged = self.page.items.len();
+                source.chunk.0 = refill(source.taken, merged, self.items_max - merged).min(PIECE_ITEMS);
+            }
+            let following = source.next_key(replica)?;
+            let (Some(key), Some((parts, record))) = (self.keys.replace_first(following), item) else {
+                continue;
+            };
+            let DataKey { partition, generation, bucket, .. } = parts;
+            let record = match record {
+                None => {
+                    let large = replica.engine.get(&data_key(partition, generation, bucket, &key))?;
+                    account::hold(large.as_ref().map_or(0, Bytes::len))?;
+                    large
+                }
+                record => record,
+            };
+            // `None` if the record was deleted meanwhile.
+            if let Some(record) = record {
+                self.bytes += key.len() + record.len();
+                self.page.items.push(ReplicaItem { partition, bucket, key, record });
+            }
+            keys += 1;
+            if keys_max == PIECE_ITEMS && account::is_turn_over() {
+                return Ok(false);
+            }
+        }
+        Ok(true)
+    }
+
+    fn finish(self, replica: &Replica) -> Result<ReplicaPage> {
+        let renewed = |(id, copy): &(CopyId, CopyState)| {
+            id.role == CopyRole::Owner && replica.state(*id).is_some_and(|now| now.actor != copy.actor)
+        };
+        if self.copies.iter().any(renewed) {
+            return Err(Error::new(
+                ErrorKind::QuorumUnavailable,
+                "a copy was damaged or replaced while it was listed",
+            ));
+        }
+        // The page must not show records that a crash would lose.
+        if replica.engine.write_buffered().is_err() {
+            self.page.items.iter().try_for_each(|item| replica.write_log_of(item.bucket, &item.key))?;
+        }
+        Ok(self.page)
+    }
+}
+
+/// The keys of a bucket that lie in some regions.
+#[derive(Clone, Debug, Default)]
+pub struct RegionPage {
+    /// The keys, in order, with the hashes of their records.
+    pub keys: Vec<(Bytes, RecordHash)>,
+    /// The last key that was checked; `None` at the end of the bucket.
+    pub until: Option<Bytes>,
+    /// Bytes read.
+    pub bytes: usize,
+}
+
+impl Replica {
+    /// Checks some of a bucket's keys, after the given one, for those in these regions. All regions must have
+    /// the same depth.
+    ///
+    /// # Errors
+    /// Errors of the engine, and damaged records.
+    pub fn region_page(
+        &self,
+        partition: PartitionId,
+        bucket: BucketId,
+        regions: &BTreeSet<Region>,
+        after: &Bytes,
+    ) -> Result<RegionPage> {
+        let after = (!after.is_empty()).then(|| (bucket, after.clone()));
+        let query = PageQuery::of(partition, after, REGION_ITEMS, REGION_BYTES);
+        let page = self.page(&PageQuery { bucket: Some(bucket), ..query })?;
+        let bits = regions.first().map_or(0, |region| region.bits);
+        let until = page.items.last().map(|item| item.key.clone()).filter(|_| page.more);
+        let mut found = RegionPage { until, ..RegionPage::default() };
+        for item in page.items {
+            found.bytes += item.key.len() + item.record.len();
+            if regions.contains(&Region::of(bits, bucket, &item.key)) {
+                found.keys.push((item.key, encoding::hash_of(&item.record)?));
+            }
+        }
+        Ok(found)
+    }
+}
+
+/// One copy's part of a page, read from the engine in chunks.
+struct Source {
+    from: Bytes,
+    to: Bytes,
+    /// The most items and bytes to read at once.
+    chunk: (usize, usize),
+    /// Items that have been read but not returned yet. The first one's key is taken. Large records are read
+    /// again when returned.
+    items: VecDeque<(DataKey, Option<Bytes>)>,
+    /// How many items the page has taken.
+    taken: usize,
+    exhausted: bool,
+}
+
+impl Source {
+    fn new(query: &PageQuery, copy: CopyId, generation: CopyNumber, chunk: (usize, usize)) -> Option<Self> {
+        let partition = copy.partition;
+        let Bounds { mut from, mut to } = match query.bucket {
+            None => copy_bounds(partition, generation),
+            Some(bucket) if query.prefix.is_empty() => bucket_bounds(partition, generation, bucket),
+            Some(bucket) => prefix_bounds(&data_key(partition, generation, bucket, &query.prefix)),
+        };
+        if let Some((bucket, key)) = &query.after {
+            let key = data_key(partition, generation, *bucket, key);
+            from = from.max(if query.inclusive { key } else { after(&key) });
+        }
+        if let Some(bucket) = query.bucket
+            && !query.end.is_empty()
+        {
+            to = to.min(data_key(partition, generation, bucket, &query.end));
+        }
+        (from < to).then(|| Self { from, to, chunk, items: VecDeque::new(), taken: 0, exhausted: false })
+    }
+
+    /// Takes the key of the first item. Reads more items if necessary.
+    fn next_key(&mut self, replica: &Replica) -> Result<Option<Bytes>> {
+        if self.items.is_empty() && !self.exhausted {
+            let (items_max, bytes_max) = self.chunk;
+            let page = replica.engine.scan(&self.from, &self.to, items_max, bytes_max)?;
+            if let Some((last, _)) = page.items.last() {
+                self.from = after(last);
+            }
+            account::work(SEEK_WORK);
+            self.exhausted = !page.more || page.items.is_empty();
+            for (key, record) in page.without_values_above(bytes_max) {
+                account::hold(ITEM_BYTES + key.len() + record.as_ref().map_or(0, Bytes::len))?;
+                self.items.push_back((split_data_key(&key)?, record));
+            }
+        }
+        Ok(self.items.front_mut().map(|(parts, _)| std::mem::take(&mut parts.key)))
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::replica::{Basis, Limits, Mint};
+    use ringkeep_base::env::{Env, SystemClock};
+    use ringkeep_base::hlc::Hlc;
+    use ringkeep_base::ids::{NodeNumber, Time};
+    use ringkeep_base::settings::{Durability, Settings};
+    use ringkeep_causality::Payload;
+    use ringkeep_storage::{MemoryDisk, MemoryEngine};
+
+    /// 256 large values lie in 16 copies.
+    #[tokio::test]
+    async fn a_page_reads_few_values_that_it_does_not_return() {
+        let disk = MemoryDisk::new();
+        let engine = Arc::new(MemoryEngine::open(&disk, Durability::Sync).unwrap());
+        let env = Env::new(tokio::runtime::Handle::current(), Arc::new(SystemClock), 1, String::new());
+        let hlc = Arc::new(Hlc::above(Time(0)));
+        hlc.extend(Time(u64::MAX >> 2));
+        let limits = Limits::of(&Settings::default());
+        let replica = Replica::open(engine, env, hlc, NodeNumber(1), 16, limits).unwrap();
+        for number in 0..=255_u8 {
+            let mint = Mint {
+                copy: PartitionId(u16::from(number % 16)).into(),
+                bucket: BucketId(0),
+                key: Bytes::copy_from_slice(&[number]),
+                payload: Payload::Value(vec![number; 128 << 10].into()),
+                expires: None,
+                basis: Basis::Stored,
+                floor: Time(0),
+            };
+            replica.mint(&mint).unwrap();
+        }
+
+        let query = PageQuery::of(PartitionId(0), None, 20, 1 << 20);
+        let query = PageQuery { copies: CopySet::Owned, bucket: Some(BucketId(0)), ..query };
+        let before = disk.bytes_read();
+        let page = replica.page(&query).unwrap();
+        let read = disk.bytes_read() - before;
+        assert!(read < 5 << 20, "{read} bytes were read for a page of 1 MiB");
+        let keys: Vec<u8> = page.items.iter().map(|item| item.key[0]).collect();
+        assert_eq!(keys, [0, 1, 2, 3, 4, 5, 6, 7]);
+        assert!(page.more && page.items.iter().all(|item| item.record.len() > 128 << 10));
+    }
+}

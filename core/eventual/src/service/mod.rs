@@ -1,0 +1,254 @@
+//! Answers the requests of other members for this node's copies of eventual buckets.
+
+mod merkle;
+mod pages;
+mod shipments;
+
+pub use pages::{PAGE_BYTES_MAX, PAGE_ITEMS_MAX};
+
+use std::sync::Arc;
+
+use bytes::Bytes;
+
+use crate::Context;
+use crate::repair::{Delivery, Exchange, GcParticipant, GcRequest, HandoffScheduler};
+use crate::replica::{CopyId, CopyRole, Merged, Refusal, Replica};
+use ringkeep_base::account;
+use ringkeep_base::error::{Error, ErrorKind, Result};
+use ringkeep_base::ids::{Dot, Time, TraceId};
+use ringkeep_base::settings::Durability;
+use ringkeep_causality::encoding;
+use ringkeep_engines::{Rejections, RequestChecks, check_kind};
+use ringkeep_peers::no_cluster;
+use ringkeep_ring::{BucketSettings, Kind, Topology};
+use ringkeep_storage::{Batch, Lsn};
+use ringkeep_wire::{Ingest, Request, Response, Route};
+
+/// Serves this node's copies to other members. The caller has checked who may ask, and has fetched the topology
+/// of the request.
+#[derive(Debug)]
+pub struct ReplicaService {
+    pub(crate) context: Context,
+    pub(crate) checks: Arc<RequestChecks>,
+    pub(crate) rejections: Arc<Rejections>,
+    pub(crate) exchange: Exchange,
+    pub(crate) scheduler: Arc<HandoffScheduler>,
+    pub(crate) gc_participant: Arc<GcParticipant>,
+}
+
+impl ReplicaService {
+    /// Whether this node serves a key as an owner, as a fallback, or not at all.
+    #[must_use]
+    pub fn role(&self, topology: &Topology, bucket: &BucketSettings, route: Route) -> Option<CopyRole> {
+        CopyRole::of(self.context.replica.number(), topology, route.partition, bucket, route.sloppy)
+    }
+
+    /// Finds the copy that serves a replica's request. The sender must have listed this node as an owner, or
+    /// as a fallback for a sloppy request. The error is the response to send.
+    fn held(&self, route: Route, key: &[u8]) -> Result<(&Arc<Replica>, CopyId), Response> {
+        let topology = self.checks.current(route)?;
+        let bucket = topology.buckets.get(&route.bucket);
+        let Some(bucket) = bucket else {
+            self.rejections.report("unknown_bucket", None, &format!("bucket number {}", route.bucket));
+            return Err(Response::NotOwner { epoch: topology.epoch });
+        };
+        check_kind(bucket, Kind::Eventual).map_err(Response::Failed)?;
+        let Some(role) = self.role(&topology, bucket, route) else {
+            return Err(Response::NotOwner { epoch: topology.epoch });
+        };
+        check_partition(&topology, route, key).map_err(Response::Failed)?;
+        Ok((&self.context.replica, CopyId { partition: route.partition, role }))
+    }
+
+    /// Merges a record into this node's copy, and waits until it may be acknowledged.
+    pub async fn apply(&self, route: Route, key: &Bytes, captured: Time, record: &Bytes) -> Result<Response> {
+        self.checks.key(key)?;
+        self.checks.record(record)?;
+        let began = self.context.env.now();
+        let merged = match self.merge(route, key, captured, record).await? {
+            Ok(merged) => merged,
+            Err(response) => return Ok(response),
+        };
+        // Records from another data centre are forwarded without a trace id.
+        if route.trace == TraceId::default() {
+            Box::pin(self.context.throttle.rest(began)).await;
+        }
+        self.stored(merged.lsn).await?;
+        self.applied(route, merged.winner)
+    }
+
+    /// Waits until a merged record may be acknowledged. Records that arrive together share a write to the log.
+    async fn stored(&self, lsn: Lsn) -> Result<()> {
+        let replica = &self.context.replica;
+        if self.context.replica.engine().durability() == Durability::Sync {
+            return replica.synced(Some(lsn)).await.map_err(|error| error.maybe_applied_if(true));
+        }
+        tokio::task::yield_now().await;
+        replica.write_log(lsn)
+    }
+
+    /// The response to a stored record. It does not count if its partition has entered a
+    /// later stage of its move.
+    fn applied(&self, route: Route, winner: Dot) -> Result<Response> {
+        if let Err(stale) = self.checks.current(route) {
+            // A node that has copied the partition since may lack the record. The sender must send it
+            // again under the new epoch.
+            return Ok(stale);
+        }
+        let now = self.context.replica.now();
+        let ahead_ms = winner.time.unix_ms().saturating_sub(now.unix_ms());
+        if ahead_ms > self.context.settings.limits.clock_skew_ms {
+            // A write is never dropped (decision 0014), but its clock does not advance other clocks.
+            let reason =
+                format!("a record's time is {ahead_ms} ms ahead of this node's clock; the record is kept");
+            // Names no node: the writer may have copied the time from another node.
+            self.rejections.report("record_clock", None, &reason);
+        }
+        Ok(Response::Applied { winner, now })
+    }
+
+    /// Merges a record into this node's copy. The inner error is the response to send.
+    async fn merge(
+        &self,
+        route: Route,
+        key: &Bytes,
+        captured: Time,
+        record: &Bytes,
+    ) -> Result<Result<Merged, Response>> {
+        let (replica, copy) = match self.held(route, key) {
+            Ok(held) => held,
+            Err(response) => return Ok(Err(response)),
+        };
+        self.check_disk()?;
+        replica.prefetch(copy, route.bucket, key).await;
+        loop {
+            match replica.merge(copy, route.bucket, key, record, captured) {
+                Ok(merged) => {
+                    // A node that has copied the partition since may lack the record, so it counts only
+                    // under the current epoch.
+                    return Ok(self.checks.current(route).map(|_| merged));
+                }
+                Err(refusal @ Refusal::Stale { now, .. }) => {
+                    let reason = refusal.lease().err().map(|error| error.to_string());
+                    self.rejections.report("stale_record", None, &reason.unwrap_or_default());
+                    return Ok(Err(Response::StaleRecord { now }));
+                }
+                Err(refusal) => Box::pin(self.context.lease.extend(refusal.lease()?)).await?,
+            }
+        }
+    }
+
+    /// Refuses records while the disk hangs, because they would only fill the memory. Their sender keeps hints.
+    fn check_disk(&self) -> Result<()> {
+        let waits = || {
+            self.context.replica.engine().durability() == Durability::Sync
+                || self.context.replica.engine().is_behind()
+        };
+        if self.context.replica.engine().is_hanging() && waits() {
+            return Err(Error::new(ErrorKind::Overloaded, "the disk does not answer"));
+        }
+        Ok(())
+    }
+
+    /// Stores a batch of records in this node's copy as an owner.
+    pub async fn ingest(&self, batch: &Ingest) -> Result<Response> {
+        let route = Route { sloppy: false, ..batch.route };
+        let Some((first, _)) = batch.records.first() else {
+            return Err(Error::invalid("a batch without records"));
+        };
+        if let Err(response) = self.held(route, first) {
+            return Ok(response);
+        }
+        let topology = self.context.source.current().ok_or_else(no_cluster)?;
+        for (key, _) in &batch.records {
+            self.checks.key(key)?;
+            check_partition(&topology, route, key)?;
+        }
+        self.check_disk()?;
+        // Leave the task that reads the connection, so that other requests do not wait for this one.
+        tokio::task::yield_now().await;
+        let confirmed = match self.exchange.ingest(batch).await? {
+            Delivery::Stored(confirmed) => confirmed.into_iter().map(u8::from).collect(),
+            Delivery::Stale(now) => {
+                self.rejections.report("stale_record", None, "a batch of records was captured too long ago");
+                return Ok(Response::StaleRecord { now });
+            }
+        };
+        self.stored(self.context.replica.engine().apply(Batch::new().buffered())?).await?;
+        // A node that has copied the partition since may lack the records.
+        Ok(match self.checks.current(route) {
+            Ok(topology) => {
+                Response::Shipped { confirmed, epoch: topology.epoch, now: self.context.replica.now() }
+            }
+            Err(stale) => stale,
+        })
+    }
+
+    /// Reads a record, or only its hash unless it is wanted in `full`.
+    pub async fn fetch(&self, route: Route, key: &Bytes, full: bool) -> Result<Response> {
+        self.checks.key(key)?;
+        let (replica, copy) = match self.held(route, key) {
+            Ok(held) => held,
+            Err(response) => return Ok(response),
+        };
+        replica.prefetch(copy, route.bucket, key).await;
+        if !self.counts(replica, copy, route) {
+            return Err(Error::new(
+                ErrorKind::QuorumUnavailable,
+                "its copy is recovering: it may lack writes and is being compared with other owners",
+            ));
+        }
+        // The capture time must be earlier than the read, however long this thread is paused in between.
+        let now = replica.now();
+        let response = match replica.read(copy, route.bucket, key)? {
+            record if full => {
+                account::hold(record.as_ref().map_or(0, Bytes::len))?;
+                Response::Record { record, now }
+            }
+            record => {
+                let hash = record.map(|bytes| encoding::hash_of(&bytes)).transpose()?.map(|hash| hash.0);
+                Response::Digest { hash, now }
+            }
+        };
+        replica.synced(replica.unsynced(route.bucket, key)).await?;
+        if !self.counts(replica, copy, route) {
+            return Err(Error::new(
+                ErrorKind::QuorumUnavailable,
+                "its copy was damaged and is being replaced",
+            ));
+        }
+        if let Err(stale) = self.checks.current(route) {
+            // The copy may have been dropped in the meantime.
+            return Ok(stale);
+        }
+        Ok(response)
+    }
+
+    /// Whether a copy counts towards read quorums. See `Coordinator::counts`.
+    fn counts(&self, replica: &Replica, copy: CopyId, route: Route) -> bool {
+        let topology = self.context.source.current();
+        let settings =
+            topology.as_ref().and_then(|topology| Some((topology, topology.buckets.get(&route.bucket)?)));
+        replica.counts(copy)
+            || settings.is_some_and(|(topology, settings)| {
+                copy.role == CopyRole::Owner
+                    && topology.is_newcomer(replica.number(), copy.partition, settings)
+            })
+    }
+
+    /// Answers a request to confirm settled keys, or carries out an order to collect them.
+    pub async fn collect(&self, request: Request) -> Result<Response> {
+        let Request::Collect { epoch, partition, bucket, confirmed, order, items } = request else {
+            return Err(Error::invalid("not a request to collect deleted keys"));
+        };
+        let request = GcRequest { epoch, partition, bucket, confirmed, order, items };
+        self.gc_participant.answer(&request).await
+    }
+}
+
+fn check_partition(topology: &Topology, route: Route, key: &[u8]) -> Result<()> {
+    if topology.partition_of(route.bucket, key) != route.partition {
+        return Err(Error::invalid(format!("the key does not lie in partition {}", route.partition)));
+    }
+    Ok(())
+}

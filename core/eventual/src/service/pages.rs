@@ -1,0 +1,117 @@
+//! Lists records or hashes for peers, page by page: of one copy for a comparison, or
+//! of all copies for a scan.
+
+use bytes::Bytes;
+
+use super::ReplicaService;
+use crate::replica::{CopySet, PageQuery, ReplicaItem};
+use ringkeep_base::error::{Error, ErrorKind, Result};
+use ringkeep_base::ids::{BucketId, NodeNumber};
+use ringkeep_causality::encoding;
+use ringkeep_wire::{PageItem, Request, Response};
+
+/// Maximum number of items in a page.
+pub const PAGE_ITEMS_MAX: u32 = 16_384;
+/// Maximum size of a page in bytes. A page and one more record fit into a frame.
+pub const PAGE_BYTES_MAX: u32 = 4 << 20;
+
+impl ReplicaService {
+    /// Answers a request for a page. `peer` is the sender, if its connection identifies it.
+    pub async fn page(&self, request: Request, peer: Option<NodeNumber>) -> Result<Response> {
+        let Request::Page {
+            epoch,
+            partition,
+            bucket,
+            after,
+            inclusive,
+            end,
+            prefix,
+            items_max,
+            bytes_max,
+            records,
+            sloppy,
+            counts,
+            ..
+        } = request
+        else {
+            return Err(Error::invalid("not a page"));
+        };
+        if let Some(stale) = self.checks.stale(epoch, partition) {
+            return Ok(stale);
+        }
+        if partition.is_some() && self.context.source.current().is_some_and(|topology| topology.epoch < epoch)
+        {
+            // The sender relies on this node having confirmed its epoch.
+            return Err(Error::new(ErrorKind::QuorumUnavailable, format!("it is behind epoch {epoch}")));
+        }
+        let replica = &self.context.replica;
+        if partition.is_none() && bucket.is_none_or(|bucket| self.context.may_lack_writes(bucket)) {
+            let text = "copies of this node are recovering and cannot be listed yet";
+            return Err(Error::new(ErrorKind::QuorumUnavailable, text));
+        }
+        let query = PageQuery {
+            copies: partition
+                .map_or_else(|| self.scanned(bucket, &prefix, sloppy), |one| CopySet::One(one.into())),
+            bucket,
+            after: split_position(&after)?,
+            inclusive,
+            prefix,
+            end,
+            items_max: items_max.clamp(1, PAGE_ITEMS_MAX) as usize,
+            bytes_max: bytes_max.clamp(1, PAGE_BYTES_MAX) as usize,
+        };
+        if let (Some(partition), Some(peer), true) = (partition, peer, counts && after.is_empty()) {
+            self.scheduler.heard_of_sound_copy(partition, peer);
+        }
+        // Read before the listing: if the copy recovers in between, it is reported as not recovered.
+        let counts = match partition {
+            Some(partition) => replica.counts(partition),
+            None => true,
+        };
+        let began = self.context.env.now();
+        let page = replica.page_in_pieces(&query).await?.without_large_records(bytes_max);
+        if partition.is_some() {
+            // Only repair lists a single partition.
+            self.context.throttle.rest(began).await;
+        } else {
+            // Clients see these records, so they must be durable.
+            replica.synced(replica.all_unsynced()).await?;
+        }
+        if let Some(stale) = self.checks.stale(epoch, partition) {
+            // The copy may have been dropped during the listing.
+            return Ok(stale);
+        }
+        let items = page.items.into_iter().map(|item| page_item(item, records)).collect::<Result<_>>()?;
+        Ok(Response::Page { items, more: page.more, counts, now: replica.now() })
+    }
+
+    /// The copies that can have the keys of a scan.
+    fn scanned(&self, bucket: Option<BucketId>, prefix: &[u8], sloppy: bool) -> CopySet {
+        match self.context.source.current().and_then(|topology| topology.partition_of_prefix(bucket?, prefix))
+        {
+            _ if sloppy => CopySet::All,
+            Some(partition) => CopySet::One(partition.into()),
+            None => CopySet::Owned,
+        }
+    }
+}
+
+fn page_item(item: ReplicaItem, records: bool) -> Result<PageItem> {
+    let content = if records {
+        item.record
+    } else {
+        Bytes::copy_from_slice(&encoding::hash_of(&item.record)?.0.to_be_bytes())
+    };
+    Ok(PageItem { bucket: item.bucket, partition: item.partition, key: item.key, content })
+}
+
+/// Parses a position in a copy: four bytes of bucket number, then the key. Empty means the beginning.
+fn split_position(position: &Bytes) -> Result<Option<(BucketId, Bytes)>> {
+    if position.is_empty() {
+        return Ok(None);
+    }
+    match position.split_first_chunk::<4>() {
+        Some((bucket, _)) => Ok(Some((BucketId(u32::from_be_bytes(*bucket)), position.slice(4..)))),
+        None => Err(Error::invalid("a position of fewer than 4 bytes")),
+    }
+}
