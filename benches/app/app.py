@@ -94,21 +94,23 @@ def measure(command: list[object], given: argparse.Namespace) -> dict[str, list[
     return {step: taken[1:] for step, taken in figures.items()}
 
 
-def report(language: str, figures: dict[str, list[Figure]]) -> None:
-    """Prints a table in Markdown. Ratios below their minimum are bold."""
-    print(f"\n| {language} | speed | of single rounds | µs | µs of CPU | minimum | goal |\n|{'---|' * 7}")
-    for title, ours, theirs, minimum, goal in ROWS:
+def report(language: str, figures: dict[str, list[Figure]]) -> list[str]:
+    """Prints the details of one language. Returns its ratios, in bold if they are below their minimum."""
+    print(f"\n| {language} | speed | in single rounds | µs, ours : theirs | µs of CPU |\n|{'---|' * 5}")
+    speeds = []
+    for title, ours, theirs, minimum, _ in ROWS:
         if ours not in figures:
-            print(f"| {title} | not measured | | | | {minimum} | {goal} |")
+            speeds.append("–")
             continue
         ratios = [other / own for (own, _), (other, _) in zip(figures[ours], figures[theirs], strict=True)]
         ratio = statistics.median(ratios)
-        speed = f"{ratio:.2f}" if ratio >= minimum else f"**{ratio:.2f}**"
+        speeds.append(f"{ratio:.2f}" if ratio >= minimum else f"**{ratio:.2f}**")
         clock, cpu = (
             " : ".join(f"{statistics.median(figure[column] for figure in figures[step]):.1f}" for step in (ours, theirs))
             for column in (0, 1)
         )
-        print(f"| {title} | {speed} | {min(ratios):.2f} to {max(ratios):.2f} | {clock} | {cpu} | {minimum} | {goal} |")
+        print(f"| {title} | {speeds[-1]} | {min(ratios):.2f} to {max(ratios):.2f} | {clock} | {cpu} |")
+    return speeds
 
 
 def main() -> None:
@@ -126,9 +128,11 @@ def main() -> None:
         "Python": [sys.executable, HERE / "caller.py"],
         "Node.js": ["node", HERE / "caller.js", given.node_package.resolve()],
     }
-    for language, command in callers.items():
-        if given.only in (None, language):
-            report(language, measure(command, given))
+    speeds = {name: report(name, measure(command, given)) for name, command in callers.items() if given.only in (None, name)}
+    # The first table of docs/BENCHMARKS.md.
+    print(f"\n| speed | {' | '.join(speeds)} | minimum | goal |\n|{'---|' * (3 + len(speeds))}")
+    for (title, _, _, minimum, goal), *cells in zip(ROWS, *speeds.values(), strict=True):
+        print(f"| {title} | {' | '.join(cells)} | {minimum} | {goal} |")
 
 
 if __name__ == "__main__":
