@@ -421,7 +421,7 @@ export interface LogRecord {
  * function. If it is too slow, messages are dropped, and a `warn` message reports their number. Logging does
  * not keep the process alive.
  */
-export function logTo(tell: ((record: LogRecord) => void) | null, o?: { level?: LogLevel | undefined }): void
+export function logTo(listener: ((record: LogRecord) => void) | null, o?: { level?: LogLevel | undefined }): void
 
 /** Real nodes in this process, for tests. Without a path, their data is kept in memory. */
 export class TestCluster implements AsyncDisposable {

@@ -8,7 +8,7 @@ use ringkeep_surface::{Error, Operation, Queue, Reply, Result, StoreHandle, Tick
 
 use crate::bucket::{get_operation, rk_bucket, shown};
 use crate::entry::{rk_entry, rk_receipt};
-use crate::guard::{Out, error_struct, free, guard, quiet, renamed};
+use crate::guard::{Out, error_struct, free, guard, guard_or, renamed};
 use crate::input;
 use crate::store::rk_store;
 use crate::types::{User, rk_bytes, rk_error, rk_opts, rk_status};
@@ -96,7 +96,7 @@ pub unsafe extern "C" fn rk_queue_drain(q: *mut rk_queue, max: usize) -> usize {
     // SAFETY: guaranteed by this function's caller.
     let queue = unsafe { q.as_ref() }.map(|queue| Arc::clone(&queue.queue));
     // Hold an own reference, because a callback may free the queue.
-    quiet(0, || queue.map_or(0, |queue| queue.drain(max)))
+    guard_or(0, || queue.map_or(0, |queue| queue.drain(max)))
 }
 
 /// Frees a queue: cancels its pending operations and runs their callbacks on this thread.
@@ -104,7 +104,7 @@ pub unsafe extern "C" fn rk_queue_drain(q: *mut rk_queue, max: usize) -> usize {
 pub unsafe extern "C" fn rk_queue_free(q: *mut rk_queue) {
     // SAFETY: guaranteed by this function's caller.
     if let Some(queue) = unsafe { q.as_ref() } {
-        quiet((), || {
+        guard_or((), || {
             queue.queue.cancel_and_drain();
             queue.queue.wait_for_drains();
             queue.queue.close();
@@ -135,7 +135,7 @@ pub unsafe extern "C" fn rk_get_async(
 pub unsafe extern "C" fn rk_op_cancel(op: *mut rk_op) {
     // SAFETY: guaranteed by this function's caller.
     let op = unsafe { op.as_ref() };
-    quiet((), || {
+    guard_or((), || {
         if let Some(op) = op {
             op.0.cancel();
         }
@@ -185,7 +185,7 @@ impl Completed {
     }
 
     /// Calls the caller's callback.
-    fn tell(&self, cb: rk_done, user: &User) {
+    fn call_back(&self, cb: rk_done, user: &User) {
         fn lent<T>(part: Option<&T>) -> *const T {
             part.map_or(std::ptr::null(), std::ptr::from_ref)
         }
@@ -221,12 +221,14 @@ pub(crate) unsafe fn start(
         // SAFETY: guaranteed by this function's caller.
         let bucket = unsafe { input::handle(b, "the bucket")? };
         if cb.is_none() {
-            return Err(Error::invalid("cb is NULL: it has to receive the result"));
+            return Err(Error::invalid("cb is NULL: pass a function that receives the result"));
         }
         // SAFETY: guaranteed by this function's caller.
         let queue = match unsafe { q.as_ref() } {
             Some(queue) if !queue.store.is(&bucket.store) => {
-                return Err(Error::invalid("the queue belongs to another store"));
+                return Err(Error::invalid(
+                    "the queue belongs to another store: open one for the store of this bucket",
+                ));
             }
             Some(queue) => {
                 bucket.store.check()?;
@@ -241,7 +243,7 @@ pub(crate) unsafe fn start(
         let user = User::new(user);
         let started = Arc::new(Started::default());
         out.lend(rk_op(Arc::clone(&started)));
-        match operation.try_start_queued(&queue, move |result| completed(result).tell(cb, &user)) {
+        match operation.try_start_queued(&queue, move |result| completed(result).call_back(cb, &user)) {
             Ok(ticket) => started.begun(ticket),
             Err(error) => {
                 // SAFETY: no callback runs, so the caller has not seen the handle.

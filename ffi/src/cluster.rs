@@ -5,13 +5,13 @@ use std::time::Duration;
 
 use ringkeep_surface::{ClusterHandle, Error, Result, errors};
 
-use crate::guard::{Out, free, guard, quiet};
+use crate::guard::{Out, free, guard, guard_or};
 use crate::input;
 use crate::store::{install_hooks, rk_store, wait};
 use crate::types::{rk_error, rk_status};
 
 /// Maximum number of nodes or groups in one call. No cluster is larger, so a higher number is a mistake.
-const NAMED_MAX: usize = 1_024;
+const INDEXES_MAX: usize = 1_024;
 
 /// A cluster of real nodes in this process, for tests. Nodes can be killed, restarted and disconnected.
 pub struct rk_cluster {
@@ -61,7 +61,8 @@ pub unsafe extern "C" fn rk_cluster_node(
         let nodes = cluster.cluster.nodes();
         let size = nodes.len();
         let node = nodes.into_iter().nth(i);
-        let node = node.ok_or_else(|| Error::invalid(format!("there is no node {i} of {size}")))?;
+        let node =
+            node.ok_or_else(|| Error::invalid(format!("there is no node {i} of {size}: count from 0")))?;
         out.give(rk_store::shared(node));
         Ok(errors::OK)
     };
@@ -148,8 +149,9 @@ pub unsafe extern "C" fn rk_cluster_settle(
     err: *mut rk_error,
 ) -> rk_status {
     let settle = |cluster: &ClusterHandle| {
-        let timeout = u64::try_from(timeout_ms)
-            .map_err(|_| Error::invalid(format!("timeout_ms={timeout_ms} is negative")))?;
+        let timeout = u64::try_from(timeout_ms).map_err(|_| {
+            Error::invalid(format!("timeout_ms={timeout_ms} is negative: give the time to wait"))
+        })?;
         wait(cluster.settle(Duration::from_millis(timeout)))
     };
     // SAFETY: guaranteed by this function's caller.
@@ -161,9 +163,9 @@ pub unsafe extern "C" fn rk_cluster_settle(
 pub unsafe extern "C" fn rk_cluster_free(c: *mut rk_cluster) {
     // SAFETY: guaranteed by this function's caller.
     if let Some(cluster) = unsafe { c.as_ref() } {
-        quiet((), || {
+        guard_or((), || {
             // The caller has given up the errors of the close. In a forked child there is nothing to close.
-            let _unheard = wait(cluster.cluster.close());
+            let _ignored = wait(cluster.cluster.close());
         });
     }
     // SAFETY: guaranteed by this function's caller.
@@ -194,8 +196,8 @@ unsafe fn change(
 /// # Safety
 /// `from` is NULL or readable for `count` numbers.
 unsafe fn numbers<'a>(from: *const usize, count: usize, name: &str) -> Result<&'a [usize]> {
-    if count > NAMED_MAX {
-        return Err(Error::invalid(format!("{name} has {count} numbers, more than {NAMED_MAX}")));
+    if count > INDEXES_MAX {
+        return Err(Error::invalid(format!("{name} has {count} numbers, more than {INDEXES_MAX}")));
     }
     match (from.is_null(), count) {
         (_, 0) => Ok(&[]),

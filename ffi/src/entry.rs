@@ -5,7 +5,7 @@ use std::sync::OnceLock;
 use bytes::Bytes;
 use ringkeep_surface::{Context, Detail, Entry, Error, Receipt, Result, Value, Version};
 
-use crate::guard::{free, quiet};
+use crate::guard::{free, guard_or};
 use crate::types::rk_bytes;
 
 /// Result of a read: the siblings of a key and their context.
@@ -124,7 +124,7 @@ pub unsafe extern "C" fn rk_entry_expires_ms(e: *const rk_entry, i: usize) -> i6
 #[unsafe(no_mangle)]
 pub unsafe extern "C" fn rk_entry_context(e: *const rk_entry) -> rk_bytes {
     // SAFETY: guaranteed by this function's caller.
-    quiet(EMPTY, || unsafe { e.as_ref() }.map_or(EMPTY, |entry| entry.context.bytes()))
+    guard_or(EMPTY, || unsafe { e.as_ref() }.map_or(EMPTY, |entry| entry.context.bytes()))
 }
 
 /// The version of the value in a strong bucket, below 2^63. Each write gives a greater one. 0 if the key is
@@ -146,7 +146,7 @@ pub unsafe extern "C" fn rk_entry_free(e: *mut rk_entry) {
 #[unsafe(no_mangle)]
 pub unsafe extern "C" fn rk_receipt_context(r: *const rk_receipt) -> rk_bytes {
     // SAFETY: guaranteed by this function's caller.
-    quiet(EMPTY, || unsafe { r.as_ref() }.map_or(EMPTY, |receipt| receipt.context.bytes()))
+    guard_or(EMPTY, || unsafe { r.as_ref() }.map_or(EMPTY, |receipt| receipt.context.bytes()))
 }
 
 /// The number of owners that had stored the write when the call returned.

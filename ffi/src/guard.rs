@@ -30,7 +30,7 @@ pub(crate) unsafe fn guard(err: *mut rk_error, body: impl FnOnce() -> Result<rk_
 }
 
 /// Runs the body of an exported function that returns no status. Returns `nothing` if it panics.
-pub(crate) fn quiet<T>(nothing: T, body: impl FnOnce() -> T) -> T {
+pub(crate) fn guard_or<T>(nothing: T, body: impl FnOnce() -> T) -> T {
     catch_unwind(AssertUnwindSafe(body)).unwrap_or_else(|panic| {
         // Dropping the payload could panic again.
         std::mem::forget(panic);
@@ -230,7 +230,7 @@ impl<T> Out<T> {
 /// `object` is NULL or came from `Out::give`, and is not used again.
 pub(crate) unsafe fn free<T>(object: *mut T) {
     if !object.is_null() {
-        quiet((), || {
+        guard_or((), || {
             // SAFETY: the object came from a `Box`, and the caller gives up ownership.
             drop(unsafe { Box::from_raw(object) });
         });
@@ -250,7 +250,7 @@ mod tests {
         let text: Vec<u8> =
             err.message.iter().map(|byte| byte.cast_unsigned()).take_while(|byte| *byte != 0).collect();
         assert!(String::from_utf8(text).unwrap().contains("planted 7"));
-        assert_eq!(quiet(5, || panic!("planted")), 5);
+        assert_eq!(guard_or(5, || panic!("planted")), 5);
     }
 
     #[test]

@@ -29,7 +29,9 @@ const NO_VERSION: u64 = u64::MAX;
 /// `handle` is NULL or stays valid until the call returns.
 pub(crate) unsafe fn handle<'a, T>(handle: *const T, what: &str) -> Result<&'a T> {
     // SAFETY: guaranteed by this function's caller.
-    unsafe { handle.as_ref() }.ok_or_else(|| Error::invalid(format!("{what} is NULL")))
+    unsafe { handle.as_ref() }.ok_or_else(|| {
+        Error::invalid(format!("{what} is NULL: check the status of the call that creates it"))
+    })
 }
 
 /// Copies the caller's bytes.
@@ -41,10 +43,16 @@ pub(crate) unsafe fn bytes(given: rk_bytes, what: &str) -> Result<Bytes> {
         return Ok(Bytes::new());
     }
     if given.data.is_null() {
-        return Err(Error::invalid(format!("{what} is NULL with a length of {}", given.len)));
+        return Err(Error::invalid(format!(
+            "{what} is NULL with a length of {}: pass a pointer, or the length 0",
+            given.len
+        )));
     }
     if isize::try_from(given.len).is_err() {
-        return Err(Error::invalid(format!("{what} has the length {}, more than memory", given.len)));
+        return Err(Error::invalid(format!(
+            "{what} has the length {}, more than memory: check its len",
+            given.len
+        )));
     }
     // SAFETY: not NULL, a valid slice length, and readable as the caller guarantees.
     Ok(Bytes::copy_from_slice(unsafe { std::slice::from_raw_parts(given.data.cast(), given.len) }))
@@ -60,7 +68,7 @@ pub(crate) unsafe fn text<'a>(given: *const c_char, what: &str) -> Result<Option
     }
     // SAFETY: not NULL, and zero-terminated as the caller guarantees.
     let text = unsafe { CStr::from_ptr(given) };
-    text.to_str().map(Some).map_err(|_| Error::invalid(format!("{what} is not UTF-8")))
+    text.to_str().map(Some).map_err(|_| Error::invalid(format!("{what} is not UTF-8: convert it first")))
 }
 
 /// Borrows the caller's array. NULL is allowed only with a count of 0.
@@ -72,7 +80,7 @@ pub(crate) unsafe fn array<'a, T>(first: *const T, count: usize, what: &str) -> 
         return Ok(&[]);
     }
     if first.is_null() {
-        return Err(Error::invalid(format!("{what} is NULL for {count} items")));
+        return Err(Error::invalid(format!("{what} is NULL for {count} items: pass an array")));
     }
     let fits = count.checked_mul(size_of::<T>()).is_some_and(|len| isize::try_from(len).is_ok());
     if !fits || !first.is_aligned() {
@@ -128,7 +136,9 @@ pub(crate) unsafe fn unconditional_options(given: *const rk_opts, event_loop: bo
     // SAFETY: guaranteed by this function's caller.
     let options = unsafe { write_options(given, event_loop)? };
     if options.condition.is_some() {
-        return Err(Error::invalid("if_absent, if_present and if_match are for puts and deletes"));
+        return Err(Error::invalid(
+            "if_absent, if_present and if_match are for puts and deletes: unset them here",
+        ));
     }
     Ok(options)
 }
@@ -138,7 +148,7 @@ pub(crate) fn check_atomic(options: &WriteOptions) -> Result<()> {
     let WriteOptions { consistency, w, sloppy, context, .. } = options;
     if consistency.is_some() || w.is_some() || sloppy.is_some() || context.is_some() {
         return Err(Error::invalid(
-            "consistency, w, sloppy and context belong to eventual buckets; this needs a strong one",
+            "consistency, w, sloppy and context belong to eventual buckets; this needs a strong one: unset them",
         ));
     }
     Ok(())
@@ -217,7 +227,9 @@ impl CallerOptions {
         let consistency = match consistency {
             Ok(level) => level,
             Err(other) => {
-                return Err(Error::invalid(format!("consistency={other} is not a consistency level")));
+                return Err(Error::invalid(format!(
+                    "consistency={other} is not a consistency level: use a constant such as RK_QUORUM"
+                )));
             }
         };
         let timeout_ms = time("timeout_ms", self.0.timeout_ms)?;
@@ -230,7 +242,7 @@ fn flag(name: &str, given: i32) -> Result<Option<bool>> {
         -1 => Ok(None),
         0 => Ok(Some(false)),
         1 => Ok(Some(true)),
-        other => Err(Error::invalid(format!("{name}={other} is not -1, 0 or 1"))),
+        other => Err(Error::invalid(format!("{name}={other} is invalid: use 0 or 1, or -1 for the default"))),
     }
 }
 

@@ -3,7 +3,7 @@
 use std::ffi::{CString, c_char, c_int, c_void};
 
 use ringkeep_surface::errors;
-use ringkeep_surface::log::{LogLevel, end_telling, tell};
+use ringkeep_surface::log::{LogLevel, forward, stop_forwarding};
 
 use crate::guard::guard;
 use crate::types::{User, rk_error, rk_status};
@@ -28,12 +28,12 @@ pub unsafe extern "C" fn rk_log_to(
 ) -> rk_status {
     let body = || {
         let Some(call) = r#fn else {
-            end_telling();
+            stop_forwarding();
             return Ok(errors::OK);
         };
         let level = LogLevel::from_number(level)?;
         let user = User::new(user);
-        tell(level, move |record| {
+        forward(level, move |record| {
             let user = &user;
             // A zero byte would end the string early.
             let text = |text: &str| CString::new(text.replace('\0', "\\0")).unwrap_or_default();

@@ -14,21 +14,21 @@ const ITEMS_MAX: usize = 1 << 24;
 
 fn check_count(n: usize) -> Result<()> {
     if n > ITEMS_MAX {
-        Err(Error::invalid(format!("{n} items exceed {ITEMS_MAX} in one call")))
+        Err(Error::invalid(format!("{n} items exceed {ITEMS_MAX} in one call: split them into several")))
     } else {
         Ok(())
     }
 }
 
 /// Collects the statuses of a call's items, in the caller's array if there is one.
-struct Each {
+struct Statuses {
     first: *mut rk_status,
     count: usize,
     failed: usize,
     example: Option<Error>,
 }
 
-impl Each {
+impl Statuses {
     /// # Safety
     /// `first` is NULL or writable for `count` statuses.
     unsafe fn new(first: *mut rk_status, count: usize) -> Self {
@@ -92,12 +92,12 @@ pub unsafe extern "C" fn rk_get_many(
         (0..n).for_each(|index| unsafe { out.add(index).write_unaligned(std::ptr::null_mut()) });
     }
     // SAFETY: the caller passes NULL or valid pointers.
-    let mut each = unsafe { Each::new(each, n) };
+    let mut each = unsafe { Statuses::new(each, n) };
     let body = || {
         let started = || {
             check_count(n)?;
             if out.is_null() && n > 0 {
-                return Err(Error::invalid("out is NULL: it has to receive the entries"));
+                return Err(Error::invalid("out is NULL: pass an array that receives the entries"));
             }
             // SAFETY: as above.
             let bucket = unsafe { input::handle(b, "the bucket")? };
@@ -139,7 +139,7 @@ pub unsafe extern "C" fn rk_put_many(
     err: *mut rk_error,
 ) -> rk_status {
     // SAFETY: the caller passes NULL or valid pointers.
-    let mut each = unsafe { Each::new(each, n) };
+    let mut each = unsafe { Statuses::new(each, n) };
     let body = || {
         let started = || {
             check_count(n)?;

@@ -10,7 +10,7 @@ use ringkeep_surface::{
     ConnectOptions, Error, ErrorKind, Op, Queue, Result, StoreHandle, Variables, errors, fork, options,
 };
 
-use crate::guard::{Out, free, guard, quiet};
+use crate::guard::{Out, free, guard, guard_or};
 use crate::input;
 use crate::types::{rk_error, rk_status};
 
@@ -76,7 +76,7 @@ pub(crate) fn install_hooks() {
         fork::in_child(|number| unsafe { OwnedFd::from_raw_fd(number) });
     }
     extern "C" fn at_exit() {
-        quiet((), ringkeep_surface::exit::close_ephemeral);
+        guard_or((), ringkeep_surface::exit::close_ephemeral);
     }
     WATCH.call_once(|| {
         // SAFETY: the handler does not unwind. If it cannot be installed, the cluster removes the node later.
@@ -193,9 +193,9 @@ pub unsafe extern "C" fn rk_close(s: *mut rk_store, timeout_ms: i64, err: *mut r
 pub unsafe extern "C" fn rk_store_free(s: *mut rk_store) {
     // SAFETY: guaranteed by this function's caller.
     if let Some(store) = unsafe { s.as_ref() }.filter(|store| !store.outlives) {
-        quiet((), || {
+        guard_or((), || {
             // The caller has given up the errors of the close. In a forked child there is nothing to close.
-            let _unheard = store.close(None);
+            let _ignored = store.close(None);
         });
     }
     // SAFETY: guaranteed by this function's caller.

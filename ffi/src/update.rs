@@ -135,10 +135,10 @@ unsafe fn changing<'a>(
         )
     };
     if r#fn.is_none() {
-        return Err(Error::invalid("fn is NULL: there is nothing to compute the value with"));
+        return Err(Error::invalid("fn is NULL: pass a function that computes the value"));
     }
     if options.context.is_some() {
-        return Err(Error::invalid("context is not allowed: this operation reads the key itself"));
+        return Err(Error::invalid("this operation reads the key itself: unset the context"));
     }
     Ok((bucket, key, options))
 }

@@ -86,10 +86,10 @@ class ClusterAdmin {
     return new Events((json, signal) => this.#ask('events', { signal }, json), signalOf(o))
   }
 
-  #start(command, said, o = {}) {
+  #start(command, fields, o = {}) {
     checkNames(o, ['signal'])
     const job = (_, id) => new Job(loop.takeJob(id))
-    return run((id) => this.#native.startJob(id, command, JSON.stringify(said)), signalOf(o), undefined, job)
+    return run((id) => this.#native.startJob(id, command, JSON.stringify(fields)), signalOf(o), undefined, job)
   }
 
   #ask(command, o = {}, json = '{}') {

@@ -120,7 +120,7 @@ class Bucket {
 
   async merge(key, fn, o) {
     checkFunction('merge takes a function of the siblings', fn)
-    if (o?.context !== undefined) throw invalid('merge takes no context: it uses the one of its own read')
+    if (o?.context !== undefined) throw invalid('merge uses the context of its own read: leave the option out')
     const [checked, json, signal, copied] = [ownKey(key), options.writeOptions(o), signalOf(o), { ...o }]
     const entry = (raw) => new Entry(raw, checked, this.#view)
     const began = performance.now()
@@ -206,7 +206,7 @@ class Bucket {
   }
 
   async putMany(items, o) {
-    if (o?.context !== undefined) throw invalid('putMany takes no context: one belongs to one key')
+    if (o?.context !== undefined) throw invalid('a context belongs to one key, and putMany has several: use put')
     const [json, signal, copied, began] = [options.writeOptions(o), signalOf(o), { ...o }, performance.now()]
     let [batch, bytes, count, failed] = [[], 0, 0, []]
     const encode = (item) => {

@@ -50,13 +50,13 @@ function isUnfinished(value) {
 /** Returns the result of a function of the application, unless its work has not ended. */
 function finished(result) {
   if (!isUnfinished(result)) return result
-  if (isGeneratorObject(result)) throw invalid('the function returned a generator, whose steps would never run')
-  throw invalid('the function returned a promise, but must not be async here')
+  if (isGeneratorObject(result)) throw invalid('the function returned a generator, whose steps would never run: use a plain or an async function')
+  throw invalid('the function returned a promise, which nobody awaits here: use a plain function')
 }
 
 function checkText(what, value) {
   if (value.isWellFormed()) return value
-  throw invalid(`${what} has half of a surrogate pair, so it cannot be encoded as UTF-8`)
+  throw invalid(`${what} has half of a surrogate pair, so it cannot be encoded as UTF-8: pass a Buffer`)
 }
 
 function text(buffer, start, end) {

@@ -16,7 +16,7 @@ class Context {
   /** Restores a context from the result of `toString`. Its validity is checked when it is used. */
   static from(text) {
     if (typeof text !== 'string' || !/^[A-Za-z0-9_-]*$/.test(text) || text.length % 4 === 1) {
-      throw invalid('this is not the text of a context (base64url)')
+      throw invalid('this is not the text of a context: pass the result of its toString')
     }
     return new Context(Buffer.from(text, 'base64url'))
   }

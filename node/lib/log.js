@@ -8,11 +8,11 @@ const native = load()
 const LEVELS = ['error', 'warn', 'info', 'debug']
 
 /** Sends all messages up to a level to a function. Replaces an earlier function; null stops logging. */
-function logTo(tell, { level = 'info' } = {}) {
-  if (tell === null) return native.logEnd()
-  if (typeof tell !== 'function') throw invalid('logTo takes a function, or null')
+function logTo(listener, { level = 'info' } = {}) {
+  if (listener === null) return native.logEnd()
+  if (typeof listener !== 'function') throw invalid('logTo takes a function, or null')
   if (!LEVELS.includes(level)) throw invalid(`level must be one of ${LEVELS.join(', ')}`)
-  native.logTo(level, (level, target, message) => tell({ level, target, message }))
+  native.logTo(level, (level, target, message) => listener({ level, target, message }))
 }
 
 module.exports = { logTo }

@@ -16,19 +16,19 @@ const { CanceledError, RingkeepError, failure, invalid } = require('./errors.js'
 const native = load()
 
 /** Maximum number of completions per native call. Limits memory, because a reply can have 8 MiB. */
-const BATCH = 64
+const DRAIN_MAX = 64
 /** Time for consecutive local operations before timers and sockets get a turn. */
 const TURN_MS = 1
 /** Number of local operations between two clock readings. */
-const LOOK = 16
+const CLOCK_READ_INTERVAL = 16
 /** Maximum delay of a timer. */
-const FOREVER = 2 ** 31 - 1
+const TIMER_MS_MAX = 2 ** 31 - 1
 
 const loop = new native.EventLoop(scratch, drain)
 const pending = new Map()
 let lastId = 0
 let holds = 0
-let keeper
+let keepAliveTimer
 /** Time of the first local operation in this turn of the event loop. */
 let turnBegan
 let local = 0
@@ -37,25 +37,25 @@ let local = 0
  * Whether the next local operation must wait for a turn of the event loop. Resolved promises alone would
  * block timers and sockets.
  */
-function isLate() {
+function needsTurn() {
   if (turnBegan === undefined) {
     turnBegan = performance.now()
     local = 0
     setImmediate(() => (turnBegan = undefined))
     return false
   }
-  return ++local % LOOK === 0 && performance.now() - turnBegan > TURN_MS
+  return ++local % CLOCK_READ_INTERVAL === 0 && performance.now() - turnBegan > TURN_MS
 }
 
 /** Keeps the process alive until `release` is called. */
 function hold() {
   if (holds++ > 0) return
-  keeper ??= setInterval(() => {}, FOREVER)
-  keeper.ref()
+  keepAliveTimer ??= setInterval(() => {}, TIMER_MS_MAX)
+  keepAliveTimer.ref()
 }
 
 function release() {
-  if (--holds === 0) keeper.unref()
+  if (--holds === 0) keepAliveTimer.unref()
 }
 
 /** Returns an operation id that is not in use. */
@@ -91,12 +91,12 @@ function run(start, signal, codec = bytes, finish = same) {
 
 /** Returns the promise of a local result. Once in a while it waits for a turn of the event loop. */
 function resolved(result) {
-  return isLate() ? new Promise((resolve) => setImmediate(resolve, result)) : Promise.resolve(result)
+  return needsTurn() ? new Promise((resolve) => setImmediate(resolve, result)) : Promise.resolve(result)
 }
 
 /** As `resolved`, for an error. */
 function rejected(error) {
-  return isLate() ? new Promise((_, reject) => setImmediate(reject, error)) : Promise.reject(error)
+  return needsTurn() ? new Promise((_, reject) => setImmediate(reject, error)) : Promise.reject(error)
 }
 
 /** As `run`, for operations that never wait. */
@@ -127,7 +127,7 @@ function later(id, signal, codec, finish) {
 /** Callback of the completion queue. */
 function drain() {
   for (;;) {
-    const length = loop.drain(BATCH)
+    const length = loop.drain(DRAIN_MAX)
     if (length === 0) return
     if (length > 0) settleAll(scratch, length)
     else settleAll(loop.takeLarge(), -length)

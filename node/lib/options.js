@@ -76,7 +76,7 @@ function withoutUrl(path) {
 /** Checks a path, which may be a file URL. */
 function pathText(path, advice = '') {
   const checked = withoutUrl(path)
-  if (checked === '') throw invalid('the path is empty')
+  if (checked === '') throw invalid('the path is empty: name a directory or a file')
   if (typeof checked === 'string' && !checked.includes('\0')) return checked
   throw invalid(`the path must be a string or a file URL, not ${typeName(path)}${advice}`)
 }
@@ -96,11 +96,11 @@ function checkObject(options) {
 /** Throws if a call does not support an option. */
 function checkNames(options, names) {
   const unknown = Object.keys(checkObject(options)).filter((name) => !names.includes(name))
-  if (unknown.length > 0) throw unknownOptions(unknown)
+  if (unknown.length > 0) throw unknownOptions(unknown, names)
 }
 
-function unknownOptions(names) {
-  return invalid(names.map((name) => `unknown option ${JSON.stringify(name)}`).join('; '))
+function unknownOptions(unknown, known) {
+  return invalid(`${unknown.map((name) => `unknown option ${JSON.stringify(name)}`).join('; ')}: use ${known.join(', ')}`)
 }
 
 /** Converts options to JSON, except those in `apart`, which are passed separately. */
@@ -120,7 +120,7 @@ function encode(options, names, apart) {
       ;(unknown ??= []).push(name)
     }
   }
-  if (unknown !== undefined) throw unknownOptions(unknown)
+  if (unknown !== undefined) throw unknownOptions(unknown, [...Object.keys(names), ...apart])
   if (encoded === undefined) return undefined
   try {
     return JSON.stringify(encoded)

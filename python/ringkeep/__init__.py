@@ -162,7 +162,7 @@ def from_env(path: PathLike | None = None) -> Node | Client:
     return _ringkeep.open_from_env(*environment(path))
 
 
-_LATER = {
+_LAZY_IMPORTS = {
     "aio": "aio",
     "testing": "testing",
     "BucketInfo": "_admin",
@@ -182,7 +182,7 @@ _LATER = {
 
 def __getattr__(name: str) -> Any:
     # Imports modules that need asyncio, json or dataclasses on first use, to keep `import ringkeep` fast.
-    home = _LATER.get(name)
+    home = _LAZY_IMPORTS.get(name)
     if home is None:
         raise AttributeError(f"module {__name__!r} has no attribute {name!r}")
     from importlib import import_module

@@ -217,8 +217,8 @@ def _bucket(name: str, settings: Mapping[str, Any]) -> str:
 
 
 def _member_changes(node_id: str, capacity: float | None, location: str | None) -> str:
-    said = {"node_id": node_id, "capacity": capacity, "location": location}
-    return to_json({name: value for name, value in said.items() if value is not None})
+    fields = {"node_id": node_id, "capacity": capacity, "location": location}
+    return to_json({name: value for name, value in fields.items() if value is not None})
 
 
 def _repair(bucket: str | None) -> str:

@@ -18,12 +18,12 @@ def node_settings(arguments: dict[str, Any], defaults: Mapping[str, Any] | None)
     Arguments that are not defaults take precedence over `config`. In groups, such as `limits`, this holds for each
     member.
     """
-    arguments, unsaid = dict(arguments), defaults or {}
+    arguments, defaults = dict(arguments), defaults or {}
     path = arguments.pop("path")
     config = arguments.pop("config")
     others = arguments.pop("settings")
     settings = _from_config(config)
-    given = {name: value for name, value in arguments.items() if value != unsaid.get(name)}
+    given = {name: value for name, value in arguments.items() if value != defaults.get(name)}
     for name, value in (given | others).items():
         if isinstance(value, Mapping) and isinstance(settings.get(name), Mapping):
             value = {**settings[name], **value}
@@ -57,7 +57,7 @@ def client_options(options: Mapping[str, Any]) -> str:
 
 def _files(tls: Mapping[str, Any]) -> dict[str, Any]:
     if not isinstance(tls, Mapping):
-        raise InvalidArgument(f"tls is {type(tls).__name__}, not a mapping")
+        raise InvalidArgument(f"tls is {type(tls).__name__}: pass a dict with cert, key and ca")
     return {name: os.fsdecode(value) if isinstance(value, os.PathLike | bytes) else value for name, value in tls.items()}
 
 
@@ -66,7 +66,7 @@ def path_text(path: Any) -> str:
     try:
         return os.fsdecode(path)
     except TypeError as error:
-        raise InvalidArgument(f"path is {type(path).__name__}, not a path") from error
+        raise InvalidArgument(f"path is {type(path).__name__}: pass a str or a Path") from error
 
 
 def _from_config(config: Mapping[str, Any] | str | os.PathLike[str] | None) -> dict[str, Any]:
@@ -85,7 +85,7 @@ def _from_config(config: Mapping[str, Any] | str | os.PathLike[str] | None) -> d
     except ValueError as error:
         raise InvalidArgument(redact(f"config {os.fsdecode(config)}: {error}")) from None
     except TypeError as error:
-        raise InvalidArgument(f"config is {type(config).__name__}, not a mapping or a path") from error
+        raise InvalidArgument(f"config is {type(config).__name__}: pass a dict, or the path of a TOML file") from error
 
 
 def uris(uri: str | Sequence[str]) -> list[str]:

@@ -14,7 +14,7 @@ import pytest
 import ringkeep
 
 #: Time limit in seconds. Longer than any successful operation takes, even on a loaded machine.
-PATIENCE = 120.0
+TIMEOUT = 120.0
 
 
 @pytest.fixture
@@ -49,7 +49,7 @@ def run() -> Run:
             [sys.executable, "-W", "ignore::DeprecationWarning", "-c", textwrap.dedent(code), *arguments],
             capture_output=True,
             text=True,
-            timeout=PATIENCE,
+            timeout=TIMEOUT,
         )
         if check:
             assert done.returncode == 0, (done.returncode, done.stdout, done.stderr)

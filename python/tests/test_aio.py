@@ -14,7 +14,7 @@ from types import SimpleNamespace
 from typing import Any
 
 import pytest
-from conftest import PATIENCE
+from conftest import TIMEOUT
 
 import ringkeep
 from ringkeep import aio, errors
@@ -165,7 +165,7 @@ def test_timers_run_while_local_operations_follow_each_other(name: str) -> None:
             }
             ticked: list[bool] = []
             asyncio.get_running_loop().call_later(0.001, ticked.append, True)
-            end = time.monotonic() + PATIENCE
+            end = time.monotonic() + TIMEOUT
             while not ticked and time.monotonic() < end:
                 await operations[name]()
             return bool(ticked)
@@ -249,7 +249,7 @@ def test_events_come_in_order_until_the_store_is_closed() -> None:
 def test_waiting_operations_do_not_block_the_event_loop() -> None:
     async def main() -> None:
         async with aio.open(**OUTSIDE) as db:
-            waiting = [asyncio.create_task(db.get(f"k{index}", timeout=PATIENCE)) for index in range(100)]
+            waiting = [asyncio.create_task(db.get(f"k{index}", timeout=TIMEOUT)) for index in range(100)]
             for _ in range(5):
                 await asyncio.sleep(0.001)
             assert not any(get.done() for get in waiting)
@@ -272,7 +272,7 @@ def test_canceling_the_task_ends_the_operation() -> None:
                 async with asyncio.timeout(0.01):
                     await db.get("k", timeout=3600)
             # The close has no pending operations to wait for.
-            async with asyncio.timeout(PATIENCE):
+            async with asyncio.timeout(TIMEOUT):
                 await db.close(timeout=3600)
 
     asyncio.run(main())
@@ -336,7 +336,7 @@ def test_closing_a_store_ends_its_pending_operations() -> None:
         closing.cancel()
         await store.close(timeout=0.05)
         with pytest.raises(errors.Error):
-            await asyncio.wait_for(get, PATIENCE)
+            await asyncio.wait_for(get, TIMEOUT)
 
     asyncio.run(main())
 
@@ -354,7 +354,7 @@ def test_a_failed_connection_leaves_no_descriptor() -> None:
             await attempt()
         gc.collect()
         # The tasks of a client end a moment after it.
-        async with asyncio.timeout(PATIENCE):
+        async with asyncio.timeout(TIMEOUT):
             while len(os.listdir("/proc/self/fd")) > before + 2:
                 await asyncio.sleep(0.01)
 

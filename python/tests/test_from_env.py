@@ -7,7 +7,7 @@ from pathlib import Path
 
 import pytest
 import ringkeep
-from conftest import PATIENCE, Run
+from conftest import TIMEOUT, Run
 from ringkeep import aio, errors
 
 SECRET = "0123456789abcdef0123456789abcdef"
@@ -35,13 +35,13 @@ def test_the_variables_make_a_member_or_a_client(monkeypatch: pytest.MonkeyPatch
         monkeypatch.setenv("RINGKEEP_LISTEN", "127.0.0.1:0")
         monkeypatch.setenv("RINGKEEP_SEEDS", str(first.address))
         with ringkeep.from_env(tmp_path) as member:
-            member.ready(PATIENCE)
+            member.ready(TIMEOUT)
             assert (member.incr("visits"), asyncio.run(visit(aio.Node))) == (1, 2)
             monkeypatch.setenv("RINGKEEP_CONNECT", f"ringkeep://{first.address}")
             with ringkeep.from_env(tmp_path) as client:
                 assert isinstance(client, ringkeep.Client)
                 assert (client.incr("visits"), asyncio.run(visit(aio.Client))) == (3, 4)
-            with ringkeep.connect(f"ringkeep://{first.address}", secret=SECRET, timeout=PATIENCE) as client:
+            with ringkeep.connect(f"ringkeep://{first.address}", secret=SECRET, timeout=TIMEOUT) as client:
                 assert client.incr("visits") == 5
 
 

@@ -6,7 +6,7 @@ import http.client
 from pathlib import Path
 
 import pytest
-from conftest import PATIENCE, free_port
+from conftest import TIMEOUT, free_port
 
 import ringkeep
 
@@ -15,7 +15,7 @@ def test_a_node_serves_its_page_until_it_is_closed() -> None:
     port = free_port()
 
     def status(path: str) -> int:
-        connection = http.client.HTTPConnection("127.0.0.1", port, timeout=PATIENCE)
+        connection = http.client.HTTPConnection("127.0.0.1", port, timeout=TIMEOUT)
         try:
             connection.request("GET", path)
             return connection.getresponse().status

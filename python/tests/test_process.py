@@ -12,7 +12,7 @@ import time
 
 import pytest
 import ringkeep
-from conftest import PATIENCE, Run, free_port
+from conftest import TIMEOUT, Run, free_port
 
 OUTSIDE = 'listen="127.0.0.1:0", seeds=["127.0.0.1:9"]'
 
@@ -217,7 +217,7 @@ with ringkeep.open({OUTSIDE}) as db:
     assert process.stdout is not None and process.stdout.readline() == "ready\n"
     time.sleep(0.2)  # Lets the call start waiting. An earlier signal has the same effect.
     os.kill(process.pid, signal.SIGINT)
-    out, err = process.communicate(timeout=PATIENCE)
+    out, err = process.communicate(timeout=TIMEOUT)
     assert out == "interrupted\n" and process.returncode == 0, err
 
 

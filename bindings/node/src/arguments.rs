@@ -150,7 +150,9 @@ pub(crate) fn ttl(ms: Option<f64>) -> Result<Option<Ttl>> {
 
 /// Parses a BigInt, which JavaScript passes as text.
 pub(crate) fn integer<T: FromStr>(name: &str, text: &str) -> Result<T> {
-    text.parse().map_err(|_| Error::invalid(format!("{name}={text} is out of range")))
+    text.parse().map_err(|_| {
+        Error::invalid(format!("{name}={text} is out of range: use a number that fits in 64 bits"))
+    })
 }
 
 #[cfg(test)]

@@ -8,23 +8,23 @@ use napi_derive::napi;
 use ringkeep_surface::{BucketHandle, Operation, Result, ScanHandle};
 
 use crate::arguments::{self, Octets};
-use crate::event_loop::Local;
+use crate::event_loop::ThreadState;
 use crate::guard::guard;
 
 /// A named keyspace of a store.
 pub struct Bucket {
-    local: Rc<Local>,
+    thread: Rc<ThreadState>,
     bucket: BucketHandle,
 }
 
 impl Bucket {
-    pub(crate) fn new(local: Rc<Local>, bucket: BucketHandle) -> Self {
-        Self { local, bucket }
+    pub(crate) fn new(thread: Rc<ThreadState>, bucket: BucketHandle) -> Self {
+        Self { thread, bucket }
     }
 
     /// Starts an operation, unless its arguments are invalid.
     pub(crate) fn run(&self, id: u32, operation: impl FnOnce() -> Result<Operation>) -> i64 {
-        self.local.start(id, || Ok(self.bucket.run(operation()?)))
+        self.thread.start(id, || Ok(self.bucket.run(operation()?)))
     }
 }
 
@@ -38,20 +38,20 @@ pub(crate) fn bucket_begin(
 ) -> i64 {
     let operation = if is_update { "update" } else { "transaction" };
     let begun = guard(|| bucket.bucket.begin(operation, arguments::timeout(timeout_ms)?, None));
-    bucket.local.reply(id, begun)
+    bucket.thread.reply(id, begun)
 }
 
 /// Streams entries in key order.
 #[napi]
 pub(crate) fn bucket_scan(bucket: &External<Bucket>, json: Option<String>, bounds: Vec<Octets>) -> Scan {
     let scan = guard(|| Ok(bucket.bucket.scan(arguments::range(json, bounds)?)));
-    Scan { local: Rc::clone(&bucket.local), scan }
+    Scan { thread: Rc::clone(&bucket.thread), scan }
 }
 
 /// A stream of entries. Invalid options are reported by its first step.
 #[napi]
 pub struct Scan {
-    local: Rc<Local>,
+    thread: Rc<ThreadState>,
     scan: Result<ScanHandle>,
 }
 
@@ -60,6 +60,6 @@ impl Scan {
     /// Returns the next page.
     #[napi]
     pub fn next(&self, id: u32) -> i64 {
-        self.local.start(id, || Ok(self.scan.as_ref().map_err(Clone::clone)?.page()))
+        self.thread.start(id, || Ok(self.scan.as_ref().map_err(Clone::clone)?.page()))
     }
 }

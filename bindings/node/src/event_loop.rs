@@ -26,10 +26,10 @@ use crate::strong::{Lock, Transaction};
 
 /// How long an ending thread waits for each node to close. Acknowledged data is safe even if this expires.
 /// Ephemeral nodes have their configured time.
-const LAST_CLOSE: Duration = Duration::from_secs(2);
+const EXIT_CLOSE_TIMEOUT: Duration = Duration::from_secs(2);
 
 /// State shared by all objects of a thread.
-pub(crate) struct Local {
+pub(crate) struct ThreadState {
     scratch: RefCell<Buffer>,
     // Reused for every reply, to avoid allocations.
     encoded: RefCell<Vec<u8>>,
@@ -67,14 +67,14 @@ impl Shared {
         self.queue.close();
         let nodes = std::mem::take(&mut self.state.lock().nodes);
         for node in nodes.into_iter().filter(|node| !node.is_closed()) {
-            let timeout = (!node.is_ephemeral()).then_some(LAST_CLOSE);
+            let timeout = (!node.is_ephemeral()).then_some(EXIT_CLOSE_TIMEOUT);
             // No caller is left to receive an error.
-            let _unheard = node.close(timeout).wait(|| Ok(()));
+            let _ignored = node.close(timeout).wait(|| Ok(()));
         }
     }
 }
 
-impl Local {
+impl ThreadState {
     /// Starts an operation. Errors and panics become replies too.
     pub(crate) fn start<T: Into<Reply> + Send + 'static>(
         &self,
@@ -157,7 +157,7 @@ impl Local {
 
 /// The completion queue of a thread, behind `node/lib/operations.js`.
 #[napi]
-pub struct EventLoop(Rc<Local>);
+pub struct EventLoop(Rc<ThreadState>);
 
 #[napi]
 impl EventLoop {
@@ -181,7 +181,7 @@ impl EventLoop {
                 Ok(())
             });
         })?;
-        Ok(Self(Rc::new(Local {
+        Ok(Self(Rc::new(ThreadState {
             scratch: RefCell::new(scratch),
             encoded: RefCell::default(),
             large: RefCell::default(),

@@ -6,18 +6,18 @@ use napi_derive::napi;
 use ringkeep_surface::JobHandle;
 
 use crate::arguments;
-use crate::event_loop::Local;
+use crate::event_loop::ThreadState;
 
 /// A long operation. It continues without its handle.
 #[napi]
 pub struct Job {
-    local: Rc<Local>,
+    thread: Rc<ThreadState>,
     job: JobHandle,
 }
 
 impl Job {
-    pub(crate) fn new(local: Rc<Local>, job: JobHandle) -> Self {
-        Self { local, job }
+    pub(crate) fn new(thread: Rc<ThreadState>, job: JobHandle) -> Self {
+        Self { thread, job }
     }
 }
 
@@ -44,12 +44,12 @@ impl Job {
     /// Waits until the job has ended.
     #[napi]
     pub fn wait(&self, id: u32, timeout_ms: Option<f64>) -> i64 {
-        self.local.start(id, || Ok(self.job.wait(arguments::timeout(timeout_ms)?)))
+        self.thread.start(id, || Ok(self.job.wait(arguments::timeout(timeout_ms)?)))
     }
 
     /// Requests cancellation.
     #[napi]
     pub fn cancel(&self, id: u32) -> i64 {
-        self.local.start(id, || Ok(self.job.cancel()))
+        self.thread.start(id, || Ok(self.job.cancel()))
     }
 }

@@ -4,7 +4,7 @@ use napi::Status;
 use napi::bindgen_prelude::{FnArgs, Function};
 use napi::threadsafe_function::ThreadsafeFunctionCallMode;
 use napi_derive::napi;
-use ringkeep_surface::log::{LogLevel, LogRecord, end_telling, tell};
+use ringkeep_surface::log::{LogLevel, LogRecord, forward, stop_forwarding};
 
 /// Calls a function with each record (level, target, message) on its JavaScript thread. This does not keep
 /// the thread alive.
@@ -21,19 +21,19 @@ pub(crate) fn log_to(
         .callee_handled::<false>()
         .max_queue_size::<1024>()
         .build()?;
-    let forward = move |record: LogRecord| {
+    let send = move |record: LogRecord| {
         let parts = (record.level.name().to_owned(), record.target.to_owned(), record.message);
         to.call(parts.into(), ThreadsafeFunctionCallMode::NonBlocking) == Status::Ok
     };
     let mut lost = 0;
-    tell(level, move |record| {
+    forward(level, move |record| {
         // A call fails if the thread is busy or ending. Dropped records are counted and reported before the
         // next record.
-        if lost > 0 && forward(LogRecord::of_lost(lost)) {
+        if lost > 0 && send(LogRecord::of_lost(lost)) {
             lost = 0;
         }
         let counts = record.lost.max(1);
-        if lost > 0 || !forward(record) {
+        if lost > 0 || !send(record) {
             lost += counts;
         }
     })
@@ -43,7 +43,7 @@ pub(crate) fn log_to(
 /// Stops forwarding.
 #[napi]
 pub(crate) fn log_end() {
-    end_telling();
+    stop_forwarding();
 }
 
 /// Hides the secrets in a message.

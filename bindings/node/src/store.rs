@@ -10,20 +10,20 @@ use ringkeep_surface::{BucketHandle, Error, StoreHandle};
 
 use crate::arguments;
 use crate::bucket::Bucket;
-use crate::event_loop::Local;
+use crate::event_loop::ThreadState;
 use crate::guard::guard;
 
 /// A node or a client.
 #[napi]
 pub struct Store {
-    local: Rc<Local>,
+    thread: Rc<ThreadState>,
     store: StoreHandle,
     opened: RefCell<Option<BucketHandle>>,
 }
 
 impl Store {
-    pub(crate) fn new(local: Rc<Local>, store: StoreHandle) -> Self {
-        Self { local, store, opened: RefCell::default() }
+    pub(crate) fn new(thread: Rc<ThreadState>, store: StoreHandle) -> Self {
+        Self { thread, store, opened: RefCell::default() }
     }
 }
 
@@ -61,27 +61,27 @@ impl Store {
             let bucket = self.store.bucket(name.as_deref())?;
             if resolves == Some(true) { bucket.with_siblings() } else { Ok(bucket) }
         });
-        self.local.reply(0, opened.map(|bucket| drop(self.opened.replace(Some(bucket)))))
+        self.thread.reply(0, opened.map(|bucket| drop(self.opened.replace(Some(bucket)))))
     }
 
     /// Returns the bucket that was opened last.
     #[napi]
     pub fn take_bucket(&self) -> Option<External<Bucket>> {
         let bucket = self.opened.take()?;
-        Some(External::new(Bucket::new(Rc::clone(&self.local), bucket)))
+        Some(External::new(Bucket::new(Rc::clone(&self.thread), bucket)))
     }
 
     /// Waits until the store can serve operations.
     #[napi]
     pub fn ready(&self, id: u32, timeout_ms: Option<f64>) -> i64 {
-        self.local.start(id, || Ok(self.store.ready(arguments::timeout(timeout_ms)?)))
+        self.thread.start(id, || Ok(self.store.ready(arguments::timeout(timeout_ms)?)))
     }
 
     /// Closes the store.
     #[napi]
     pub fn close(&self, id: u32, timeout_ms: Option<f64>) -> i64 {
         let timeout = timeout_ms.map(|ms| Duration::from_secs_f64((ms / 1_000.0).clamp(0.0, 86_400.0)));
-        self.local.start_elsewhere(id, || Ok(self.store.close(timeout)))
+        self.thread.start_elsewhere(id, || Ok(self.store.close(timeout)))
     }
 
     /// Runs an admin command: JSON in, JSON out.
@@ -90,15 +90,15 @@ impl Store {
         let operation = || Ok(self.store.admin(&command, &json));
         if command == "events" {
             // Events come from memory. Polling here fixes the start of an event stream before this returns.
-            return self.local.start(id, operation);
+            return self.thread.start(id, operation);
         }
-        self.local.start_elsewhere(id, operation)
+        self.thread.start_elsewhere(id, operation)
     }
 
     /// Starts a job. Fetch it with `takeJob`.
     #[napi]
     pub fn start_job(&self, id: u32, command: String, json: String) -> i64 {
-        self.local.start_elsewhere(id, || Ok(self.store.start_job(&command, &json)))
+        self.thread.start_elsewhere(id, || Ok(self.store.start_job(&command, &json)))
     }
 
     /// Metrics by name, as JSON.
@@ -108,7 +108,7 @@ impl Store {
             let metrics = self.store.metrics()?;
             serde_json::to_string(&metrics).map_err(|error| Error::invalid(error.to_string()))
         });
-        self.local.reply(0, metrics)
+        self.thread.reply(0, metrics)
     }
 }
 

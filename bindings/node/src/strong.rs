@@ -6,19 +6,19 @@ use napi_derive::napi;
 use ringkeep_surface::{LockHandle, TransactionHandle};
 
 use crate::arguments::{self, Octets};
-use crate::event_loop::Local;
+use crate::event_loop::ThreadState;
 use crate::guard::guard;
 
 /// Reads and writes that take effect at one moment.
 #[napi]
 pub struct Transaction {
-    local: Rc<Local>,
+    thread: Rc<ThreadState>,
     transaction: TransactionHandle,
 }
 
 impl Transaction {
-    pub(crate) fn new(local: Rc<Local>, transaction: TransactionHandle) -> Self {
-        Self { local, transaction }
+    pub(crate) fn new(thread: Rc<ThreadState>, transaction: TransactionHandle) -> Self {
+        Self { thread, transaction }
     }
 }
 
@@ -27,13 +27,13 @@ impl Transaction {
     /// Prepares to repeat the call whose error had this request. Replies true, or false if that call has taken effect.
     #[napi]
     pub fn retry(&self, id: u32, request: String) -> i64 {
-        self.local.start(id, || Ok(self.transaction.retry(request)))
+        self.thread.start(id, || Ok(self.transaction.retry(request)))
     }
 
     /// Reads a key.
     #[napi]
     pub fn get(&self, id: u32, key: Octets) -> i64 {
-        self.local.start(id, || Ok(self.transaction.get(key.0)))
+        self.thread.start(id, || Ok(self.transaction.get(key.0)))
     }
 
     /// Whether a read has failed because another writer changed a key that was read before.
@@ -45,32 +45,32 @@ impl Transaction {
     /// Writes a value at the commit.
     #[napi]
     pub fn put(&self, key: Octets, value: Octets, ttl_ms: Option<f64>) -> i64 {
-        self.local.reply(0, guard(|| self.transaction.put(key.0, value.0, arguments::ttl(ttl_ms)?)))
+        self.thread.reply(0, guard(|| self.transaction.put(key.0, value.0, arguments::ttl(ttl_ms)?)))
     }
 
     /// Deletes a key at the commit.
     #[napi]
     pub fn delete(&self, key: Octets) -> i64 {
-        self.local.reply(0, guard(|| self.transaction.delete(key.0)))
+        self.thread.reply(0, guard(|| self.transaction.delete(key.0)))
     }
 
     /// Carries out all changes. Replies true, or false after a conflict: the steps must run again.
     #[napi]
     pub fn commit(&self, id: u32) -> i64 {
-        self.local.start(id, || Ok(self.transaction.commit()))
+        self.thread.start(id, || Ok(self.transaction.commit()))
     }
 }
 
 /// A lock that is renewed until it is released or garbage-collected.
 #[napi]
 pub struct Lock {
-    local: Rc<Local>,
+    thread: Rc<ThreadState>,
     lock: LockHandle,
 }
 
 impl Lock {
-    pub(crate) fn new(local: Rc<Local>, lock: LockHandle) -> Self {
-        Self { local, lock }
+    pub(crate) fn new(thread: Rc<ThreadState>, lock: LockHandle) -> Self {
+        Self { thread, lock }
     }
 }
 
@@ -85,12 +85,12 @@ impl Lock {
     /// Fails once the lock is lost or released.
     #[napi]
     pub fn check(&self) -> i64 {
-        self.local.reply(0, guard(|| self.lock.check()))
+        self.thread.reply(0, guard(|| self.lock.check()))
     }
 
     /// Gives the lock to the next one that waits. Does nothing if it was released before.
     #[napi]
     pub fn release(&self, id: u32) -> i64 {
-        self.local.start(id, || Ok(self.lock.release()))
+        self.thread.start(id, || Ok(self.lock.release()))
     }
 }

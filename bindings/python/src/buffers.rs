@@ -60,7 +60,7 @@ impl Codec {
             "bytes" => Ok(Self::Bytes),
             "utf8" => Ok(Self::Utf8),
             "json" => Ok(Self::Json),
-            _ => Err(invalid(py, format!("codec {name:?} is not bytes, utf8 or json"))),
+            _ => Err(invalid(py, format!("codec {name:?} is unknown: use bytes, utf8 or json"))),
         }
     }
 
@@ -71,7 +71,10 @@ impl Codec {
             Self::Utf8 if value.cast::<PyString>().is_ok() => bytes_of(value, "value"),
             Self::Utf8 => {
                 let kind = value.get_type().name()?;
-                Err(invalid(value.py(), format!("the value is {kind}, and a utf8 bucket takes only str")))
+                Err(invalid(
+                    value.py(),
+                    format!("the value is {kind}, and a utf8 bucket takes only str: convert it"),
+                ))
             }
             Self::Json => to_json(value),
         }
@@ -91,7 +94,12 @@ impl Codec {
             Self::Bytes => Ok(PyBytes::new(py, bytes).into_any().unbind()),
             Self::Utf8 => match std::str::from_utf8(bytes) {
                 Ok(text) => Ok(PyString::new(py, text).into_any().unbind()),
-                Err(error) => Err(invalid(py, format!("the stored value is not UTF-8: {error}"))),
+                Err(error) => Err(invalid(
+                    py,
+                    format!(
+                        "the stored value is not UTF-8 ({error}): read it through a bucket without codec"
+                    ),
+                )),
             },
             Self::Json => from_json(py, bytes),
         }
@@ -114,7 +122,10 @@ fn to_json(value: &Bound<'_, PyAny>) -> PyResult<Bytes> {
     options.set_item("allow_nan", false)?;
     options.set_item("separators", (",", ":"))?;
     let text = DUMPS.import(py, "json", "dumps")?.call((value,), Some(&options)).map_err(|cause| {
-        let message = format!("the value cannot be encoded as JSON: {}", cause.value(py));
+        let message = format!(
+            "the value cannot be encoded as JSON ({}): convert it, or use another codec",
+            cause.value(py)
+        );
         invalid_from(py, message, cause)
     })?;
     bytes_of(&text, "value")
@@ -123,7 +134,10 @@ fn to_json(value: &Bound<'_, PyAny>) -> PyResult<Bytes> {
 fn from_json(py: Python<'_>, bytes: &[u8]) -> PyResult<Py<PyAny>> {
     static LOADS: PyOnceLock<Py<PyAny>> = PyOnceLock::new();
     let value = LOADS.import(py, "json", "loads")?.call1((PyBytes::new(py, bytes),)).map_err(|cause| {
-        let message = format!("the stored value is not JSON: {}", cause.value(py));
+        let message = format!(
+            "the stored value is not JSON ({}): read it through a bucket without codec",
+            cause.value(py)
+        );
         invalid_from(py, message, cause)
     })?;
     Ok(value.unbind())

@@ -29,7 +29,7 @@ impl Context {
     #[pyo3(signature = (data, /))]
     fn from_bytes(_class: &Bound<'_, PyType>, data: &Bound<'_, PyAny>) -> PyResult<Self> {
         if data.is_instance_of::<pyo3::types::PyString>() {
-            return Err(invalid(data.py(), "the context is str, not bytes-like"));
+            return Err(invalid(data.py(), "the context is str: pass the result of bytes(context)"));
         }
         Ok(Self::from_token(bytes_of(data, "context")?))
     }

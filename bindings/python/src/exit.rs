@@ -13,9 +13,9 @@ use ringkeep_surface::{Error, ErrorKind, Result, StoreHandle};
 const CLOSE_TIMEOUT: Duration = Duration::from_secs(1);
 /// How many milliseconds to wait for threads that need the GIL back. They notice the exit within 50 ms; the
 /// rest is reserve for a loaded machine.
-const LEAVE_ROUNDS: u32 = 1_000;
+const THREAD_WAIT_MS: u32 = 1_000;
 
-static ENDING: AtomicBool = AtomicBool::new(false);
+static EXITING: AtomicBool = AtomicBool::new(false);
 static WAITING: AtomicUsize = AtomicUsize::new(0);
 static NEXT: AtomicU64 = AtomicU64::new(0);
 // Locked only while the GIL is held, and never across a release of it. So a fork always finds it unlocked.
@@ -65,8 +65,11 @@ pub(crate) fn in_child() {
 
 /// Fails if the interpreter is exiting.
 pub(crate) fn check() -> Result<()> {
-    if ENDING.load(Ordering::Acquire) {
-        return Err(Error::new(ErrorKind::Closed, "the interpreter is exiting"));
+    if EXITING.load(Ordering::Acquire) {
+        return Err(Error::new(
+            ErrorKind::Closed,
+            "the interpreter is exiting: join threads that use the store before that",
+        ));
     }
     Ok(())
 }
@@ -74,7 +77,7 @@ pub(crate) fn check() -> Result<()> {
 /// Called by `atexit`.
 #[pyfunction]
 pub(crate) fn end(py: Python<'_>) {
-    ENDING.store(true, Ordering::Release);
+    EXITING.store(true, Ordering::Release);
     let open = std::mem::take(&mut *OPEN.lock());
     py.detach(|| {
         ringkeep_surface::exit::close_ephemeral();
@@ -83,9 +86,9 @@ pub(crate) fn end(py: Python<'_>) {
         let closing: Vec<_> = open.values().map(|store| store.close(Some(CLOSE_TIMEOUT))).collect();
         for close in closing {
             // No caller is left to receive the error. The next open recovers from an incomplete flush.
-            let _unheard = close.wait(|| Ok(()));
+            let _ignored = close.wait(|| Ok(()));
         }
-        for _ in 0..LEAVE_ROUNDS {
+        for _ in 0..THREAD_WAIT_MS {
             if WAITING.load(Ordering::Acquire) == 0 {
                 break;
             }

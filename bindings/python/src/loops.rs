@@ -29,10 +29,10 @@ thread_local! {
 /// The queues of one store, one per event loop.
 pub(crate) struct Loops {
     pid: u32,
-    served: Mutex<Vec<Served>>,
+    served: Mutex<Vec<LoopQueue>>,
 }
 
-struct Served {
+struct LoopQueue {
     event_loop: Py<PyAny>,
     drain: Py<Drain>,
 }
@@ -65,10 +65,10 @@ impl Drain {
 
 /// A callback that runs when the event loop has had a turn.
 #[pyclass(frozen, module = "ringkeep._ringkeep")]
-pub(crate) struct Turned;
+pub(crate) struct TurnEnded;
 
 #[pymethods]
-impl Turned {
+impl TurnEnded {
     fn __call__(&self) {
         TURN_BEGAN.set(None);
     }
@@ -102,7 +102,7 @@ impl Loops {
         let drain =
             Py::new(py, Drain { event_loop: event_loop.clone().unbind(), queue: Arc::clone(&queue) })?;
         event_loop.call_method1("add_reader", (queue.fd(), &drain))?;
-        self.served.lock().push(Served { event_loop: event_loop.clone().unbind(), drain });
+        self.served.lock().push(LoopQueue { event_loop: event_loop.clone().unbind(), drain });
         self.remove_closed(py);
         Ok(queue)
     }
@@ -111,7 +111,8 @@ impl Loops {
     fn remove_closed(&self, py: Python<'_>) {
         let loops: Vec<_> = self.served.lock().iter().map(|served| served.event_loop.clone_ref(py)).collect();
         let closed: Vec<_> = loops.into_iter().filter(|event_loop| is_closed(event_loop.bind(py))).collect();
-        let is_gone = |served: &mut Served| closed.iter().any(|event_loop| event_loop.is(&served.event_loop));
+        let is_gone =
+            |served: &mut LoopQueue| closed.iter().any(|event_loop| event_loop.is(&served.event_loop));
         let gone: Vec<_> = self.served.lock().extract_if(.., is_gone).collect();
         for served in gone {
             served.drain.get().queue.close();
@@ -129,7 +130,7 @@ impl Loops {
             TURN_BEGAN.set(None);
             return running_loop(py).and_then(|event_loop| self.queue(&event_loop)).is_ok();
         }
-        let turned = Py::new(py, Turned)
+        let turned = Py::new(py, TurnEnded)
             .and_then(|turned| running_loop(py)?.call_method1(intern!(py, "call_soon"), (turned,)).map(drop));
         TURN_BEGAN.set(turned.ok().map(|()| Instant::now()));
         false
@@ -145,7 +146,7 @@ impl Loops {
         }
         let served = std::mem::take(&mut *self.served.lock());
         let running = running_loop(py).ok();
-        for Served { event_loop, drain } in served {
+        for LoopQueue { event_loop, drain } in served {
             let event_loop = event_loop.bind(py);
             let ended = if running.as_ref().is_some_and(|running| running.is(event_loop)) {
                 drain.get().end(py, cancels)

@@ -42,7 +42,7 @@ pub(crate) struct Puts {
     options: WriteOptions,
     limit: TimeLimit,
     batch: Batch,
-    ended: Arc<Mutex<Ended>>,
+    outcome: Arc<Mutex<Outcome>>,
 }
 
 /// Items that were read and not stored yet.
@@ -55,7 +55,7 @@ struct Batch {
 
 /// The outcome of the batches so far.
 #[derive(Default)]
-struct Ended {
+struct Outcome {
     stored: bool,
     failed: Vec<(Bytes, Error)>,
 }
@@ -69,7 +69,7 @@ impl Puts {
             limit: or_raise(py, bucket.handle.time_limit(options.timeout))?,
             options,
             batch: Batch::default(),
-            ended: Arc::default(),
+            outcome: Arc::default(),
         })
     }
 }
@@ -102,8 +102,8 @@ impl Puts {
     /// have.
     #[pyo3(signature = (*, last))]
     pub(crate) fn store(&mut self, py: Python<'_>, last: bool) -> PyResult<Py<PyAny>> {
-        let (Batch { keys, values, .. }, ended, codec) =
-            (take(&mut self.batch), Arc::clone(&self.ended), self.codec);
+        let (Batch { keys, values, .. }, outcome, codec) =
+            (take(&mut self.batch), Arc::clone(&self.outcome), self.codec);
         let op = match self.limit.left() {
             Ok(timeout) => {
                 let options = WriteOptions { timeout, ..self.options.clone() };
@@ -113,15 +113,15 @@ impl Puts {
         };
         self.caller.run(py, op, move |py: Python<'_>, reply| {
             let results: Vec<Result<()>> = View::BYTES.content(py, reply)?;
-            let mut ended = ended.lock();
-            ended.stored |= results.iter().any(Result::is_ok);
+            let mut outcome = outcome.lock();
+            outcome.stored |= results.iter().any(Result::is_ok);
             let failed = keys.into_iter().zip(results);
-            ended.failed.extend(failed.filter_map(|(key, result)| Some((key, result.err()?))));
-            if ended.failed.is_empty() || !last && ended.failed.len() < FAILURES_MAX {
+            outcome.failed.extend(failed.filter_map(|(key, result)| Some((key, result.err()?))));
+            if outcome.failed.is_empty() || !last && outcome.failed.len() < FAILURES_MAX {
                 return Ok(py.None());
             }
-            let applied = ended.stored || ended.failed.iter().any(|(_, error)| error.maybe_applied());
-            Err(partial(py, &ended.failed, codec, applied, None)?)
+            let applied = outcome.stored || outcome.failed.iter().any(|(_, error)| error.maybe_applied());
+            Err(partial(py, &outcome.failed, codec, applied, None)?)
         })
     }
 }

@@ -143,7 +143,12 @@ fn call_options<'a>(
 }
 
 fn unknown_option(py: Python<'_>, name: &str) -> PyErr {
-    invalid(py, format!("unknown option {name:?}"))
+    invalid(
+        py,
+        format!(
+            "unknown option {name:?}: use consistency, r, w, sloppy, timeout, ttl, if_absent, if_present, if_match or retry"
+        ),
+    )
 }
 
 /// Converts a text.
@@ -154,7 +159,9 @@ pub(crate) fn text(name: &str, value: &Object<'_>) -> PyResult<String> {
 /// Converts the version of a value.
 fn version(value: &Object<'_>) -> PyResult<u64> {
     let number = whole("if_match", value)?;
-    u64::try_from(number).map_err(|_| invalid(value.py(), format!("if_match={number} is not a version")))
+    u64::try_from(number).map_err(|_| {
+        invalid(value.py(), format!("if_match={number} is not a version: take it from an entry or a receipt"))
+    })
 }
 
 /// Converts a whole number.
@@ -164,7 +171,10 @@ pub(crate) fn whole(name: &str, value: &Object<'_>) -> PyResult<i64> {
     {
         return Ok(whole);
     }
-    Err(invalid(value.py(), format!("{name} must be a whole number in range, not {}", shown(value))))
+    Err(invalid(
+        value.py(),
+        format!("{name} must be a whole number of at most 64 bits, not {}", shown(value)),
+    ))
 }
 
 fn flag(name: &str, value: &Object<'_>) -> PyResult<bool> {

@@ -81,5 +81,5 @@ impl TestCluster {
 
 fn natural<N: TryFrom<i64>>(py: Python<'_>, name: &str, number: i64) -> PyResult<N> {
     N::try_from(number)
-        .map_err(|_| invalid(py, format!("{name}={number} is not a number of nodes or one of them")))
+        .map_err(|_| invalid(py, format!("{name}={number} is out of range: use a small number, at least 0")))
 }

@@ -81,7 +81,7 @@ fn no_arguments(json: &str) -> Result<()> {
     if arguments.is_empty() || arguments == "{}" || arguments == "null" {
         return Ok(());
     }
-    Err(Error::invalid("this command takes no arguments"))
+    Err(Error::invalid("this command takes no arguments: leave them out"))
 }
 
 fn parse_json<'a, T: Deserialize<'a>>(json: &'a str) -> Result<T> {
@@ -107,7 +107,7 @@ impl Key {
         let key = match (arguments.key, arguments.key_hex) {
             (Some(text), None) => text.into_bytes(),
             (None, Some(digits)) => hex::decode(&digits)
-                .ok_or_else(|| Error::invalid("key_hex is not an even number of hexadecimal digits"))?,
+                .ok_or_else(|| Error::invalid("key_hex must be an even number of hexadecimal digits"))?,
             _ => return Err(Error::invalid("give either key, a text, or key_hex")),
         };
         Ok((arguments.bucket.unwrap_or_else(|| BUCKET_DEFAULT.to_owned()), key))
@@ -137,12 +137,12 @@ impl EventsArguments {
             )]
             Some(wait) if (0.0..=EVENTS_WAIT_MS_MAX).contains(&wait) => wait as u32,
             Some(wait) => {
-                let text = format!("timeout_ms={wait} is not between 0 and {EVENTS_WAIT_MS_MAX}");
+                let text = format!("timeout_ms={wait} is out of range: give 0 to {EVENTS_WAIT_MS_MAX}");
                 return Err(Error::invalid(text));
             }
         };
         if arguments.max == Some(0) {
-            return Err(Error::invalid("max=0 asks for no events"));
+            return Err(Error::invalid("max=0 asks for no events: give at least 1"));
         }
         Ok(EventsRequest {
             after: arguments.after,

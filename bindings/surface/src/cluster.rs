@@ -56,7 +56,7 @@ impl ClusterHandle {
         };
         let options = ClusterOptions { size, n, path: path.map(PathBuf::from), ..ClusterOptions::default() };
         let own = Arc::clone(&scope);
-        Op::new(&scope, Kind::Life, async move {
+        Op::new(&scope, Kind::Lifecycle, async move {
             let cluster = Some(Cluster::start(options).await?);
             let inner = Inner { running: Arc::new(Running { scope: own, cluster }), nodes: Mutex::default() };
             let nodes = (0..size).map(|index| inner.handle(index)).collect::<Result<_>>()?;
@@ -135,6 +135,6 @@ impl ClusterHandle {
         T: Send + 'static,
         F: Future<Output = Result<T>> + Send + 'static,
     {
-        Op::new(&self.0.running.scope, Kind::Life, work(Arc::clone(&self.0)))
+        Op::new(&self.0.running.scope, Kind::Lifecycle, work(Arc::clone(&self.0)))
     }
 }

@@ -65,7 +65,7 @@ pub(crate) fn merge(uris: &[String], given: ConnectOptions) -> Result<remote::Co
 fn once<T: PartialEq>(name: &str, known: &mut Option<T>, given: Option<T>) -> Result<()> {
     match (&known, &given) {
         (Some(before), Some(now)) if before != now => {
-            Err(Error::invalid(format!("{name} is given twice, with different values")))
+            Err(Error::invalid(format!("{name} is given twice, with different values: remove one")))
         }
         (_, None) => Ok(()),
         (_, Some(_)) => {

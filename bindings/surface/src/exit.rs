@@ -13,7 +13,7 @@ use crate::scope::Scope;
 
 /// How long the exit waits beyond `timeouts.close_ms`. A close never ends if a signal handler has called `exit` on
 /// one of the threads that it needs.
-const RESERVE: Duration = Duration::from_secs(10);
+const CLOSE_MARGIN: Duration = Duration::from_secs(10);
 
 type Nodes = Mutex<Vec<(Arc<Scope>, Store)>>;
 
@@ -47,11 +47,11 @@ pub fn close_ephemeral() {
         let closing = closing.clone();
         scope.handle().spawn(async move {
             // No caller is left to receive the error.
-            let _unheard = store.close(None).await;
+            let _ignored = store.close(None).await;
             drop(closing);
         });
     }
     drop(closing);
     // Ends when the last sender is dropped.
-    let _ended = closed.recv_timeout(Duration::from_millis(longest) + RESERVE);
+    let _ended = closed.recv_timeout(Duration::from_millis(longest) + CLOSE_MARGIN);
 }

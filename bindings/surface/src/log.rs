@@ -59,9 +59,9 @@ impl LogLevel {
     /// `InvalidArgument` for any other number.
     pub fn from_number(number: i32) -> Result<Self> {
         let found = Self::ALL.into_iter().find(|(level, ..)| *level as i32 == number);
-        found
-            .map(|(level, ..)| level)
-            .ok_or_else(|| Error::invalid(format!("log level {number} is not 1 to 4")))
+        found.map(|(level, ..)| level).ok_or_else(|| {
+            Error::invalid(format!("log level {number} is unknown: use 1 (error) to 4 (debug)"))
+        })
     }
 
     fn of(level: Level) -> Self {
@@ -74,7 +74,8 @@ impl FromStr for LogLevel {
 
     fn from_str(name: &str) -> Result<Self> {
         let found = Self::ALL.into_iter().find(|(_, known, _)| *known == name);
-        let unknown = || Error::invalid(format!("log level {name:?} is not error, warn, info or debug"));
+        let unknown =
+            || Error::invalid(format!("log level {name:?} is unknown: use error, warn, info or debug"));
         found.map(|(level, ..)| level).ok_or_else(unknown)
     }
 }
@@ -96,7 +97,7 @@ impl LogRecord {
     /// Creates the record that reports dropped records.
     #[must_use]
     pub fn of_lost(lost: u64) -> Self {
-        let message = format!("{lost} records were lost: they came faster than they were read");
+        let message = format!("{lost} records were lost: read them faster, or log at a less detailed level");
         Self { level: LogLevel::Warn, target: "ringkeep::log", message, lost }
     }
 }
@@ -119,39 +120,39 @@ struct Log {
     changed: Condvar,
 }
 
-struct Hearing {
+struct Capture {
     log: Arc<Log>,
     dispatch: Dispatch,
 }
 
-static LOGS: Generations<Hearing> = Generations::new();
+static LOGS: Generations<Capture> = Generations::new();
 /// Id of the process that has a listener; 0 without one.
 static LISTENING: AtomicU32 = AtomicU32::new(0);
 
-fn hearing() -> Result<&'static Hearing> {
+fn capture() -> Result<&'static Capture> {
     let make = || {
         let log = Arc::<Log>::default();
-        let dispatch = Dispatch::new(Registry::default().with(Ear(Arc::clone(&log))));
-        Ok(Hearing { log, dispatch })
+        let dispatch = Dispatch::new(Registry::default().with(CaptureLayer(Arc::clone(&log))));
+        Ok(Capture { log, dispatch })
     };
     LOGS.get_or_make(make, drop)
 }
 
 /// Captures the log of this runtime thread for the rest of its life.
-pub fn hear_this_thread() {
-    if let Ok(hearing) = hearing() {
+pub fn capture_this_thread() {
+    if let Ok(capture) = capture() {
         // Dropping the guard would uninstall the subscriber.
-        std::mem::forget(dispatcher::set_default(&hearing.dispatch));
+        std::mem::forget(dispatcher::set_default(&capture.dispatch));
     }
 }
 
 /// Runs a part of an operation on a host thread and captures its log if there is a listener.
-pub(crate) fn heard<R>(run: impl FnOnce() -> R) -> R {
+pub(crate) fn captured<R>(run: impl FnOnce() -> R) -> R {
     if LISTENING.load(Ordering::Relaxed) != fork::pid() {
         return run();
     }
     match LOGS.get() {
-        Some(hearing) => dispatcher::with_default(&hearing.dispatch, run),
+        Some(capture) => dispatcher::with_default(&capture.dispatch, run),
         None => run(),
     }
 }
@@ -165,8 +166,8 @@ pub struct Listener(u64);
 /// # Errors
 /// Never in practice.
 pub fn listen(level: LogLevel) -> Result<Listener> {
-    let hearing = hearing()?;
-    let log = &hearing.log;
+    let capture = capture()?;
+    let log = &capture.log;
     let listener = {
         let mut state = log.state.lock();
         state.listener += 1;
@@ -176,18 +177,18 @@ pub fn listen(level: LogLevel) -> Result<Listener> {
         Listener(state.listener)
     };
     log.changed.notify_all();
-    hearing.set_level(level as u8);
+    capture.set_level(level as u8);
     LISTENING.store(fork::pid(), Ordering::Relaxed);
     Ok(listener)
 }
 
 /// Stops listening. The listener still gets the queued records.
 pub fn end() {
-    if let Some(hearing) = LOGS.get() {
+    if let Some(capture) = LOGS.get() {
         LISTENING.store(0, Ordering::Relaxed);
-        hearing.set_level(0);
-        hearing.log.state.lock().listening = false;
-        hearing.log.changed.notify_all();
+        capture.set_level(0);
+        capture.log.state.lock().listening = false;
+        capture.log.changed.notify_all();
     }
 }
 
@@ -216,35 +217,35 @@ impl Listener {
     }
 }
 
-/// Passes every record to a function on a dedicated thread until `end_telling`.
+/// Passes every record to a function on a dedicated thread until `stop_forwarding`.
 ///
 /// # Errors
 /// `Io` if the thread cannot be started.
-pub fn tell(level: LogLevel, mut tell: impl FnMut(LogRecord) + Send + 'static) -> Result<()> {
-    end_telling();
+pub fn forward(level: LogLevel, mut receiver: impl FnMut(LogRecord) + Send + 'static) -> Result<()> {
+    stop_forwarding();
     let listener = listen(level)?;
-    let telling = Builder::new().name("ringkeep-log".to_owned()).spawn(move || {
+    let spawned = Builder::new().name("ringkeep-log".to_owned()).spawn(move || {
         while let Some(record) = listener.take() {
-            tell(record);
+            receiver(record);
         }
     });
-    let thread = telling.map_err(|error| Error::io("a thread for the log could not be started", error))?;
-    hearing()?.log.state.lock().thread = Some(thread);
+    let thread = spawned.map_err(|error| Error::io("a thread for the log could not be started", error))?;
+    capture()?.log.state.lock().thread = Some(thread);
     Ok(())
 }
 
-/// Stops the thread that `tell` started. The function is not called after this returns, unless it is the
+/// Stops the thread that `forward` started. The function is not called after this returns, unless it is the
 /// caller.
-pub fn end_telling() {
+pub fn stop_forwarding() {
     end();
-    let thread = LOGS.get().and_then(|hearing| hearing.log.state.lock().thread.take());
+    let thread = LOGS.get().and_then(|capture| capture.log.state.lock().thread.take());
     if let Some(thread) = thread.filter(|thread| thread.thread().id() != std::thread::current().id()) {
         // The join fails only if the function panicked.
         let _panicked = thread.join();
     }
 }
 
-impl Hearing {
+impl Capture {
     fn set_level(&self, level: u8) {
         self.log.level.store(level, Ordering::Relaxed);
         // `tracing` caches per call site whether anyone is interested, as judged by the current thread's
@@ -267,12 +268,12 @@ impl Log {
 }
 
 /// The `tracing` layer that puts records into the queue.
-struct Ear(Arc<Log>);
+struct CaptureLayer(Arc<Log>);
 
 /// The trace id of a span.
 struct Trace(String);
 
-impl<S: Subscriber + for<'a> LookupSpan<'a>> Layer<S> for Ear {
+impl<S: Subscriber + for<'a> LookupSpan<'a>> Layer<S> for CaptureLayer {
     fn enabled(&self, metadata: &Metadata<'_>, _context: Context<'_, S>) -> bool {
         LogLevel::of(*metadata.level()) as u8 <= self.0.level.load(Ordering::Relaxed)
     }
@@ -345,18 +346,18 @@ mod tests {
     #[test]
     fn log_records_are_delivered_while_there_is_a_listener() {
         let (sender, records) = mpsc::channel();
-        tell(LogLevel::Info, move |record| drop(sender.send(record))).unwrap();
+        forward(LogLevel::Info, move |record| drop(sender.send(record))).unwrap();
         let speak = || {
             let _span = tracing::info_span!("request", trace = 7).entered();
             tracing::debug!("not this");
             tracing::info!(target: "ringkeep::test", place = "two words", count = 3, "said");
         };
-        let say = || heard(speak);
+        let say = || captured(speak);
         say();
         let record = records.recv().unwrap();
         assert_eq!((record.level, record.target), (LogLevel::Info, "ringkeep::test"));
         assert_eq!(record.message, "said place=\"two words\" count=3 trace=7");
-        end_telling();
+        stop_forwarding();
         say();
         assert!(records.recv().is_err(), "the old log function was not dropped");
 

@@ -11,7 +11,7 @@ use std::task::{Context, Poll, Waker, ready};
 use ringkeep_base::env::BoxFuture;
 use ringkeep_base::error::{Error, ErrorKind, Result};
 
-use crate::flights::Flights;
+use crate::in_flight::InFlight;
 use crate::park::Parker;
 use crate::queue::Queue;
 use crate::scope::Scope;
@@ -25,7 +25,7 @@ pub(crate) enum Kind {
     /// May have been applied even if it was canceled.
     Write,
     /// Opens or closes a store. Closing the store does not cancel it.
-    Life,
+    Lifecycle,
 }
 
 /// An operation that has not been started yet.
@@ -92,7 +92,7 @@ impl<T: Send + 'static> Op<T> {
     }
 
     pub(crate) fn boxed(scope: &Arc<Scope>, kind: Kind, future: BoxFuture<'static, Result<T>>) -> Self {
-        let allowed = if kind == Kind::Life { scope.check_process() } else { scope.check() };
+        let allowed = if kind == Kind::Lifecycle { scope.check_process() } else { scope.check() };
         match allowed {
             Ok(()) => {
                 Self(Body::Open(Open { future: Some(future), scope: Arc::clone(scope), kind, retry: None }))
@@ -127,7 +127,7 @@ impl<T: Send + 'static> Op<T> {
                 }
                 if !parker.park() {
                     interrupted()?;
-                    open.check_life()?;
+                    open.check_not_ended()?;
                 }
             }
         })
@@ -231,7 +231,7 @@ impl<T: Send + 'static> Op<T> {
         };
         // Reserve before the check: a concurrent close either fails the check or waits for this reservation.
         let scope = Arc::clone(&open.scope);
-        let _slot = (open.kind != Kind::Life).then(|| OperationSlot::take(&scope.flights));
+        let _slot = (open.kind != Kind::Lifecycle).then(|| OperationSlot::take(&scope.in_flight));
         open.check()?;
         match open.first_poll(queue) {
             Poll::Ready(result) => {
@@ -276,13 +276,14 @@ pub(crate) fn repeated(retry: Option<&str>, error: Error) -> Error {
 
 impl<T> Open<T> {
     fn check(&self) -> Result<()> {
-        let checked = if self.kind == Kind::Life { self.scope.check_process() } else { self.scope.check() };
+        let checked =
+            if self.kind == Kind::Lifecycle { self.scope.check_process() } else { self.scope.check() };
         checked.map_err(|error| repeated(self.retry.as_deref(), error))
     }
 
     /// Fails if the store was closed completely while the operation was running.
-    fn check_life(&self) -> Result<()> {
-        if self.kind != Kind::Life && self.scope.has_ended() {
+    fn check_not_ended(&self) -> Result<()> {
+        if self.kind != Kind::Lifecycle && self.scope.has_ended() {
             return Err(repeated(
                 self.retry.as_deref(),
                 runtime::closed().maybe_applied_if(self.kind == Kind::Write),
@@ -296,7 +297,7 @@ impl<T> Open<T> {
         context: &mut Context<'_>,
     ) -> Poll<Result<T>> {
         match future {
-            Some(future) => log::heard(|| future.as_mut().poll(context)),
+            Some(future) => log::captured(|| future.as_mut().poll(context)),
             None => Poll::Ready(Err(Error::new(ErrorKind::Internal, "the operation has no future"))),
         }
     }
@@ -327,12 +328,15 @@ impl<T: Send + 'static> Open<T> {
     ) -> Result<Ticket, (Error, F)> {
         // Reserve before the checks: a concurrent close either fails them or waits for this reservation.
         let scope = Arc::clone(&self.scope);
-        let _in_queue = OperationSlot::take(&queue.flights);
-        let _in_scope = (self.kind != Kind::Life).then(|| OperationSlot::take(&scope.flights));
+        let _in_queue = OperationSlot::take(&queue.in_flight);
+        let _in_scope = (self.kind != Kind::Lifecycle).then(|| OperationSlot::take(&scope.in_flight));
         if queue.is_closed() {
-            return Err((Error::new(ErrorKind::Closed, "the completion queue was closed"), done));
+            return Err((
+                Error::new(ErrorKind::Closed, "the completion queue was closed: open a new one"),
+                done,
+            ));
         }
-        if let Err(error) = self.check_life() {
+        if let Err(error) = self.check_not_ended() {
             return Err((error, done));
         }
         let Some(future) = self.future.take() else { return Ok(Ticket(None)) };
@@ -340,39 +344,40 @@ impl<T: Send + 'static> Open<T> {
             done: Some(done),
             kind: self.kind,
             retry: self.retry.clone(),
-            in_queue: queue.flights.begin(),
-            in_scope: (self.kind != Kind::Life).then(|| self.scope.flights.begin()),
+            in_queue: queue.in_flight.begin(),
+            in_scope: (self.kind != Kind::Lifecycle).then(|| self.scope.in_flight.begin()),
             queue: Arc::clone(queue),
             scope: Arc::clone(&self.scope),
             result: std::marker::PhantomData,
         };
         let (in_queue, in_scope) = (completion.in_queue, completion.in_scope);
-        let task = self.scope.handle().spawn(Flight { future: Some(future), completion: Some(completion) });
+        let task =
+            self.scope.handle().spawn(OperationTask { future: Some(future), completion: Some(completion) });
         let abort = task.abort_handle();
-        queue.flights.took_off(in_queue, abort.clone());
+        queue.in_flight.register(in_queue, abort.clone());
         if let Some(in_scope) = in_scope {
-            self.scope.flights.took_off(in_scope, abort.clone());
+            self.scope.in_flight.register(in_scope, abort.clone());
         }
         // A close during the spawn could not cancel this task, because the task was not registered yet.
-        if queue.is_closed() || self.check_life().is_err() {
+        if queue.is_closed() || self.check_not_ended().is_err() {
             abort.abort();
         }
         Ok(Ticket(Some((fork::pid(), abort))))
     }
 }
 
-/// A reservation in `Flights`, held while an operation is being started.
-struct OperationSlot<'a>(&'a Flights, u64);
+/// A reservation in `InFlight`, held while an operation is being started.
+struct OperationSlot<'a>(&'a InFlight, u64);
 
 impl<'a> OperationSlot<'a> {
-    fn take(flights: &'a Flights) -> Self {
-        Self(flights, flights.begin())
+    fn take(in_flight: &'a InFlight) -> Self {
+        Self(in_flight, in_flight.begin())
     }
 }
 
 impl Drop for OperationSlot<'_> {
     fn drop(&mut self) {
-        self.0.land(self.1);
+        self.0.remove(self.1);
     }
 }
 
@@ -394,14 +399,14 @@ pub(crate) fn leak_if_forked<P>(scope: &Scope, part: P) {
 
 /// The task that runs an operation on the runtime. The fields drop in order, so the future is gone before its
 /// completion is queued. That holds even if the task panics or is canceled before its first poll.
-struct Flight<T: Send + 'static, F: FnOnce(Result<T>) + Send + 'static> {
+struct OperationTask<T: Send + 'static, F: FnOnce(Result<T>) + Send + 'static> {
     future: Option<BoxFuture<'static, Result<T>>>,
     completion: Option<Completion<T, F>>,
 }
 
-impl<T: Send + 'static, F: FnOnce(Result<T>) + Send + 'static> Unpin for Flight<T, F> {}
+impl<T: Send + 'static, F: FnOnce(Result<T>) + Send + 'static> Unpin for OperationTask<T, F> {}
 
-impl<T: Send + 'static, F: FnOnce(Result<T>) + Send + 'static> Future for Flight<T, F> {
+impl<T: Send + 'static, F: FnOnce(Result<T>) + Send + 'static> Future for OperationTask<T, F> {
     type Output = ();
 
     fn poll(mut self: Pin<&mut Self>, context: &mut Context<'_>) -> Poll<()> {
@@ -435,9 +440,9 @@ impl<T: Send + 'static, F: FnOnce(Result<T>) + Send + 'static> Completion<T, F> 
     fn complete(&mut self, result: Result<T>) {
         let Some(done) = self.done.take() else { return };
         self.queue.push(Box::new(move || done(result)));
-        self.queue.flights.land(self.in_queue);
+        self.queue.in_flight.remove(self.in_queue);
         if let Some(in_scope) = self.in_scope {
-            self.scope.flights.land(in_scope);
+            self.scope.in_flight.remove(in_scope);
         }
     }
 

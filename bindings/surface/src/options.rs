@@ -60,7 +60,9 @@ impl CallOptions<'_> {
             ("retry", self.retry.is_some()),
         ] {
             if given {
-                return Err(Error::invalid(format!("{name} is for writes, and this is a read")));
+                return Err(Error::invalid(format!(
+                    "{name} is for writes, and this is a read: leave it out"
+                )));
             }
         }
         Ok(ReadOptions {
@@ -78,7 +80,7 @@ impl CallOptions<'_> {
     /// `InvalidArgument` for a value out of range or an option that only reads take.
     pub fn write(self) -> Result<WriteOptions> {
         if self.r.is_some() {
-            return Err(Error::invalid("r is for reads, and this is a write"));
+            return Err(Error::invalid("r is for reads, and this is a write: use w"));
         }
         Ok(WriteOptions {
             consistency: self.consistency.map(Consistency::from_str).transpose()?,
@@ -102,7 +104,9 @@ impl CallOptions<'_> {
         match [absent, present, version].into_iter().flatten().collect::<Vec<_>>()[..] {
             [] => Ok(None),
             [condition] => Ok(Some(condition)),
-            _ => Err(Error::invalid("give one of if_absent, if_present and if_match")),
+            _ => Err(Error::invalid(
+                "a write has one condition: give only one of if_absent, if_present and if_match",
+            )),
         }
     }
 }
@@ -175,7 +179,7 @@ pub fn settings_over_file(path: Option<&str>, json: &str, file: &str) -> Result<
 fn with_path(path: Option<&str>, mut settings: Settings) -> Result<Settings> {
     match (path, &settings.path) {
         (Some(_), Some(_)) => {
-            return Err(Error::invalid("path is given twice: as itself and among the options"));
+            return Err(Error::invalid("path is given twice: remove it from the options"));
         }
         (Some(""), None) => {
             return Err(Error::invalid("the path is empty: leave it out to keep data in memory"));
@@ -194,7 +198,9 @@ pub fn timeout(ms: f64) -> Result<Duration> {
     #[expect(clippy::cast_precision_loss, reason = "a day of milliseconds is exact")]
     let most = TIMEOUT_MS_MAX as f64;
     if ms.is_nan() || ms <= 0.0 || ms > most {
-        return Err(Error::invalid(format!("timeout={ms} ms is not above 0 and at most a day")));
+        return Err(Error::invalid(format!(
+            "timeout={ms} ms is out of range: give more than 0, and at most a day"
+        )));
     }
     duration("timeout", ms)
 }
@@ -207,7 +213,7 @@ pub(crate) fn wait(ms: f64) -> Result<Duration> {
     if ms == 0.0 {
         return Ok(Duration::ZERO);
     }
-    timeout(ms).map_err(|_| Error::invalid(format!("wait={ms} ms is not between 0 and a day")))
+    timeout(ms).map_err(|_| Error::invalid(format!("wait={ms} ms is out of range: give between 0 and a day")))
 }
 
 /// Converts a time to live in milliseconds; 0 means that the value never expires.
@@ -216,7 +222,9 @@ pub(crate) fn wait(ms: f64) -> Result<Duration> {
 /// `InvalidArgument` if it is negative or too long.
 pub fn ttl(ms: f64) -> Result<Ttl> {
     if ms.is_nan() || !(0.0..=TTL_MS_MAX).contains(&ms) {
-        return Err(Error::invalid(format!("ttl={ms} ms: expected 0 (never expires) or a positive time")));
+        return Err(Error::invalid(format!(
+            "ttl={ms} ms is out of range: give a positive time, or 0 for no expiry"
+        )));
     }
     if ms == 0.0 { Ok(Ttl::Never) } else { Ok(Ttl::After(duration("ttl", ms)?)) }
 }
@@ -226,7 +234,8 @@ pub fn ttl(ms: f64) -> Result<Ttl> {
 /// # Errors
 /// `InvalidArgument` if it is negative.
 pub fn limit(limit: i64) -> Result<u64> {
-    u64::try_from(limit).map_err(|_| Error::invalid(format!("limit={limit} is negative")))
+    u64::try_from(limit)
+        .map_err(|_| Error::invalid(format!("limit={limit} is negative: leave it out to get all keys")))
 }
 
 /// Converts the bytes of a context token; empty bytes mean no context.
@@ -236,7 +245,9 @@ pub fn context(token: Bytes) -> Option<Context> {
 }
 
 fn count(name: &str, count: i64) -> Result<u32> {
-    u32::try_from(count).map_err(|_| Error::invalid(format!("{name}={count} is not a number of owners")))
+    u32::try_from(count).map_err(|_| {
+        Error::invalid(format!("{name}={count} is not a number of owners: give 1 to the bucket's n"))
+    })
 }
 
 fn duration(name: &str, ms: f64) -> Result<Duration> {

@@ -9,7 +9,7 @@ use std::thread::Thread;
 use std::time::Duration;
 
 /// The longest sleep between two checks for an interrupt. People notice delays from about twice this.
-const SLICE: Duration = Duration::from_millis(50);
+const INTERRUPT_POLL_INTERVAL: Duration = Duration::from_millis(50);
 
 /// The waker that unparks one thread.
 pub(crate) struct Parker {
@@ -49,7 +49,7 @@ impl Parker {
     /// Sleeps until woken or until the slice is over. Returns whether it was woken.
     pub(crate) fn park(&self) -> bool {
         if !self.woken.load(Ordering::Acquire) {
-            std::thread::park_timeout(SLICE);
+            std::thread::park_timeout(INTERRUPT_POLL_INTERVAL);
         }
         self.woken.swap(false, Ordering::AcqRel)
     }

@@ -10,8 +10,8 @@ use std::thread::ThreadId;
 use parking_lot::{Condvar, Mutex};
 use ringkeep_base::error::Result;
 
-use crate::flights::Flights;
 use crate::fork;
+use crate::in_flight::InFlight;
 use crate::signal::SignalFd;
 
 /// A completion: the user's callback with its result.
@@ -35,7 +35,7 @@ impl fmt::Debug for Wake {
     }
 }
 
-enum Alarm {
+enum Notifier {
     Fd(SignalFd),
     Callback(Box<dyn Fn() + Send + Sync>),
 }
@@ -43,10 +43,10 @@ enum Alarm {
 /// Completions that wait for the thread that drains them.
 pub struct Queue {
     pid: u32,
-    alarm: Alarm,
+    notifier: Notifier,
     state: Mutex<State>,
     drained: Condvar,
-    pub(crate) flights: Flights,
+    pub(crate) in_flight: InFlight,
 }
 
 #[derive(Default)]
@@ -68,25 +68,25 @@ impl Queue {
     /// # Errors
     /// `Io` if the operating system provides no file descriptor.
     pub fn new(wake: Wake) -> Result<Arc<Self>> {
-        let alarm = match wake {
-            Wake::EventFd => Alarm::Fd(SignalFd::new()?),
-            Wake::Callback(callback) => Alarm::Callback(callback),
+        let notifier = match wake {
+            Wake::EventFd => Notifier::Fd(SignalFd::new()?),
+            Wake::Callback(callback) => Notifier::Callback(callback),
         };
         Ok(Arc::new(Self {
             pid: fork::pid(),
-            alarm,
+            notifier,
             state: Mutex::default(),
             drained: Condvar::new(),
-            flights: Flights::default(),
+            in_flight: InFlight::default(),
         }))
     }
 
     /// The descriptor to poll for reading; `None` with a callback. Do not read from it: `drain` does that.
     #[must_use]
     pub fn fd(&self) -> Option<RawFd> {
-        match &self.alarm {
-            Alarm::Fd(signal) => Some(signal.raw()),
-            Alarm::Callback(_) => None,
+        match &self.notifier {
+            Notifier::Fd(signal) => Some(signal.raw()),
+            Notifier::Callback(_) => None,
         }
     }
 
@@ -105,7 +105,7 @@ impl Queue {
             job();
             ran += 1;
         }
-        if let Alarm::Callback(callback) = &self.alarm
+        if let Notifier::Callback(callback) = &self.notifier
             && !self.state.lock().ready.is_empty()
         {
             callback();
@@ -119,15 +119,15 @@ impl Queue {
         if self.is_forked() {
             return;
         }
-        self.flights.cancel();
-        self.flights.wait();
+        self.in_flight.cancel();
+        self.in_flight.wait();
         self.drain(usize::MAX);
     }
 
     /// Waits for the pending operations of this queue and runs their completions on this thread.
     pub fn finish(&self) {
         if !self.is_forked() {
-            self.flights.wait();
+            self.in_flight.wait();
             self.drain(usize::MAX);
         }
     }
@@ -153,12 +153,12 @@ impl Queue {
         let dropped = {
             let mut state = self.state.lock();
             state.closed = true;
-            self.quiet();
+            self.clear_signal();
             std::mem::take(&mut state.ready)
         };
         // Drop without the lock: a completion may own a handle whose drop closes something else.
         drop(dropped);
-        self.flights.cancel();
+        self.in_flight.cancel();
     }
 
     /// Whether `close` was called.
@@ -169,9 +169,9 @@ impl Queue {
 
     #[cfg(test)]
     pub(crate) fn is_raised(&self) -> bool {
-        match &self.alarm {
-            Alarm::Fd(signal) => signal.is_raised(),
-            Alarm::Callback(_) => false,
+        match &self.notifier {
+            Notifier::Fd(signal) => signal.is_raised(),
+            Notifier::Callback(_) => false,
         }
     }
 
@@ -192,10 +192,10 @@ impl Queue {
         if !first {
             return;
         }
-        match &self.alarm {
+        match &self.notifier {
             // Raised under the lock, so that the descriptor always matches the state of the queue.
-            Alarm::Fd(signal) => signal.raise(),
-            Alarm::Callback(callback) => {
+            Notifier::Fd(signal) => signal.raise(),
+            Notifier::Callback(callback) => {
                 drop(state);
                 callback();
             }
@@ -206,13 +206,13 @@ impl Queue {
         let mut state = self.state.lock();
         let job = state.ready.pop_front()?;
         if state.ready.is_empty() {
-            self.quiet();
+            self.clear_signal();
         }
         Some(job)
     }
 
-    fn quiet(&self) {
-        if let Alarm::Fd(signal) = &self.alarm {
+    fn clear_signal(&self) {
+        if let Notifier::Fd(signal) = &self.notifier {
             signal.clear();
         }
     }

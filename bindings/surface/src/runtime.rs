@@ -27,7 +27,7 @@ fn build(threads: u32) -> Result<Runtime> {
     Builder::new_multi_thread()
         .worker_threads(threads)
         .thread_name("ringkeep")
-        .on_thread_start(log::hear_this_thread)
+        .on_thread_start(log::capture_this_thread)
         .enable_all()
         .build()
         .map_err(|error| Error::io("the runtime's threads could not be started", error))
@@ -40,7 +40,7 @@ pub(crate) fn forked() -> Error {
 
 /// The error of every call after `close`.
 pub(crate) fn closed() -> Error {
-    Error::new(ErrorKind::Closed, "the store was closed")
+    Error::new(ErrorKind::Closed, "the store was closed: open a new one")
 }
 
 #[cfg(test)]

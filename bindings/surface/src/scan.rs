@@ -69,7 +69,7 @@ impl ScanHandle {
         }
         let scan = self.clone();
         Op::new(&self.0.inner.scope, Kind::Read, async move {
-            let first = Lease::take(Arc::clone(&scan.0))?.next().await?;
+            let first = Checkout::take(Arc::clone(&scan.0))?.next().await?;
             Ok(finish(&scan, first))
         })
     }
@@ -94,12 +94,12 @@ impl Drop for Shared {
 }
 
 /// Owns the scan during one step and returns it when the step ends, fails or is canceled.
-struct Lease {
+struct Checkout {
     shared: Arc<Shared>,
     scan: Option<Box<Scan>>,
 }
 
-impl Lease {
+impl Checkout {
     fn take(shared: Arc<Shared>) -> Result<Self> {
         let mut slot = shared.slot.lock();
         match std::mem::replace(&mut *slot, Slot::Stepping) {
@@ -107,7 +107,9 @@ impl Lease {
                 drop(slot);
                 Ok(Self { shared, scan: Some(scan) })
             }
-            Slot::Stepping => Err(Error::invalid("another thread is reading from this scan")),
+            Slot::Stepping => {
+                Err(Error::invalid("another thread is reading from this scan: give each thread its own"))
+            }
             Slot::Refused(error) => {
                 *slot = Slot::Refused(error.clone());
                 Err(error)
@@ -123,7 +125,7 @@ impl Lease {
     }
 }
 
-impl Drop for Lease {
+impl Drop for Checkout {
     fn drop(&mut self) {
         if let Some(scan) = self.scan.take() {
             *self.shared.slot.lock() = Slot::Idle(scan);

@@ -9,7 +9,7 @@ use ringkeep_base::error::Result;
 use tokio::runtime::Handle;
 
 use crate::delivery::Delivery;
-use crate::flights::Flights;
+use crate::in_flight::InFlight;
 use crate::queue::Queue;
 use crate::{fork, runtime};
 
@@ -23,7 +23,7 @@ pub(crate) struct Scope {
     pid: u32,
     handle: Handle,
     state: AtomicU8,
-    pub(crate) flights: Flights,
+    pub(crate) in_flight: InFlight,
     delivery: Mutex<Option<Delivery>>,
     /// Held while the callback thread ends, so that a concurrent `end_delivery` also returns after the last
     /// callback.
@@ -37,7 +37,7 @@ impl Scope {
             pid: fork::pid(),
             handle: runtime::handle(threads)?,
             state: AtomicU8::new(OPEN),
-            flights: Flights::default(),
+            in_flight: InFlight::default(),
             delivery: Mutex::new(None),
             ending: Mutex::new(()),
         }))
@@ -81,8 +81,8 @@ impl Scope {
     /// Cancels the remaining operations and waits until each has completed with an error.
     pub(crate) async fn end(&self) {
         self.state.fetch_max(ENDED, Ordering::AcqRel);
-        self.flights.cancel();
-        self.flights.settled().await;
+        self.in_flight.cancel();
+        self.in_flight.settled().await;
     }
 
     /// The queue whose completions run on a thread of the library. The thread starts on first use.

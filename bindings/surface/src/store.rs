@@ -83,7 +83,7 @@ impl Drop for Inner {
         let scope = Arc::clone(&self.scope);
         self.scope.handle().spawn(async move {
             // The caller dropped the store without closing it, so nobody can receive the error.
-            let _unheard = opened.store().close(None).await;
+            let _ignored = opened.store().close(None).await;
             exit::forget(&scope);
             scope.end().await;
         });
@@ -139,7 +139,7 @@ impl StoreHandle {
             Err(error) => return Op::ready(Err(error.during("open"))),
         };
         let store_scope = Arc::clone(&scope);
-        Op::new(&scope, Kind::Life, async move {
+        Op::new(&scope, Kind::Lifecycle, async move {
             let env = Env::system(store_scope.handle().clone())?;
             if settings.attach {
                 return Ok(Self::over(store_scope, attach(settings, env).await?));
@@ -172,7 +172,7 @@ impl StoreHandle {
             Err(error) => return Op::ready(Err(error.during("connect"))),
         };
         let store_scope = Arc::clone(&scope);
-        Op::new(&scope, Kind::Life, async move {
+        Op::new(&scope, Kind::Lifecycle, async move {
             let env = Env::system(store_scope.handle().clone())?;
             let client = Client::connect_by(options, env).await.map_err(|error| error.during("connect"))?;
             Ok(Self::over(store_scope, Opened::Client(client)))
@@ -246,7 +246,7 @@ impl StoreHandle {
         let store = self.checked()?;
         let name = name.unwrap_or(BUCKET_DEFAULT);
         if name.is_empty() {
-            return Err(Error::invalid("the bucket's name is empty"));
+            return Err(Error::invalid("the bucket's name is empty: give a name, such as \"default\""));
         }
         Ok(BucketHandle::new(&self.0, store.bucket(name)))
     }
@@ -275,7 +275,7 @@ impl StoreHandle {
         }
         self.0.scope.begin_close();
         let inner = Arc::clone(&self.0);
-        Op::new(&self.0.scope, Kind::Life, async move {
+        Op::new(&self.0.scope, Kind::Lifecycle, async move {
             let closed = inner.store()?.close(timeout).await;
             exit::forget(&inner.scope);
             inner.scope.end().await;

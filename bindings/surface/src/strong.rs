@@ -133,7 +133,7 @@ impl LockOptions {
         let ttl = match self.ttl_ms.map(options::ttl).transpose()? {
             Some(Ttl::Never | Ttl::Keep | Ttl::At(_)) => {
                 return Err(Error::invalid(
-                    "ttl=0: a lock has to expire, or a crashed owner would keep it forever",
+                    "ttl=0 would keep a lock forever after a crash: give a positive ttl",
                 ));
             }
             Some(Ttl::After(ttl)) => Some(ttl),

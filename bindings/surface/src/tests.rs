@@ -228,7 +228,7 @@ fn the_end_of_a_store_completes_what_is_under_way_as_closed() {
             ending.end().await;
             Ok(())
         };
-        Op::new(&scope, Kind::Life, end).wait(|| Ok(())).unwrap();
+        Op::new(&scope, Kind::Lifecycle, end).wait(|| Ok(())).unwrap();
         assert_eq!(waiter.join().unwrap(), ErrorKind::Closed);
     });
     assert_eq!(owner.queue.drain(10), 1, "the completion is in the queue before the close ends");
@@ -242,7 +242,7 @@ fn no_completion_runs_after_its_queue_was_closed() {
     let _ticket = owner.start(op);
     Op::new(&scope, Kind::Read, async { Ok(1) }).try_start_queued(&owner.queue, owner.keep()).unwrap();
     owner.queue.close();
-    owner.queue.flights.wait();
+    owner.queue.in_flight.wait();
     assert_eq!(owner.queue.drain(10), 0);
     assert!(owner.results.lock().is_empty());
 }

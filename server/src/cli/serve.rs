@@ -43,18 +43,18 @@ pub(super) fn run(serve: &Serve) -> Outcome {
     if let Some(threads) = usize::try_from(served.node.threads).ok().filter(|threads| *threads > 0) {
         runtime.worker_threads(threads);
     }
-    let runtime = runtime.on_thread_start(log::hear_this_thread).enable_all().build()?;
+    let runtime = runtime.on_thread_start(log::capture_this_thread).enable_all().build()?;
     let env = Env::system(runtime.handle().clone())?;
     let (output, written) = Log::begin(serve.json, env.clone())?;
     let log_output = output.clone();
-    log::tell(LogLevel::Info, move |LogRecord { level, target, message, .. }| {
+    log::forward(LogLevel::Info, move |LogRecord { level, target, message, .. }| {
         if log_output.has_room() {
             let text = format!("{}: {message}", target.trim_start_matches("ringkeep::"));
             log_output.say("log", &text, json!({ "level": level.name(), "target": target }));
         }
     })?;
     let outcome = runtime.block_on(host(served, env, &output));
-    log::end_telling();
+    log::stop_forwarding();
     let waiting = Arc::clone(&output.waiting);
     drop(output);
     // All senders are gone, so the thread ends after the last line. Stop waiting once the reader makes no

@@ -9,10 +9,10 @@ use tokio::task::AbortHandle;
 
 /// The running operations of one store or one queue.
 #[derive(Debug, Default)]
-pub(crate) struct Flights {
+pub(crate) struct InFlight {
     state: Mutex<State>,
-    landed: Condvar,
-    all_landed: Notify,
+    idle: Condvar,
+    idle_for_tasks: Notify,
 }
 
 #[derive(Debug, Default)]
@@ -22,7 +22,7 @@ struct State {
     open: BTreeMap<u64, Option<AbortHandle>>,
 }
 
-impl Flights {
+impl InFlight {
     /// Reserves an entry before the task starts, so that a task that ends at once finds it.
     pub(crate) fn begin(&self) -> u64 {
         let mut state = self.state.lock();
@@ -33,25 +33,25 @@ impl Flights {
     }
 
     /// Registers the task's abort handle. The task may have ended already.
-    pub(crate) fn took_off(&self, id: u64, abort: AbortHandle) {
+    pub(crate) fn register(&self, id: u64, abort: AbortHandle) {
         if let Some(place) = self.state.lock().open.get_mut(&id) {
             *place = Some(abort);
         }
     }
 
     /// Removes an operation whose task has ended and whose completion is queued.
-    pub(crate) fn land(&self, id: u64) {
+    pub(crate) fn remove(&self, id: u64) {
         let mut state = self.state.lock();
         state.open.remove(&id);
         if state.open.is_empty() {
-            self.landed.notify_all();
-            self.all_landed.notify_waiters();
+            self.idle.notify_all();
+            self.idle_for_tasks.notify_waiters();
         }
     }
 
     /// Cancels all running operations.
     pub(crate) fn cancel(&self) {
-        // Collect first, abort without the lock: an aborted task calls `land`, which takes it.
+        // Collect first, abort without the lock: an aborted task calls `remove`, which takes it.
         let open: Vec<_> = self.state.lock().open.values().flatten().cloned().collect();
         for abort in open {
             abort.abort();
@@ -62,20 +62,20 @@ impl Flights {
     pub(crate) fn wait(&self) {
         let mut state = self.state.lock();
         while !state.open.is_empty() {
-            self.landed.wait(&mut state);
+            self.idle.wait(&mut state);
         }
     }
 
     /// Waits until no operation is running.
     pub(crate) async fn settled(&self) {
         loop {
-            let landed = self.all_landed.notified();
-            let mut landed = std::pin::pin!(landed);
-            landed.as_mut().enable();
+            let idle = self.idle_for_tasks.notified();
+            let mut idle = std::pin::pin!(idle);
+            idle.as_mut().enable();
             if self.state.lock().open.is_empty() {
                 return;
             }
-            landed.await;
+            idle.await;
         }
     }
 }
