@@ -150,8 +150,7 @@ class Transaction {
     rk_entry *raw = nullptr;
     auto get = [&](rk_error *error) { return rk_transaction_get(transaction_.get(), detail::bytes(key), &raw, error); };
     if (detail::check(get) == RK_CONFLICT) conflicted_ = true, throw Restart();
-    Entry entry(raw);
-    return entry.empty() ? std::nullopt : std::optional<std::string>(entry[0]);
+    return detail::value(Entry(raw));
   }
   // Takes the option ttl. Without it, a key that was read keeps its expiry.
   void put(std::string_view key, std::string_view value, const Options &options = {}) {
@@ -393,8 +392,7 @@ class Bucket {
       if (change.thrown) std::rethrow_exception(change.thrown);
       throw;
     }
-    Entry entry(raw);
-    return entry.empty() ? std::nullopt : std::optional<std::string>(entry[0]);
+    return detail::value(Entry(raw));
   }
   // Exceptions must not reach the C library, so they are kept and thrown again here.
   static rk_status change_in_c(void *user, const rk_entry *now, rk_bytes *out) noexcept {

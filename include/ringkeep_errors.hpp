@@ -174,6 +174,11 @@ class ConditionFailed : public Error {
 
 namespace detail {
 
+// The only value of an entry, or none.
+inline std::optional<std::string> value(const Entry &entry) {
+  return entry.empty() ? std::nullopt : std::optional<std::string>(entry[0]);
+}
+
 [[noreturn]] inline void conflict(const Entry &entry) {
   rk_error error = RK_ERROR_INIT;
   error.code = RK_CONFLICT;

@@ -4,15 +4,16 @@ cbindgen then makes ringkeep.h from the functions.
 """
 
 from description import ERRORS, METHODS, Error, Operation
+from kinds import RESULTS
 from layout import Files, indent, lines, listed, rust_file, translated, variant, wrap
 
 IMPORTS = """
     use std::ffi::c_void;
 
-    use ringkeep_surface::{Operation, Result};
+    use ringkeep_surface::{Operation, Reply, Result};
 
     use crate::asynchronous::{Completed, rk_done, rk_op, rk_queue, start};
-    use crate::bucket::{read, rk_bucket, write};
+    use crate::bucket::{Output, read, rk_bucket, write};
     use crate::entry::{rk_entry, rk_receipt};
     use crate::input;
     use crate::types::{rk_bytes, rk_error, rk_opts, rk_range, rk_status};
@@ -25,6 +26,26 @@ WITH_VALUES = {"CONFLICT", "CONDITION_FAILED"}
 def exported(about: str, name: str, declared: list[str], body: str) -> str:
     head = listed(f'pub unsafe extern "C" fn {name}(', ["b: *mut rk_bucket", *declared], ") -> rk_status {")
     return lines(wrap(about, "/// "), "#[unsafe(no_mangle)]", head, indent(lines(SAFETY, f"unsafe {{ {body} }}")), "}")
+
+
+def record(operation: Operation) -> list[str]:
+    """Returns the struct for a result with several fields, and its conversion."""
+    result = operation.result
+    fields = [(name + "_ms" * (kind is RESULTS["duration"]), kind.c) for name, kind in result.fields]
+    names = [name for name, _ in fields]
+    struct = lines(
+        f"/// The result of rk_{operation.name}.\n#[repr(C)]",
+        '#[expect(missing_docs, reason = "the function describes them")]',
+        listed(f"pub struct {result.c} {{ ", (f"pub {name}: {kind}" for name, kind in fields), " }"),
+    )
+    conversion = lines(
+        "let (_, fields): (&str, Vec<Reply>) = reply.try_into()?;",
+        f"let [{', '.join(names)}] = fields.try_into().map_err(|_| Reply::unexpected())?;",
+        listed("Ok(Self { ", (f"{name}: Output::of({name})?" for name in names), " })"),
+    )
+    none = listed("const NONE: Self = Self { ", (f"{name}: 0" for name in names), " };")
+    body = lines(none + "\n", "fn of(reply: Reply) -> Result<Self> {", indent(conversion), "}")
+    return [struct, lines(f"impl Output for {result.c} {{", indent(body), "}")] if fields else []
 
 
 def functions(operation: Operation) -> str:
@@ -45,7 +66,7 @@ def functions(operation: Operation) -> str:
     )
     head = listed(f"unsafe fn {name}_operation(", [*declared, "event_loop: bool"], ") -> Result<Operation> {")
     made = lines(head, indent(lines(SAFETY, variant(operation, "from_c", "Ok(unsafe { ", " })"))), "}")
-    return "\n\n".join([blocking, twin, made])
+    return "\n\n".join([*record(operation), blocking, twin, made])
 
 
 def method(operation: Operation) -> str:
@@ -60,7 +81,7 @@ def method(operation: Operation) -> str:
         "detail::check([&](rk_error *error) {",
         f"  return rk_{operation.name}({', '.join(given)}, &opts, &out, error);",
         "});",
-        "return out;" if result.cpp == result.out.strip() else f"return {result.cpp}(out);",
+        f"return {result.from_c or 'out'};",
     )
     head = f"{result.cpp} {operation.cpp_name}({', '.join(declared)}){' const' * (not operation.writes)} {{"
     return lines(wrap(translated(operation.described(), str, lambda error: error.name), "// ", 118), head, indent(body, 2), "}")

@@ -7,17 +7,10 @@ from pathlib import Path
 from typing import Any
 
 import kinds
+from kinds import pascal
 
 ROOT = Path(__file__).resolve().parents[2]
 API = tomllib.loads((ROOT / "bindings/api.toml").read_text(encoding="utf-8"))
-
-
-def pascal(name: str) -> str:
-    return name.title().replace("_", "")
-
-
-def camel(name: str) -> str:
-    return name[0] + pascal(name)[1:]
 
 
 @dataclass
@@ -44,8 +37,9 @@ class Operation:
         options = given.pop("options", None)
         self.options = kinds.change_options(options) if isinstance(options, list) else options and kinds.OPTIONS[options]
         self.has_range = options == "range"
-        self.repeats = self.writes and (options == "write" or isinstance(options, list))
-        self.result = None if self.by_hand else kinds.RESULTS[given.pop("result")]
+        self.repeats = self.writes and (options == "write" or isinstance(options, list) and "retry" in options)
+        result = None if self.by_hand else given.pop("result")
+        self.result = kinds.record(name, result) if isinstance(result, dict) else result and kinds.RESULTS[result]
         names = ", ".join(argument.name for argument in self.arguments)
         self.call = given.pop("call", f"bucket.{name}({names}).options(options)")
         if given:

@@ -6,6 +6,14 @@ In the code of an argument, `$` stands for its name.
 from dataclasses import dataclass, replace
 
 
+def pascal(name: str) -> str:
+    return name.title().replace("_", "")
+
+
+def camel(name: str) -> str:
+    return name[0] + pascal(name)[1:]
+
+
 @dataclass(frozen=True)
 class Argument:
     #: The type in `Operation`.
@@ -70,17 +78,17 @@ ARGUMENTS = {
         cpp="std::int64_t $",
         to_c="$",
     ),
-    # A time to live, in which 0 means forever.
-    "ttl": Argument(
-        rust="Ttl",
+    # A length of time, at least 0.
+    "duration": Argument(
+        rust="Duration",
         python="Seconds",
-        from_python="options::ttl($)?",
+        from_python='options::duration("$", $)?',
         typescript="number",
         javascript="options.duration('$', $)",
         napi="f64",
-        from_napi="ringkeep_surface::options::ttl($)?",
+        from_napi='ringkeep_surface::options::duration("$", $)?',
         c="$_ms: i64",
-        from_c="input::ttl($_ms)?",
+        from_c='ringkeep_surface::options::duration("$", $_ms as f64)?',
         cpp="std::chrono::milliseconds $",
         to_c="$.count()",
     ),
@@ -170,13 +178,39 @@ class Result:
     javascript: str = ""
     #: Describes the result of an asynchronous call in C, unless that is obvious.
     about_async: str = ""
+    #: Converts `out` in C++, unless it has the right type.
+    from_c: str = ""
+    #: The fields of a record.
+    fields: tuple[tuple[str, "Result"], ...] = ()
 
 
 NUMBER = "The value of the entry is the result, as decimal text."
+ENTRY = ("*mut rk_entry", "rk_entry *")
 RESULTS = {
-    "entry": Result("Entry[T]", "Entry<V>", "*mut rk_entry", "rk_entry *", "Entry", "(raw) => new Entry(raw, key, this.#view)"),
-    "receipt": Result("Receipt", "Receipt", "*mut rk_receipt", "rk_receipt *", "Receipt"),
+    # The siblings of the key. JavaScript needs the key for the error of a conflict.
+    "entry": Result("Entry[T]", "Entry<V>", *ENTRY, "Entry", "(raw) => new Entry(raw, key, this.#view)", from_c="Entry(out)"),
+    # A value or none, which the codec decodes. C gets an entry with one sibling or none.
+    "value": Result("T | None", "V | undefined", *ENTRY, "std::optional<std::string>", from_c="detail::value(Entry(out))"),
+    "receipt": Result("Receipt", "Receipt", "*mut rk_receipt", "rk_receipt *", "Receipt", from_c="Receipt(out)"),
     "integer": Result("int", "number", "i64", "std::int64_t ", "std::int64_t", about_async=NUMBER),
     "count": Result("int", "number", "u64", "std::uint64_t ", "std::uint64_t", about_async=NUMBER),
-    "flag": Result("bool", "boolean", "i32", "std::int32_t ", "bool", about_async='The value of the entry is "1" or "0".'),
+    "flag": Result("bool", "boolean", "i32", "std::int32_t ", "bool", about_async='The value of the entry is "1" or "0".', from_c="out != 0"),
+    # Seconds in Python, otherwise milliseconds.
+    "duration": Result("float", "number", "i64", "std::int64_t ", "std::chrono::milliseconds", "", NUMBER, "std::chrono::milliseconds(out)"),
 }
+
+
+def record(operation: str, kinds: dict[str, str]) -> Result:
+    """A result with several fields, each a count, a flag or a duration."""
+    fields = tuple((name, RESULTS[kind]) for name, kind in kinds.items())
+    names, struct = ", ".join(camel(name) for name in kinds), f"rk_{operation}_result"
+    return Result(
+        python=f"_types.{pascal(operation)}",
+        typescript=f"{{ {'; '.join(f'{camel(name)}: {kind.typescript}' for name, kind in fields)} }}",
+        c=struct,
+        out=f"{struct} ",
+        cpp=struct,
+        javascript=f"({{ values: [{names}] }}) => ({{ {names} }})",
+        about_async="The entry has one value for each field, as decimal text.",
+        fields=fields,
+    )

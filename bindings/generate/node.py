@@ -1,8 +1,7 @@
 """Generates the functions of the addon, their methods in JavaScript, the errors and the declarations of types."""
 
-from description import BUCKET_SETTINGS, ERRORS, FIELDS, GROUPS, METHODS, OPERATIONS
-from description import Error, Group, Operation, camel, pascal, type_name
-from kinds import ARGUMENTS, RESULTS
+from description import BUCKET_SETTINGS, ERRORS, FIELDS, GROUPS, METHODS, OPERATIONS, Error, Group, Operation, type_name
+from kinds import ARGUMENTS, RESULTS, camel, pascal
 from layout import Files, indent, lines, listed, rust_file, translated, variant, wrap
 
 IMPORTS = """

@@ -3,6 +3,7 @@
 import re
 
 from description import BUCKET_SETTINGS, ERRORS, FIELDS, GROUPS, METHODS, ROOT, Error, Group, Operation, type_name
+from kinds import pascal
 from layout import Files, indent, lines, listed, rust_file, variant, wrap
 
 IMPORTS = """
@@ -135,6 +136,11 @@ def settings_class(group: Group) -> str:
     return typed_class(f"class {group.name}(TypedDict, total=False):", group.about, members)
 
 
+def record_class(operation: Operation) -> str:
+    members = {name: (kind.python, "") for name, kind in operation.result.fields}
+    return typed_class(f"class {pascal(operation.name)}(NamedTuple):", f"The result of `{operation.name}`.", members)
+
+
 def bucket_classes() -> str:
     settings = BUCKET_SETTINGS.items()
     given = {name: (each.get("python", "float | timedelta | None"), each["about"]) for name, each in settings}
@@ -159,13 +165,14 @@ def files() -> Files:
     methods = lines("#[pymethods]\nimpl Bucket {", indent("\n\n".join(map(native, METHODS))), "}")
     names = sorted(f'"{name}"' for name in ["Error", *(error.name for error in ERRORS.values())])
     admin = (ROOT / "python/ringkeep/_admin.py").read_text(encoding="utf-8")
+    records = [record_class(operation) for operation in METHODS if operation.result.fields]
     stubs = re.sub(r"\bT\b", "_T", lines(*(definition(operation, "def") for operation in METHODS)))
     return {
         "bindings/python/src/operations.rs": rust_file("The regular methods of a bucket.", IMPORTS, methods),
         "python/ringkeep/_ringkeep.pyi": {"operations": stubs},
         "python/ringkeep/aio.py": {"operations": "\n\n".join(map(coroutine, METHODS))},
         "python/ringkeep/_admin.py": {"settings": bucket_classes(), "twin of ClusterAdmin": async_admin(admin)},
-        "python/ringkeep/_types.py": {"settings": "\n\n\n".join(map(settings_class, GROUPS))},
+        "python/ringkeep/_types.py": {"types": "\n\n\n".join([*map(settings_class, GROUPS), *records])},
         "python/ringkeep/errors.py": {
             "names": listed("__all__ = [", names, "]"),
             "errors": "\n\n\n".join(map(error_class, ERRORS.values())),

@@ -1,11 +1,14 @@
 """Generates the enum of operations, its dispatch to the core, and the numbers of errors."""
 
-from description import ERRORS, OPERATIONS, Operation, pascal
+from description import ERRORS, OPERATIONS, Operation
+from kinds import pascal
 from layout import Files, indent, lines, listed, rust_file, wrap
 
 IMPORTS = """
+    use std::time::{Duration};
+
     use bytes::Bytes;
-    use ringkeep_store::{ReadOptions, ScanOptions, Ttl, WriteOptions};
+    use ringkeep_store::{ReadOptions, ScanOptions, WriteOptions};
 
     use crate::bucket::{BucketHandle, each, json, put_many};
     use crate::op::Op;
@@ -23,7 +26,12 @@ def arm(operation: Operation) -> str:
     pattern = f"Operation::{pascal(operation.name)} {{ {', '.join(name for name, _ in operation.fields('rust'))} }} =>"
     retry = "options.retry.clone()" if operation.repeats else "None"
     start = f"self.write({retry}, " if operation.writes else "self.read("
-    return f"{pattern}\n    {start}|bucket| {operation.call}),"
+    call = operation.call
+    if operation.result and operation.result.fields:
+        fields = ", ".join(f"result.{name}.into()" for name, _ in operation.result.fields)
+        record = f'let result = call.await?;\nOk(("{pascal(operation.name)}", vec![{fields}]))'
+        call = lines("{", indent(lines(f"let call = {call};", "async move {", indent(record), "}")), "}")
+    return lines(pattern, indent(f"{start}|bucket| {call}),"))
 
 
 def files() -> Files:

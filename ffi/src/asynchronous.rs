@@ -166,17 +166,14 @@ impl Completed {
     }
 
     pub(crate) fn of(reply: Result<Reply>) -> Self {
-        let decimal = |number: i128| (Some(rk_entry::of(Some(number.to_string().into()), None)), None);
-        let (entry, receipt) = match reply {
-            Ok(Reply::Entry(entry)) => (Some(rk_entry::all(&entry)), None),
-            Ok(Reply::Receipt(receipt)) => (None, Some(rk_receipt::new(&receipt))),
-            Ok(Reply::Integer(number)) => decimal(number.into()),
-            Ok(Reply::Count(number)) => decimal(number.into()),
-            Ok(Reply::Flag(flag)) => decimal(flag.into()),
-            Ok(_) => return Self::failed(&Reply::unexpected()),
-            Err(error) => return Self::failed(&error),
-        };
-        Self { status: errors::OK, entry, receipt, error: None }
+        let parts = reply.and_then(|reply| match reply {
+            Reply::Receipt(receipt) => Ok((None, Some(rk_receipt::new(&receipt)))),
+            reply => Ok((Some(rk_entry::from_reply(reply)?), None)),
+        });
+        match parts {
+            Ok((entry, receipt)) => Self { status: errors::OK, entry, receipt, error: None },
+            Err(error) => Self::failed(&error),
+        }
     }
 
     fn failed(error: &Error) -> Self {

@@ -110,11 +110,15 @@ pub(crate) trait Output: Sized {
     fn of(reply: Reply) -> Result<Self>;
 }
 
+/// A number, or a time in milliseconds.
 impl Output for i64 {
     const NONE: Self = 0;
 
     fn of(reply: Reply) -> Result<Self> {
-        reply.try_into()
+        match reply {
+            Reply::Duration(time) => Ok(time.as_nanos().div_ceil(1_000_000).try_into().unwrap_or(Self::MAX)),
+            reply => reply.try_into(),
+        }
     }
 }
 
@@ -138,7 +142,7 @@ impl Output for *mut rk_entry {
     const NONE: Self = std::ptr::null_mut();
 
     fn of(reply: Reply) -> Result<Self> {
-        Ok(Box::into_raw(Box::new(rk_entry::all(&reply.try_into()?))))
+        Ok(Box::into_raw(Box::new(rk_entry::from_reply(reply)?)))
     }
 }
 

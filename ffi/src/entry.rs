@@ -3,8 +3,9 @@
 use std::sync::OnceLock;
 
 use bytes::Bytes;
-use ringkeep_surface::{Context, Detail, Entry, Error, Receipt, Result, Value, Version};
+use ringkeep_surface::{Context, Detail, Entry, Error, Receipt, Reply, Result, Value, Version};
 
+use crate::bucket::Output;
 use crate::guard::{free, guard_or};
 use crate::types::rk_bytes;
 
@@ -71,6 +72,26 @@ impl rk_entry {
     pub(crate) fn of(value: Option<Bytes>, context: Option<Context>) -> Self {
         let siblings = value.map(|bytes| Value { bytes, expires: None }).into_iter().collect();
         Self { siblings, context: Token::new(context), version: 0 }
+    }
+
+    /// Converts the result of an operation. A number becomes a value in decimal text, and a record one value
+    /// for each field.
+    pub(crate) fn from_reply(reply: Reply) -> Result<Self> {
+        let fields = match reply {
+            Reply::Entry(entry) => return Ok(Self::all(&entry)),
+            Reply::Value(value) => return Ok(Self::of(value, None)),
+            Reply::Record((_, fields)) => fields,
+            number => vec![number],
+        };
+        let decimal = |field| {
+            let text = match field {
+                Reply::Flag(flag) => u8::from(flag).to_string(),
+                Reply::Count(count) => count.to_string(),
+                other => <i64 as Output>::of(other)?.to_string(),
+            };
+            Ok(Value { bytes: text.into(), expires: None })
+        };
+        Ok(Self { siblings: fields.into_iter().map(decimal).collect::<Result<_>>()?, ..Self::of(None, None) })
     }
 
     /// Creates the entry that a failed condition found. `None` for other errors.
@@ -176,4 +197,18 @@ pub unsafe extern "C" fn rk_receipt_version(r: *const rk_receipt) -> u64 {
 pub unsafe extern "C" fn rk_receipt_free(r: *mut rk_receipt) {
     // SAFETY: guaranteed by this function's caller.
     unsafe { free(r) }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_record_has_one_value_for_each_field_with_times_rounded_up() {
+        let time = std::time::Duration::from_micros(1_001);
+        let entry =
+            rk_entry::from_reply(Reply::Record(("Limit", vec![true.into(), 7_u64.into(), time.into()])));
+        let values: Vec<_> = entry.unwrap().siblings.into_iter().map(|value| value.bytes).collect();
+        assert_eq!(values, ["1", "7", "2"]);
+    }
 }

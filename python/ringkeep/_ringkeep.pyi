@@ -8,6 +8,7 @@ from typing import Any, Generic, Literal, Self, TypeVar, Unpack, final, overload
 
 from typing_extensions import Buffer, disjoint_base
 
+from . import _types
 from ._admin import ClusterAdmin, Explanation
 from ._types import Key, ReadOptions, Seconds, WriteOptions
 

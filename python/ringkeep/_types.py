@@ -5,7 +5,7 @@ from __future__ import annotations
 import os
 from collections.abc import Mapping
 from datetime import timedelta
-from typing import TYPE_CHECKING, Any, Literal, TypeAlias, TypedDict
+from typing import TYPE_CHECKING, Any, Literal, NamedTuple, TypeAlias, TypedDict
 
 if TYPE_CHECKING:
     from typing_extensions import Buffer
@@ -72,7 +72,7 @@ class WriteOptions(TypedDict, total=False):
     retry: str | None
 
 
-# Start of the settings that scripts/generate writes. Do not edit.
+# Start of the types that scripts/generate writes. Do not edit.
 class TimeoutSettings(TypedDict, total=False):
     """How long a node waits for others, and how often it contacts them.
 
@@ -241,7 +241,7 @@ class Settings(TypedDict, total=False):
     limits: LimitSettings
     repair: RepairSettings
     storage: StorageSettings
-# End of the generated settings.
+# End of the generated types.
 
 
 class ConnectOptions(TypedDict, total=False):

@@ -17,7 +17,7 @@ from inspect import isawaitable
 from types import TracebackType
 from typing import Any, Generic, Literal, Self, TypeVar, Unpack, overload
 
-from . import _ringkeep
+from . import _ringkeep, _types
 from ._admin import AioClusterAdmin as ClusterAdmin
 from ._admin import Explanation
 from ._callbacks import finished

@@ -55,6 +55,7 @@ fn encode(reply: Reply, out: &mut Vec<u8>) -> Option<Reply> {
         Reply::Flag(flag) => tagged(FLAG, &[flag.into()], out),
         Reply::Integer(number) => tagged(INTEGER, &number.to_le_bytes(), out),
         Reply::Count(count) => tagged(NUMBER, &(count as f64).to_le_bytes(), out),
+        Reply::Duration(time) => tagged(NUMBER, &(time.as_secs_f64() * 1_000.0).to_le_bytes(), out),
         Reply::Text(text) => tagged(TEXT, text.as_bytes(), out),
         Reply::Value(Some(value)) => tagged(VALUE, &value, out),
         Reply::Entry(found) => {
@@ -68,6 +69,7 @@ fn encode(reply: Reply, out: &mut Vec<u8>) -> Option<Reply> {
             version(receipt.version().map(Version::number), out);
             out.extend_from_slice(&receipt.context().to_bytes());
         }
+        Reply::Record((_, fields)) => list(fields.into_iter().map(Ok).collect(), out),
         Reply::Values(values) => list(values, out),
         Reply::Entries(entries) => list(entries, out),
         Reply::Stored(stored) => list(stored, out),
@@ -248,6 +250,15 @@ mod tests {
     fn a_list_frames_each_result() {
         let list = vec![Ok(Some(Bytes::from_static(b"x"))), Ok(None)];
         assert_eq!(reply(Ok(list)), b"\x08\x02\0\0\0\x02\0\0\0\x02x\x01\0\0\0\x01");
+    }
+
+    #[test]
+    fn a_record_is_a_list_of_its_fields_with_times_in_milliseconds() {
+        let fields = vec![true.into(), std::time::Duration::from_millis(2).into()];
+        let list = vec![Ok(Reply::Flag(true)), Ok(Reply::Count(2))];
+        let mut expected = Vec::new();
+        super::list(list, &mut expected);
+        assert_eq!(reply(Ok(Reply::Record(("Limit", fields)))), expected);
     }
 
     #[test]

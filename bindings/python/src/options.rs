@@ -94,13 +94,14 @@ pub(crate) fn lock(ttl: Option<&Object<'_>>, wait: Option<&Object<'_>>) -> PyRes
     })
 }
 
+/// Converts a time, which may be 0.
+pub(crate) fn duration(name: &str, given: &Object<'_>) -> PyResult<Duration> {
+    or_raise(given.py(), options::duration(name, milliseconds(name, given)?))
+}
+
 /// Converts the time limit of `close`, which may be 0.
 pub(crate) fn close_timeout(given: Option<&Object<'_>>) -> PyResult<Option<Duration>> {
-    let Some(given) = given else { return Ok(None) };
-    let seconds = milliseconds("timeout", given)? / 1_000.0;
-    Duration::try_from_secs_f64(seconds).map(Some).map_err(|_| {
-        invalid(given.py(), format!("timeout must be a number of seconds, at least 0, not {}", shown(given)))
-    })
+    given.map(|given| duration("timeout", given)).transpose()
 }
 
 fn level(given: &Bound<'_, PyDict>) -> PyResult<Option<String>> {

@@ -1,9 +1,9 @@
 //! Converts replies to Python objects, with the codec and the resolver of a bucket handle.
 
 use bytes::Bytes;
-use pyo3::IntoPyObjectExt;
 use pyo3::prelude::*;
-use pyo3::types::{PyList, PyString};
+use pyo3::types::{PyList, PyString, PyTuple};
+use pyo3::{IntoPyObjectExt, intern};
 use ringkeep_surface::{Reply, Result};
 
 use crate::Object;
@@ -64,10 +64,16 @@ impl View {
             Reply::Flag(flag) => flag.into_py_any(py),
             Reply::Integer(number) => number.into_py_any(py),
             Reply::Count(count) => count.into_py_any(py),
+            Reply::Duration(time) => time.as_secs_f64().into_py_any(py),
             Reply::Text(text) => text.into_py_any(py),
             Reply::Value(value) => self.decoded(py, value)?.into_py_any(py),
             Reply::Entry(entry) => Entry { entry, view: self, limit: None }.into_py_any(py),
             Reply::Receipt(receipt) => Receipt(receipt).into_py_any(py),
+            Reply::Record((class, fields)) => {
+                let fields = fields.into_iter().map(|field| self.share(py).object(py, Ok(field)));
+                let fields = PyTuple::new(py, fields.collect::<PyResult<Vec<_>>>()?)?;
+                Ok(py.import(intern!(py, "ringkeep._types"))?.call_method1(class, fields)?.unbind())
+            }
             _ => Err(raise(py, &Reply::unexpected())),
         }
     }

@@ -12,8 +12,8 @@ use ringkeep_ring::Consistency;
 use ringkeep_store::{Condition, Context, ReadOptions, Ttl, Version, WriteOptions};
 use serde::Deserialize;
 
-/// The longest time to live, about 3000 years. A longer one is most likely a mistake in the unit.
-const TTL_MS_MAX: f64 = 1e14;
+/// The longest time, about 3000 years. A longer one is most likely a mistake in the unit.
+const TIME_MS_MAX: f64 = 1e14;
 
 /// Unchecked options of one call. Times are in milliseconds; `None` means not given.
 #[derive(Clone, Debug, Default)]
@@ -221,12 +221,7 @@ pub(crate) fn wait(ms: f64) -> Result<Duration> {
 /// # Errors
 /// `InvalidArgument` if it is negative or too long.
 pub fn ttl(ms: f64) -> Result<Ttl> {
-    if ms.is_nan() || !(0.0..=TTL_MS_MAX).contains(&ms) {
-        return Err(Error::invalid(format!(
-            "ttl={ms} ms is out of range: give a positive time, or 0 for no expiry"
-        )));
-    }
-    if ms == 0.0 { Ok(Ttl::Never) } else { Ok(Ttl::After(duration("ttl", ms)?)) }
+    if ms == 0.0 { Ok(Ttl::Never) } else { duration("ttl", ms).map(Ttl::After) }
 }
 
 /// Converts the maximum number of items of a scan.
@@ -250,9 +245,15 @@ fn count(name: &str, count: i64) -> Result<u32> {
     })
 }
 
-fn duration(name: &str, ms: f64) -> Result<Duration> {
-    Duration::try_from_secs_f64(ms / 1_000.0)
-        .map_err(|_| Error::invalid(format!("{name}={ms} ms is not a valid time")))
+/// Converts a time in milliseconds.
+///
+/// # Errors
+/// `InvalidArgument` if it is negative or too long.
+pub fn duration(name: &str, ms: f64) -> Result<Duration> {
+    if !(0.0..=TIME_MS_MAX).contains(&ms) {
+        return Err(Error::invalid(format!("{name}={ms} ms is out of range: give 0, or up to 3,000 years")));
+    }
+    Ok(Duration::from_secs_f64(ms / 1_000.0))
 }
 
 #[cfg(test)]

@@ -1,6 +1,8 @@
 //! The results of all operations, as one enum. A binding converts each variant once, whichever operation
 //! returns it.
 
+use std::time::Duration;
+
 use bytes::Bytes;
 use ringkeep_base::error::{Error, ErrorKind, Result};
 use ringkeep_store::{Entry, Receipt, ScanItem};
@@ -44,6 +46,8 @@ replies! {
     Integer(i64),
     /// A number of things.
     Count(u64),
+    /// A length of time.
+    Duration(Duration),
     /// JSON.
     Text(String),
     /// The value of a key, if it has one.
@@ -52,6 +56,8 @@ replies! {
     Entry(Entry),
     /// The result of a write.
     Receipt(Receipt),
+    /// Several results: the name of their class, and its fields in the order of api.toml.
+    Record((&'static str, Vec<Reply>)),
     /// The values of several keys.
     Values(Vec<Result<Option<Bytes>>>),
     /// The siblings of several keys.
