@@ -13,8 +13,10 @@ use ringkeep_base::settings::Durability;
 
 /// Pause after a failed flush or compaction. Also the time until freed disk space is noticed.
 pub(super) const RETRY_PAUSE: Duration = Duration::from_millis(250);
-/// Level-0 runs at which flushes wait for compaction, because each run slows down reads.
-const RUNS_SLOW: usize = 16;
+/// Level-0 runs above which flushes wait for compaction, because each run slows down reads.
+const RUNS_SLOW: usize = 8;
+/// The wait of a flush for one such run. It grows with the square of their number.
+const FLUSH_DELAY: Duration = Duration::from_millis(10);
 /// Level-0 runs at which flushes stop. Tables with 256 runs could not be opened.
 const RUNS_MAX: usize = 64;
 /// How often the scrub reads on, and the deletes in the memtable are weighed.
@@ -56,15 +58,23 @@ fn flush_body(shared: &Shared) {
     }
 }
 
-/// Waits while too many runs are uncompacted. Returns false if the engine stops.
+/// The longest wait of a flush. It slows writers down to the pace of compaction, as RocksDB's delayed writes do. If a
+/// flush waited for the end of a merge instead, all writes would stop for seconds.
+fn flush_delay(runs: usize) -> Duration {
+    FLUSH_DELAY * u32::try_from(runs.saturating_sub(RUNS_SLOW).pow(2)).unwrap_or(u32::MAX)
+}
+
+/// Delays a flush while too many runs are uncompacted. Returns false if the engine stops.
+#[expect(clippy::disallowed_methods, reason = "a simulation has no disk engine and no threads")]
 fn wait_for_merges(shared: &Shared) -> bool {
+    let began = Instant::now();
     loop {
         let runs = shared.tables.view().runs;
-        let progress = shared.progress();
+        let (left, progress) = (flush_delay(runs).saturating_sub(began.elapsed()), shared.progress());
         if progress.stop {
             return false;
         }
-        if runs < RUNS_SLOW || (progress.merge_failed && runs < RUNS_MAX) {
+        if runs < RUNS_MAX && (left.is_zero() || progress.merge_failed) {
             return true;
         }
         drop(progress);
@@ -73,7 +83,7 @@ fn wait_for_merges(shared: &Shared) -> bool {
             shared.record_failure(Some(Error::new(ErrorKind::Io, message)));
         }
         shared.request_merge();
-        shared.rest(RETRY_PAUSE);
+        shared.rest(if runs < RUNS_MAX { left.min(RETRY_PAUSE) } else { RETRY_PAUSE });
     }
 }
 
