@@ -10,8 +10,9 @@ use ringkeep_base::Result;
 use ringkeep_base::env::Env;
 use ringkeep_base::error::ErrorKind;
 use ringkeep_base::ids::{BucketId, NodeNumber, Time, TraceId};
+use ringkeep_commands::{Call, Command};
 use ringkeep_ring::Topology;
-use ringkeep_wire::strong::{RequestId, Step};
+use ringkeep_wire::strong::{Answer, RequestId, Transact, Transaction};
 use ringkeep_wire::{
     Connection, Expiry, Hello, Limits, Mutation, Request, RequestedLevel, Response, Route, TcpTransport,
 };
@@ -95,7 +96,7 @@ impl Workload {
     fn request(&self, route: Route, key: Bytes, id: RequestId) -> Request {
         let timeout_ms = u32::try_from(TIMEOUT.as_millis()).unwrap();
         let value = Bytes::from_static(&VALUE);
-        let step = match self.operation {
+        let call = match self.operation {
             Operation::Put => {
                 let (change, need) = (Mutation::Value(value), RequestedLevel::Default);
                 let (expires, context, floor) = (Expiry::Bucket, None, Time(0));
@@ -107,19 +108,15 @@ impl Workload {
             Operation::GetOne => {
                 return Request::Read { route, key, need: RequestedLevel::Count(1), timeout_ms };
             }
-            Operation::StrongPut => Step::Put { key, expires: Expiry::Bucket, value },
-            Operation::StrongGet => Step::Get { key },
-            Operation::Incr => Step::Add { key, expires: Expiry::Bucket, by: 1 },
+            Operation::StrongPut => Call::put(key, value, Expiry::Bucket),
+            Operation::StrongGet => Call::get(key),
+            Operation::Incr => Command::Incr.call([key]),
         };
-        Request::Transact {
-            route,
-            id,
-            again: false,
-            forward: false,
-            seen: Time(0),
-            timeout_ms,
-            steps: vec![step],
-        }
+        let transactions = [Transaction { id, ..Transaction::new(route.partition, [call]) }].into();
+        Request::Transact(Transact {
+            trace: route.trace,
+            ..Transact::new(route.bucket, route.epoch, timeout_ms, transactions)
+        })
     }
 }
 
@@ -158,8 +155,17 @@ impl Caller {
         if self.lane.stopped() {
             return;
         }
-        match result.and_then(Response::into_result) {
-            Ok(Response::Written { .. } | Response::Record { .. } | Response::Transacted { .. }) => {
+        let unwrap = |response| match response {
+            Response::Transacted(mut answers) if !matches!(answers[..], [Answer::Transacted(_)]) => {
+                match answers.pop() {
+                    Some(Answer::Failed(error)) => Err(error),
+                    other => Err(ringkeep::Error::invalid(format!("{other:?}"))),
+                }
+            }
+            response => Response::into_result(response),
+        };
+        match result.and_then(unwrap) {
+            Ok(Response::Written { .. } | Response::Record { .. } | Response::Transacted(_)) => {
                 self.lane.succeeded(began);
                 self.free.lock().extend(id);
                 if self.asked.per_second.is_none() {

@@ -15,14 +15,16 @@ use ringkeep_base::ids::{Epoch, Time};
 use ringkeep_base::planted;
 use ringkeep_base::settings::Settings;
 use ringkeep_causality::Payload;
+use ringkeep_commands::FoundValue;
+use ringkeep_commands::{Outcome, Reply};
 use ringkeep_peers::{
-    AdminOperation, EventsPage, EventsRequest, ExplainRequest, Explanation, JobId, JobWatch, ReadRequest,
-    ScanRequest, ScannedPage, TopologySource, TransactRequest, Transacted, WriteRequest, Written, cancel_job,
-    find_job,
+    AdminOperation, Caller, EventsPage, EventsRequest, ExplainRequest, Explanation, JobId, JobWatch,
+    ReadRequest, ScanRequest, ScannedPage, TopologySource, TransactRequest, TransactResults, WriteRequest,
+    Written, cancel_job, find_job,
 };
-use ringkeep_ring::Topology;
+use ringkeep_ring::{BucketSettings, Topology};
 use ringkeep_store::{Backend, Status};
-use ringkeep_wire::strong::Outcome;
+use ringkeep_wire::strong::Transaction;
 
 /// Polling interval of `ready`.
 const READY_INTERVAL: Duration = Duration::from_millis(20);
@@ -111,16 +113,30 @@ impl Backend for NodeCore {
         })
     }
 
-    fn transact(self: Arc<Self>, request: TransactRequest) -> BoxFuture<'static, Result<Transacted>> {
+    fn read_now(
+        &self,
+        topology: &Topology,
+        bucket: &BucketSettings,
+        key: &[u8],
+        caller: Caller,
+    ) -> Option<Option<FoundValue>> {
+        self.read_here(topology, bucket, key, caller)
+    }
+
+    fn transact(self: Arc<Self>, request: TransactRequest) -> BoxFuture<'static, Result<TransactResults>> {
         Box::pin(async move {
             let _guard = self.gate.enter()?;
             let mut ended = account::attempt(request.deadline, || self.transact_anywhere(&request)).await;
-            ended.iter_mut().for_each(|done| keep_outcome(&mut done.outcome));
-            if request.steps.is_empty() {
-                // An empty transaction only finds the leader, so it is not measured.
-                return ended;
+            let took = request.deadline.age();
+            for (index, Transaction { calls, .. }) in request.transactions.iter().enumerate() {
+                let done = ended.as_mut().ok().and_then(|results| results.0.get_mut(index)?.as_mut().ok());
+                // Commands that only share a transaction count one by one. An empty one only finds the leader.
+                for calls in calls.chunks(if request.has_independent_calls() { 1 } else { usize::MAX }) {
+                    self.latencies.note(super::requests::operation(calls.iter()), took, done.is_some());
+                }
+                done.into_iter().for_each(|done| keep_outcome(&mut done.outcome));
             }
-            self.latencies.record(super::requests::operation(&request.steps), request.deadline, ended)
+            ended
         })
     }
 
@@ -212,12 +228,16 @@ impl Backend for NodeCore {
 
 /// Charges the values of an outcome for as long as they exist, if the caller serves a client.
 fn keep_outcome(outcome: &mut Outcome) {
-    let results = match outcome {
-        Outcome::Done { results, .. } => results.as_mut_slice(),
-        Outcome::Refused { found, .. } => std::slice::from_mut(found),
-        Outcome::Forgotten { .. } | Outcome::Unknown => &mut [],
+    let mut keep = |reply: &mut Reply| {
+        if let Reply::Bulk(value) | Reply::Value(FoundValue { value, .. }) = reply {
+            account::keep(value.len(), value);
+        }
     };
-    results.iter_mut().flatten().for_each(|found| account::keep(found.value.len(), &mut found.value));
+    match outcome {
+        Outcome::Done { replies, .. } => replies.iter_mut().for_each(|reply| reply.for_each_mut(&mut keep)),
+        Outcome::Refused { found: Some(found), .. } => account::keep(found.value.len(), &mut found.value),
+        _ => {}
+    }
 }
 
 /// Charges a page until its last key is dropped, if the caller serves a client.

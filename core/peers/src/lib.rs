@@ -30,4 +30,4 @@ pub use ringkeep_wire::AdminOperation;
 pub use router::{Router, gone};
 pub use source::TopologySource;
 pub use source::{current, no_cluster};
-pub use transactions::{LocalReplica, Origin, TransactRequest, Transacted, record_of};
+pub use transactions::{LocalReplica, TransactRequest, TransactResults};

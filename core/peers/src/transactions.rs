@@ -1,7 +1,12 @@
-//! Sends transactions on strong buckets to the leader of their shard. A request is retried until
-//! its outcome is known. Its id prevents that it is executed twice.
+//! Sends transactions on strong buckets to the leaders of their shards. Those for the same node travel in one batch.
+//! A transaction that this does not complete is retried by itself, until its outcome is known. Its id prevents that it
+//! is executed twice.
 
+use std::collections::BTreeMap;
 use std::time::Duration;
+
+use futures_util::{StreamExt, stream};
+use smallvec::{SmallVec, smallvec};
 
 use super::failures::Failures;
 use super::request::Caller;
@@ -11,14 +16,20 @@ use super::source::current;
 use ringkeep_base::account;
 use ringkeep_base::env::{BoxFuture, Deadline};
 use ringkeep_base::error::{Error, ErrorKind, Result};
-use ringkeep_base::ids::{Actor, BucketId, Dot, Epoch, NodeNumber, PartitionId, Time, TraceId};
+use ringkeep_base::ids::{BucketId, Epoch, NodeNumber, PartitionId, Time, TraceId};
 use ringkeep_base::planted;
-use ringkeep_causality::{Payload, Record, Sibling};
-use ringkeep_ring::Topology;
+use ringkeep_commands::{ARGUMENTS_MAX, CALLS_MAX, Call, Calls, Command, Outcome};
 use ringkeep_ring::preference::Nodes;
-use ringkeep_wire::strong::{FoundValue, Outcome, RequestId, STEPS_MAX, ShardId, Step};
-use ringkeep_wire::{Request, Response, Route};
+use ringkeep_ring::{BucketSettings, Topology};
+use ringkeep_wire::strong::{
+    Answer, Answers, RequestId, ShardId, Transact, Transacted, Transaction, Transactions,
+};
+use ringkeep_wire::{Request, Response};
 
+/// A batch has at most this many commands, and bytes of arguments. A larger transaction has its own.
+const BATCH: (usize, usize) = (512, 512 << 10);
+/// The most batches of a request that are in flight, and the most transactions that are retried at a time.
+const CONCURRENCY: (usize, usize) = (16, 64);
 /// Rounds over all owners before a transaction fails. An election fits into this time.
 const ROUNDS: u32 = 8;
 /// The first and the longest pause between rounds. The pause doubles each time.
@@ -26,25 +37,26 @@ const PAUSES: (Duration, Duration) = (Duration::from_millis(20), Duration::from_
 /// Maximum number of nodes to ask in one round, because each may name another leader.
 const HOPS: usize = 8;
 
-/// A transaction on keys of one shard.
+/// Independent transactions on one bucket.
 #[derive(Clone, Debug)]
 pub struct TransactRequest {
     /// The bucket.
     pub bucket: BucketId,
-    /// The partition. `None` selects that of the first key. Required if there are no keys. The name of a
-    /// request covers the partition, if it is given, instead of the steps. So a repeated `update` can
-    /// have other steps.
-    pub partition: Option<PartitionId>,
-    /// The steps. All keys must be in one partition.
-    pub steps: Vec<Step>,
-    /// The client's request that this node forwards. `None` if the request starts here.
-    pub origin: Option<Origin>,
-    /// The name of the request that this one repeats, from [`Error::request`].
+    /// At least one transaction. The router gives ids to those that write.
+    pub transactions: Transactions,
+    /// Whether this node forwards a client's transactions, which already have their ids.
+    pub is_forwarded: bool,
+    /// The name of the request that the only transaction repeats, from [`Error::request`].
     pub retry: Option<String>,
-    /// The version at which that request was canceled, if this one has other steps.
+    /// Whether the name of the request covers its partition instead of its commands. Such a request can be
+    /// canceled, and then be repeated with other commands, as an `update` is.
+    pub is_replaceable: bool,
+    /// The version at which the repeated request was canceled, if this one has other commands.
     pub canceled: Option<Time>,
     /// Whether any replica may answer, possibly without the latest writes. Only for reads.
     pub stale: bool,
+    /// See [`Transact::reply_bytes_max`]. It applies to each batch.
+    pub reply_bytes_max: u32,
     /// Deadline of the whole operation.
     pub deadline: Deadline,
     /// Kind of the calling thread.
@@ -53,219 +65,447 @@ pub struct TransactRequest {
     pub trace: TraceId,
 }
 
+/// The end of each transaction of a request, in their order.
+#[derive(Debug)]
+pub struct TransactResults(pub SmallVec<[Result<Transacted>; 1]>);
+
+impl TransactResults {
+    /// The result of a request with one transaction.
+    ///
+    /// # Errors
+    /// The error of the transaction.
+    pub fn only(mut self) -> Result<Transacted> {
+        self.0.pop().unwrap_or_else(|| Err(Error::new(ErrorKind::Internal, "a transaction has no result")))
+    }
+
+    /// Lets the whole request fail if its only transaction has, or if all have without any effect. Callers can then
+    /// repeat it as a whole.
+    ///
+    /// # Errors
+    /// The error of the last transaction.
+    pub fn lift(self) -> Result<Self> {
+        let is_void = |result: &Result<_>| result.as_ref().is_err_and(|error: &Error| !error.maybe_applied());
+        match self.0.last() {
+            Some(Err(error)) if self.0.len() == 1 || self.0.iter().all(is_void) => Err(error.clone()),
+            _ => Ok(self),
+        }
+    }
+}
+
 impl TransactRequest {
-    /// Creates a transaction that starts here, on a thread that may block on disk I/O.
+    /// Creates a request that starts here, on a thread that may block on disk I/O.
     #[must_use]
-    pub fn new(bucket: BucketId, steps: Vec<Step>, deadline: Deadline, trace: TraceId) -> Self {
-        let (partition, origin, retry, canceled) = (None, None, None, None);
-        let (stale, caller) = (false, Caller::Thread);
-        Self { bucket, partition, steps, origin, retry, canceled, stale, deadline, caller, trace }
+    pub fn of(bucket: BucketId, transactions: Transactions, deadline: Deadline, trace: TraceId) -> Self {
+        Self {
+            bucket,
+            transactions,
+            is_forwarded: false,
+            retry: None,
+            is_replaceable: false,
+            canceled: None,
+            stale: false,
+            reply_bytes_max: u32::MAX,
+            deadline,
+            caller: Caller::Thread,
+            trace,
+        }
+    }
+
+    /// Like `of`, for one transaction.
+    pub fn new(shard: ShardId, calls: impl Into<Calls>, deadline: Deadline, trace: TraceId) -> Self {
+        Self::of(shard.bucket, smallvec![Transaction::new(shard.partition, calls)], deadline, trace)
+    }
+
+    /// Like `new`, in the shard of the first key.
+    pub fn on_keys(
+        topology: &Topology,
+        bucket: BucketId,
+        calls: impl Into<Calls>,
+        deadline: Deadline,
+        trace: TraceId,
+    ) -> Self {
+        let calls = calls.into();
+        let partition =
+            calls.first().map(|call| topology.partition_of(bucket, call.key())).unwrap_or_default();
+        Self::new(ShardId { partition, bucket }, calls, deadline, trace)
     }
 
     /// Creates a request that cancels an earlier one, unless that was executed. `name` is that of a
-    /// request with a partition. The outcome has a version if the earlier request was canceled.
+    /// replaceable request. The outcome has a version if the earlier request was canceled.
     #[must_use]
     pub fn cancel(bucket: BucketId, name: String, deadline: Deadline, trace: TraceId) -> Self {
-        let partition = Some(retry::partition(&name));
-        Self { partition, retry: Some(name), ..Self::new(bucket, vec![Step::Cancel], deadline, trace) }
+        let shard = ShardId { partition: retry::partition(&name), bucket };
+        Self {
+            retry: Some(name),
+            is_replaceable: true,
+            ..Self::new(shard, [Command::Cancel.call([])], deadline, trace)
+        }
     }
 
-    /// Checks that the transaction fits into a message.
+    /// The commands of all transactions.
+    pub fn calls(&self) -> impl Iterator<Item = &Call> {
+        self.transactions.iter().flat_map(|transaction| transaction.calls.iter())
+    }
+
+    /// Whether the commands only share their transactions, so that the caller can also send them one by one.
+    #[must_use]
+    pub fn has_independent_calls(&self) -> bool {
+        self.reply_bytes_max < u32::MAX
+    }
+
+    /// Checks that each transaction fits into a message.
     ///
     /// # Errors
-    /// `InvalidArgument` if it has too many steps.
-    pub fn check_steps(&self) -> Result<()> {
-        let count = self.steps.len();
-        if count > STEPS_MAX {
-            return Err(Error::invalid(format!(
-                "the transaction has {count} steps; the limit is {STEPS_MAX}"
-            )));
+    /// `InvalidArgument` if one has too many commands or arguments.
+    pub fn check_size(&self) -> Result<()> {
+        for Transaction { calls, .. } in &self.transactions {
+            let arguments = calls.iter().map(|call| call.arguments.len()).sum();
+            for (name, count, most) in
+                [("commands", calls.len(), CALLS_MAX), ("arguments", arguments, ARGUMENTS_MAX)]
+            {
+                if count > most {
+                    return Err(Error::invalid(format!(
+                        "the transaction has {count} {name}, more than {most}: split it"
+                    )));
+                }
+            }
         }
         Ok(())
     }
+
+    /// The message with some of these transactions.
+    #[must_use]
+    pub fn batch(&self, transactions: Transactions, epoch: Epoch, timeout_ms: u32) -> Transact {
+        let Self { bucket, trace, stale, reply_bytes_max, .. } = *self;
+        Transact { bucket, epoch, trace, stale, forward: false, timeout_ms, reply_bytes_max, transactions }
+    }
+
+    fn shard(&self, partition: PartitionId) -> ShardId {
+        ShardId { partition, bucket: self.bucket }
+    }
 }
 
-/// Identifies a client's request that another node forwards, or that the client repeats.
-#[derive(Clone, Copy, Debug)]
-pub struct Origin {
-    /// The request id, which identifies retries.
-    pub id: RequestId,
-    /// Whether an earlier attempt may have been executed.
-    pub again: bool,
-    /// The cluster's time when the client first sent the request, or 0 if the client knew only a wrong one.
-    pub seen: Time,
-}
-
-/// The result of a transaction.
-#[derive(Clone, Debug)]
-pub struct Transacted {
-    /// The outcome.
-    pub outcome: Outcome,
-    /// The node that executed it.
-    pub leader: NodeNumber,
-    /// The leader's clock.
-    pub now: Time,
-}
-
-/// The calling node, if it may be an owner of the keys.
-pub struct LocalReplica<'a> {
+/// The calling node, which may be an owner of the keys.
+pub trait LocalReplica: Sync {
     /// Its number.
-    pub number: NodeNumber,
+    fn number(&self) -> NodeNumber;
     /// Its clock, or 0 if that is wrong.
-    pub now: Time,
-    /// Executes a request on this node.
-    pub answer: &'a (dyn Fn(Request) -> BoxFuture<'a, Result<Response>> + Send + Sync),
+    fn now(&self) -> Time;
+    /// Whether it leads a shard, as far as it knows.
+    fn leads(&self, shard: ShardId) -> bool;
+    /// Runs a batch on this node.
+    fn answer(&self, batch: Transact) -> BoxFuture<'_, Result<Answers>>;
 }
+
+/// A request on its way, with the node that sends it.
+#[derive(Clone, Copy)]
+struct Sending<'a> {
+    request: &'a TransactRequest,
+    local: Option<&'a dyn LocalReplica>,
+}
+
+/// A node and its answer to one transaction. The error is that of the connection.
+type Asked = (NodeNumber, Result<Answer>);
 
 impl Router {
-    /// Runs a transaction at the leader of its shard.
+    /// Runs transactions at the leaders of their shards.
     ///
     /// # Errors
-    /// `QuorumUnavailable` and `Timeout` with the reason of each owner. `maybe_applied` if the
-    /// transaction may have been executed, with the name of the request. `InvalidArgument` if `retry`
-    /// names another transaction. Other errors come from the leader.
+    /// Those of a transaction are `QuorumUnavailable` and `Timeout` with the reason of each owner, or come from the
+    /// leader. They have `maybe_applied` and the name of the request if it may have been executed. The whole request
+    /// fails with `InvalidArgument` if it is too large or `retry` names another one, and as `lift` says.
     pub async fn transact(
         &self,
         request: &TransactRequest,
-        local: Option<&LocalReplica<'_>>,
-    ) -> Result<Transacted> {
-        request.check_steps()?;
-        let repeated = request.retry.as_deref().map(|name| retry::find(name, request));
-        let given = request.origin.or(repeated.transpose()?);
-        if let (Some(Origin { again: true, .. }), Some(_)) = (request.origin, local) {
+        local: Option<&dyn LocalReplica>,
+    ) -> Result<TransactResults> {
+        request.check_size()?;
+        let (sending, mut all) = (Sending { request, local }, request.transactions.clone());
+        if let [one] = &mut *all
+            && let Some(name) = &request.retry
+        {
+            retry::restore(name, request, one)?;
+        } else if !request.is_forwarded {
+            self.identify(sending, &mut all).await?;
+        }
+        if all.len() > 1 {
+            // Boxed, so that the future of a single transaction stays small.
+            return Box::pin(self.transact_all(sending, all)).await?.lift();
+        }
+        let one = all.pop().ok_or_else(|| Error::invalid("the request has no transaction"))?;
+        if request.is_forwarded && one.again && local.is_some() {
             // An owner has just failed the sender, and may fail this node, too.
-            let (_, _, owners) = self.leaders(request, &*current(self.source.as_ref())?)?;
-            Box::pin(self.check(&owners, local, request.deadline)).await;
+            Box::pin(self.check_owners(sending, one.partition)).await;
         }
-        let known = self.session.time(self.env.now()).or(local.map(|local| local.now));
-        let needs_time = given.is_none() && request.steps.iter().any(Step::writes);
-        planted!(FirstWriteHasNoTime if known.is_none() => let needs_time = false);
-        let mut seen = match known {
-            _ if !needs_time => Time(0),
-            Some(time) => time.max(self.floor(request)),
-            None => Box::pin(self.ask_time(request)).await?.max(self.floor(request)),
-        };
-        loop {
-            let mut origin = given.unwrap_or_else(|| Origin { id: self.session.begin(), again: false, seen });
-            let ended = self.ask_leader(request, &mut origin, local).await;
-            let ended = ended.and_then(|done| match done.outcome {
-                Outcome::Unknown if origin.again || request.retry.is_some() => {
-                    let text = "the key's leader does not know any more whether the request was carried out";
-                    Err(Error::new(ErrorKind::Timeout, text))
-                }
-                _ => Ok(done),
-            });
-            let ended = ended.map_err(|error| {
-                // An earlier attempt may have been executed, even if the last one was not.
-                let maybe = error.maybe_applied() || origin.again && request.steps.iter().any(Step::writes);
-                let name = maybe.then(|| retry::name(request, &origin));
-                error.maybe_applied_if(maybe).with_request(name)
-            });
-            if let Some(done) = ended.as_ref().ok().filter(|done| done.outcome != Outcome::Unknown) {
-                self.session.heard(done.now, self.env.now());
-            }
-            match &ended {
-                // Another node, or an earlier call, has begun this request.
-                _ if given.is_some() => {}
-                Ok(done) => {
-                    self.session.end(origin.id);
-                    if done.outcome == Outcome::Unknown && done.now != seen {
-                        // Nothing was executed. The leader accepts a new request if that comes with
-                        // the clock of this answer.
-                        seen = done.now;
-                        self.session.floors.write().insert(self.shard(request)?, seen);
-                        continue;
-                    }
-                }
-                Err(error) if error.maybe_applied() => {}
-                Err(_) => self.session.end(origin.id),
-            }
-            return ended;
-        }
+        Ok(TransactResults(smallvec![Ok(self.complete(sending, one, None).await?)]))
     }
 
-    /// Asks any owner of the request's keys for the time.
-    async fn ask_time(&self, request: &TransactRequest) -> Result<Time> {
-        let partition = Some(self.shard(request)?.partition);
-        let empty = TransactRequest::new(request.bucket, Vec::new(), request.deadline, request.trace);
-        let mut origin = Origin { id: RequestId::default(), again: false, seen: Time(0) };
-        let request = TransactRequest { partition, stale: true, ..empty };
-        let answer = self.ask_leader(&request, &mut origin, None).await;
+    /// Gives an id and a time to each transaction that writes.
+    async fn identify(&self, sending: Sending<'_>, all: &mut [Transaction]) -> Result<()> {
+        let Some(partition) = all.iter().find(|one| one.writes()).map(|one| one.partition) else {
+            return Ok(());
+        };
+        let known = self.session.time(self.env.now()).or_else(|| sending.local.map(LocalReplica::now));
+        planted!(FirstWriteHasNoTime => let known = known.or(Some(Time(0))));
+        let time = match known {
+            Some(time) => time,
+            None => Box::pin(self.ask_time(sending.request, partition)).await?,
+        };
+        let floors = self.session.floors.read();
+        for one in all.iter_mut().filter(|one| one.writes()) {
+            let floor = floors.get(&sending.request.shard(one.partition)).copied().unwrap_or_default();
+            (one.id, one.seen) = (self.session.begin(), time.max(floor));
+        }
+        Ok(())
+    }
+
+    /// Asks any owner of a partition for the time.
+    async fn ask_time(&self, request: &TransactRequest, partition: PartitionId) -> Result<Time> {
+        let empty = TransactRequest::new(request.shard(partition), [], request.deadline, request.trace);
+        let sending = Sending { request: &TransactRequest { stale: true, ..empty }, local: None };
+        let answer = self.ask_leader(sending, &mut Transaction::new(partition, []), None).await;
         let now = answer.map_err(|error| error.maybe_applied_if(false))?.now;
         self.session.heard(now, self.env.now());
         Ok(now)
     }
 
-    /// The time that the leader of the request's shard has demanded, or 0.
-    fn floor(&self, request: &TransactRequest) -> Time {
-        if self.session.floors.read().is_empty() {
-            return Time(0);
+    /// Sends each transaction to its likely leader, in batches. Then retries those that are left.
+    async fn transact_all(&self, sending: Sending<'_>, all: Transactions) -> Result<TransactResults> {
+        let (request, topology) = (sending.request, current(self.source.as_ref())?);
+        let bucket = topology.buckets.get(&request.bucket).ok_or_else(|| gone(request.bucket))?;
+        let ask = |(node, indexes): (NodeNumber, Vec<usize>)| {
+            let transactions: Transactions =
+                indexes.iter().filter_map(|index| all.get(*index).cloned()).collect();
+            let (topology, first) = (&*topology, transactions.first().map(|first| first.partition));
+            async move {
+                let answers = self.ask(sending, (topology, bucket), node, transactions, false).await;
+                if let Some(partition) = first.filter(|_| is_silence(&answers)) {
+                    Box::pin(self.check_owners(sending, partition)).await;
+                }
+                (node, indexes, answers)
+            }
+        };
+        let mut asked: Vec<Option<Asked>> = all.iter().map(|_| None).collect();
+        let batches = self.batches(sending, (&topology, bucket), &all);
+        let mut batches = stream::iter(batches).map(ask).buffer_unordered(CONCURRENCY.0);
+        while let Some((node, indexes, answers)) = batches.next().await {
+            let mut answers = answers.map(Answers::into_iter);
+            for index in indexes {
+                let answer = answers.as_mut().map(Iterator::next).map_err(|error| error.clone()).transpose();
+                asked
+                    .get_mut(index)
+                    .into_iter()
+                    .zip(answer)
+                    .for_each(|(place, answer)| *place = Some((node, answer)));
+            }
         }
-        let floor = |shard| self.session.floors.read().get(&shard).copied();
-        self.shard(request).ok().and_then(floor).unwrap_or_default()
+        drop(batches);
+        let (mut results, mut left, mut clock) = (SmallVec::with_capacity(all.len()), Vec::new(), Time(0));
+        for (index, (one, first)) in all.into_iter().zip(asked).enumerate() {
+            results.push(match first {
+                Some((_, Ok(Answer::Transacted(done)))) if done.outcome != Outcome::Unknown => {
+                    self.note_leader(request, one.partition, done.leader);
+                    self.end(request, one.id);
+                    clock = done.now;
+                    Ok(done)
+                }
+                first => {
+                    left.push((index, one, first));
+                    Err(Error::new(ErrorKind::Internal, ""))
+                }
+            });
+        }
+        self.session.heard(clock, self.env.now());
+        let complete = |(index, one, first)| async move { (index, self.complete(sending, one, first).await) };
+        let mut completing = stream::iter(left).map(complete).buffer_unordered(CONCURRENCY.1);
+        while let Some((index, result)) = completing.next().await {
+            let results: &mut [Result<Transacted>] = &mut results;
+            results
+                .get_mut(index..)
+                .into_iter()
+                .flatten()
+                .zip([result])
+                .for_each(|(place, result)| *place = result);
+        }
+        Ok(TransactResults(results))
     }
 
-    fn shard(&self, request: &TransactRequest) -> Result<ShardId> {
-        let topology = current(self.source.as_ref())?;
-        Ok(ShardId { partition: partition_of(request, &topology), bucket: request.bucket })
+    /// Groups transactions by the node to ask first. Returns their indexes. This node comes last, so that the others
+    /// work meanwhile.
+    fn batches(
+        &self,
+        sending: Sending<'_>,
+        (topology, bucket): (&Topology, &BucketSettings),
+        all: &[Transaction],
+    ) -> Vec<(NodeNumber, Vec<usize>)> {
+        let (mut batches, mut open) = (Vec::new(), BTreeMap::<_, (Vec<usize>, usize, usize)>::new());
+        for (index, one) in all.iter().enumerate() {
+            let owners = topology.leaders(one.partition, bucket);
+            let leader = self.known_leader(sending, one.partition, &owners);
+            let Some(node) = leader.or_else(|| self.nearest(topology, &owners, sending.local)) else {
+                continue;
+            };
+            let (indexes, calls, bytes) = open.entry(node).or_default();
+            let size = (one.calls.len().max(1), one.calls.iter().map(Call::byte_len).sum::<usize>());
+            if !indexes.is_empty() && (*calls + size.0 > BATCH.0 || *bytes + size.1 > BATCH.1) {
+                batches.push((node, std::mem::take(indexes)));
+                (*calls, *bytes) = (0, 0);
+            }
+            indexes.push(index);
+            (*calls, *bytes) = (*calls + size.0, *bytes + size.1);
+        }
+        batches.extend(open.into_iter().map(|(node, (indexes, ..))| (node, indexes)));
+        batches.sort_by_key(|(node, _)| sending.local.is_some_and(|local| local.number() == *node));
+        batches
+    }
+
+    /// Sends a batch to a node, which may be this one. The error is that of the connection.
+    async fn ask(
+        &self,
+        Sending { request, local }: Sending<'_>,
+        (topology, bucket): (&Topology, &BucketSettings),
+        node: NodeNumber,
+        transactions: Transactions,
+        forward: bool,
+    ) -> Result<Answers> {
+        let changed = transactions.iter().map(|one| topology.changed_for(one.partition, bucket)).max();
+        let (epoch, count) = (topology.required_epoch(changed.unwrap_or_default()), transactions.len());
+        let attempt = self.attempt(request.deadline, true);
+        let batch = Transact { forward, ..request.batch(transactions, epoch, timeout_ms(attempt)) };
+        let response = match local.filter(|local| local.number() == node) {
+            Some(local) => local.answer(batch).await.map_or_else(Response::Failed, Response::Transacted),
+            None => self.peers.call(node, Request::Transact(batch), attempt).await?,
+        };
+        let answer = match response {
+            Response::Transacted(answers) if answers.len() == count => return Ok(answers),
+            Response::Failed(error) => Answer::Failed(error),
+            other => Answer::Failed(unexpected(&other).maybe_applied_if(true)),
+        };
+        Ok(vec![answer; count])
+    }
+
+    /// Runs a transaction to its end. `first` is the answer to its attempt in a batch.
+    async fn complete(
+        &self,
+        sending: Sending<'_>,
+        mut one: Transaction,
+        mut first: Option<Asked>,
+    ) -> Result<Transacted> {
+        let request = sending.request;
+        loop {
+            let ended =
+                self.ask_leader(sending, &mut one, first.take()).await.and_then(|done| match done.outcome {
+                    Outcome::Unknown if one.again || request.retry.is_some() => {
+                        let text =
+                            "the key's leader does not know any more whether the request was carried out";
+                        Err(Error::new(ErrorKind::Timeout, text))
+                    }
+                    _ => Ok(done),
+                });
+            let done = ended.map_err(|error| {
+                // An earlier attempt may have been executed, even if the last one was not.
+                let maybe = (error.maybe_applied() || one.again) && one.writes();
+                if !maybe {
+                    self.end(request, one.id);
+                }
+                error.maybe_applied_if(maybe).with_request(maybe.then(|| retry::name(request, &one)))
+            })?;
+            self.end(request, one.id);
+            if done.outcome != Outcome::Unknown {
+                self.session.heard(done.now, self.env.now());
+                return Ok(done);
+            }
+            if request.is_forwarded || done.now == one.seen {
+                return Ok(done);
+            }
+            // Nothing was executed. The leader accepts a new request if that comes with the clock of this answer.
+            self.session.floors.write().insert(request.shard(one.partition), done.now);
+            (one.id, one.seen) = (self.session.begin(), done.now);
+        }
+    }
+
+    /// Frees the slot of a transaction, unless another node or an earlier call has begun it.
+    fn end(&self, request: &TransactRequest, id: RequestId) {
+        if id != RequestId::default() && !request.is_forwarded && request.retry.is_none() {
+            self.session.end(id);
+        }
+    }
+
+    fn note_leader(&self, request: &TransactRequest, partition: PartitionId, leader: NodeNumber) {
+        let shard = request.shard(partition);
+        if !request.stale && self.session.leaders.read().get(&shard) != Some(&leader) {
+            self.session.leaders.write().insert(shard, leader);
+        }
     }
 
     /// Asks the last known leader first, then each owner until one knows the leader. Starts over until a
     /// leader has answered.
     async fn ask_leader(
         &self,
-        request: &TransactRequest,
-        origin: &mut Origin,
-        local: Option<&LocalReplica<'_>>,
+        sending: Sending<'_>,
+        one: &mut Transaction,
+        mut first: Option<Asked>,
     ) -> Result<Transacted> {
+        let Sending { request, local } = sending;
         let (mut failures, mut pause, mut rounds) = (Failures::default(), PAUSES.0, ROUNDS);
         loop {
             let topology = current(self.source.as_ref())?;
-            let (route, known, mut owners) = self.leaders(request, &topology)?;
-            let (mut next, mut forward) = (known, false);
+            let bucket = topology.buckets.get(&request.bucket).ok_or_else(|| gone(request.bucket))?;
+            let mut owners = topology.leaders(one.partition, bucket);
+            let (mut next, mut forward) = (self.known_leader(sending, one.partition, &owners), false);
             for _ in 0..HOPS {
-                let leader = next.take();
-                let Some(node) = leader.or_else(|| self.nearest(&topology, &owners, local)) else { break };
-                owners.retain(|owner| *owner != node);
-                let attempt = self.attempt(request.deadline, true);
-                let (timeout_ms, steps) = (timeout_ms(attempt), request.steps.clone());
-                let Origin { id, again, seen } = *origin;
-                let message = Request::Transact { route, id, again, forward, seen, timeout_ms, steps };
-                let answer = match local {
-                    Some(local) if local.number == node => (local.answer)(message).await,
-                    _ => self.peers.call(node, message, attempt).await,
+                let asked = first.as_ref().map(|(node, _)| *node);
+                let Some(node) = asked.or(next).or_else(|| self.nearest(&topology, &owners, local)) else {
+                    break;
                 };
+                let is_leader = next.take_if(|next| *next == node).is_some();
+                owners.retain(|owner| *owner != node);
+                let answer = match first.take() {
+                    Some((_, answer)) => answer,
+                    None => {
+                        let asking =
+                            self.ask(sending, (&topology, bucket), node, smallvec![one.clone()], forward);
+                        asking.await.map(|mut answers| answers.swap_remove(0))
+                    }
+                };
+                let is_silent = asked.is_none() && is_silence(&answer);
                 forward = false;
                 match answer {
-                    Ok(Response::Transacted { outcome, leader, now }) => {
-                        if !request.stale && known != Some(leader) {
-                            self.session.leaders.write().insert(shard_of(route), leader);
-                        }
-                        return Ok(Transacted { outcome, leader, now });
+                    Ok(Answer::Transacted(done)) => {
+                        self.note_leader(request, one.partition, done.leader);
+                        return Ok(done);
                     }
-                    Ok(Response::NotLeader { leader }) => {
+                    Ok(Answer::NotLeader(leader)) => {
                         forward = self.needs_detour(request, local, node, leader);
                         next = Some(if forward { node } else { leader });
                     }
-                    Ok(Response::StaleEpoch { epoch } | Response::NotOwner { epoch }) => {
-                        failures.leaves(node, behind(node, epoch), Some(epoch));
-                    }
-                    Ok(Response::Failed(error)) if has_wrong_time(&error, origin) => {
-                        forget_time(request, origin, error)?;
+                    Ok(Answer::Moved(epoch)) => failures.leaves(node, behind(node, epoch), Some(epoch)),
+                    Ok(Answer::Failed(error)) if has_wrong_time(&error, one) => {
+                        forget_time(request, one, error)?;
                         next = Some(node);
                     }
-                    refused => {
-                        let is_silent = matches!(&refused, Err(error) if error.kind() == ErrorKind::Timeout);
-                        let error = self.refusal(node, refused, origin)?;
-                        let ends = leader.is_some() && speaks_for_all(&error, local);
+                    Ok(Answer::Failed(error)) if !goes_elsewhere(&error) => return Err(error),
+                    Err(error)
+                        if error.kind() == ErrorKind::Unauthorized && self.peers.pool().is_client() =>
+                    {
+                        return Err(error);
+                    }
+                    Ok(Answer::Failed(ref error)) | Err(ref error) => {
+                        one.again |= error.maybe_applied();
+                        let error = if answer.is_ok() {
+                            self.member_error(node, error.clone())
+                        } else {
+                            unreachable_member(node, error)
+                        };
+                        let ends = is_leader && speaks_for_all(&error, local);
                         failures.leaves(node, error, None);
                         if ends || failures.refusals >= REFUSALS_MAX {
                             break;
                         }
-                        if is_silent && !request.deadline.passed() {
-                            Box::pin(self.check(&owners, local, request.deadline)).await;
-                        }
                     }
+                }
+                if is_silent && !request.deadline.passed() {
+                    Box::pin(self.check(&owners, local, request.deadline)).await;
                 }
                 if request.deadline.passed() {
                     break;
@@ -281,10 +521,18 @@ impl Router {
         }
     }
 
+    /// Like `check`, for all owners of a partition.
+    async fn check_owners(&self, Sending { request, local }: Sending<'_>, partition: PartitionId) {
+        let topology = self.source.current().filter(|_| !request.deadline.passed());
+        let owners =
+            topology.and_then(|known| Some(known.leaders(partition, known.buckets.get(&request.bucket)?)));
+        self.check(&owners.unwrap_or_default(), local, request.deadline).await;
+    }
+
     /// Finds out which of these owners answer, after another one was silent. To wait as long for a second one
     /// would use up the caller's time.
-    async fn check(&self, owners: &Nodes, local: Option<&LocalReplica<'_>>, deadline: Deadline) {
-        let is_remote = |owner: &NodeNumber| local.is_none_or(|local| local.number != *owner);
+    async fn check(&self, owners: &Nodes, local: Option<&dyn LocalReplica>, deadline: Deadline) {
+        let is_remote = |owner: &NodeNumber| local.is_none_or(|local| local.number() != *owner);
         // A member that has failed already is not worth the wait.
         let unknown = owners.iter().copied().filter(is_remote).filter(|owner| self.peers.reaches(*owner));
         self.peers.check(unknown, deadline).await;
@@ -295,12 +543,12 @@ impl Router {
     fn needs_detour(
         &self,
         request: &TransactRequest,
-        local: Option<&LocalReplica<'_>>,
+        local: Option<&dyn LocalReplica>,
         owner: NodeNumber,
         leader: NodeNumber,
     ) -> bool {
-        local.is_some_and(|local| ![owner, leader].contains(&local.number))
-            && request.origin.is_none()
+        local.is_some_and(|local| ![owner, leader].contains(&local.number()))
+            && !request.is_forwarded
             && !self.answers(leader)
     }
 
@@ -309,29 +557,20 @@ impl Router {
         self.peers.reaches(node) && !self.peers.avoided(node)
     }
 
-    /// The route of a transaction, the last known leader of its shard, and the owners that may lead it.
-    fn leaders(
+    /// The last known leader of a shard. Skips one that has not answered recently: if it is gone, the other owners
+    /// elect a new one.
+    fn known_leader(
         &self,
-        request: &TransactRequest,
-        topology: &Topology,
-    ) -> Result<(Route, Option<NodeNumber>, Nodes)> {
-        let bucket = topology.buckets.get(&request.bucket).ok_or_else(|| gone(request.bucket))?;
-        let partition = partition_of(request, topology);
-        let route = Route {
-            bucket: request.bucket,
-            partition,
-            epoch: topology.required_epoch(topology.changed_for(partition, bucket)),
-            sloppy: request.stale,
-            trace: request.trace,
-        };
-        let owners = topology.leaders(partition, bucket);
-        if request.stale {
-            return Ok((route, None, owners));
+        Sending { request, local }: Sending<'_>,
+        partition: PartitionId,
+        owners: &Nodes,
+    ) -> Option<NodeNumber> {
+        let shard = request.shard(partition);
+        if let Some(local) = local.filter(|local| request.is_forwarded && local.leads(shard)) {
+            return Some(local.number());
         }
-        // Skip a leader that has not answered recently. If it is gone, the other owners elect a new one.
-        let leads = |leader: &NodeNumber| owners.contains(leader) && self.answers(*leader);
-        let known = self.session.leaders.read().get(&shard_of(route)).copied();
-        Ok((route, known.filter(leads), owners))
+        let known = self.session.leaders.read().get(&shard).copied();
+        known.filter(|leader| !request.stale && owners.contains(leader) && self.answers(*leader))
     }
 
     /// The owner to ask if the leader is not known: one that has not failed recently, if possible in the same
@@ -340,34 +579,12 @@ impl Router {
         &self,
         topology: &Topology,
         owners: &Nodes,
-        local: Option<&LocalReplica<'_>>,
+        local: Option<&dyn LocalReplica>,
     ) -> Option<NodeNumber> {
         let home =
-            local.and_then(|local| topology.data_centre_of(local.number)).or(self.data_centre.as_deref());
+            local.and_then(|local| topology.data_centre_of(local.number())).or(self.data_centre.as_deref());
         let owners = self.in_order(topology, owners.iter().copied(), home, true);
         owners.iter().find(|owner| self.peers.reaches(**owner)).or(owners.first()).copied()
-    }
-
-    /// Returns why an owner has not carried out a transaction.
-    ///
-    /// # Errors
-    /// The error for the caller, if no other owner would do better.
-    fn refusal(&self, node: NodeNumber, answer: Result<Response>, origin: &mut Origin) -> Result<Error> {
-        match answer {
-            Ok(Response::Failed(error)) if goes_elsewhere(&error) => {
-                origin.again |= error.maybe_applied();
-                Ok(self.member_error(node, error))
-            }
-            Ok(Response::Failed(error)) => Err(error),
-            Ok(other) => Err(unexpected(&other).maybe_applied_if(true)),
-            Err(error) if error.kind() == ErrorKind::Unauthorized && self.peers.pool().is_client() => {
-                Err(error)
-            }
-            Err(error) => {
-                origin.again |= error.maybe_applied();
-                Ok(unreachable_member(node, &error))
-            }
-        }
     }
 
     /// Waits before all owners are asked again, or fetches the newer topology that one of them has.
@@ -390,7 +607,7 @@ impl Router {
         *rounds -= u32::from(!overloaded);
         let hopeless = failures.hopeless.take() == Some(true);
         // The client repeats a request that it has sent to this node.
-        let repeated = request.origin.is_some() && newer.is_none();
+        let repeated = request.is_forwarded && newer.is_none();
         if request.deadline.passed() || *rounds == 0 || hopeless || repeated {
             return Err(std::mem::take(failures).into_error());
         }
@@ -407,31 +624,27 @@ impl Router {
     }
 }
 
-/// Whether the leader has refused the time that the request carries, because a wrong clock gave it.
-fn has_wrong_time(error: &Error, origin: &Origin) -> bool {
-    error.kind() == ErrorKind::ClockSkew && origin.seen > Time(0)
+/// Whether a node has not answered in time.
+fn is_silence<T>(answer: &Result<T>) -> bool {
+    answer.as_ref().is_err_and(|error| error.kind() == ErrorKind::Timeout)
 }
 
-/// Prepares to repeat a request without its time.
+/// Whether the leader has refused the time that the transaction carries, because a wrong clock gave it.
+fn has_wrong_time(error: &Error, one: &Transaction) -> bool {
+    error.kind() == ErrorKind::ClockSkew && one.seen > Time(0)
+}
+
+/// Prepares to repeat a transaction without its time.
 ///
 /// # Errors
 /// The leader's error at a forwarding node: all retries of a client must carry the same time.
-fn forget_time(request: &TransactRequest, origin: &mut Origin, error: Error) -> Result<()> {
-    if request.origin.is_some() {
+fn forget_time(request: &TransactRequest, one: &mut Transaction, error: Error) -> Result<()> {
+    if request.is_forwarded {
         return Err(error);
     }
-    origin.again |= error.maybe_applied();
-    origin.seen = Time(0);
+    one.again |= error.maybe_applied();
+    one.seen = Time(0);
     Ok(())
-}
-
-fn partition_of(request: &TransactRequest, topology: &Topology) -> PartitionId {
-    let of_key = |step: &Step| topology.partition_of(request.bucket, step.key());
-    request.partition.or_else(|| request.steps.first().map(of_key)).unwrap_or_default()
-}
-
-fn shard_of(route: Route) -> ShardId {
-    ShardId { partition: route.partition, bucket: route.bucket }
 }
 
 /// Whether another owner may succeed after this error.
@@ -443,18 +656,10 @@ pub(super) fn goes_elsewhere(error: &Error) -> bool {
 /// Whether to stop after this error of the leader instead of asking other owners. An overloaded
 /// leader needs a pause. A member that serves a client reports a full disk only after it has asked
 /// the other owners.
-fn speaks_for_all(error: &Error, local: Option<&LocalReplica<'_>>) -> bool {
+fn speaks_for_all(error: &Error, local: Option<&dyn LocalReplica>) -> bool {
     match error.kind() {
         ErrorKind::Overloaded => true,
         ErrorKind::StorageFull => local.is_none(),
         _ => false,
     }
-}
-
-/// Converts a value of a strong bucket to a record.
-#[must_use]
-pub fn record_of(found: FoundValue) -> Record {
-    let FoundValue { version, expires, value } = found;
-    let dot = Dot { time: version, actor: Actor::default() };
-    Record::first(Sibling { dot, payload: Payload::Value(value), expires })
 }

@@ -11,11 +11,12 @@ use ringkeep_base::env::{BoxFuture, Deadline, Env};
 use ringkeep_base::error::Result;
 use ringkeep_base::ids::Time;
 use ringkeep_base::settings::Settings;
+use ringkeep_commands::FoundValue;
 use ringkeep_peers::{
-    AdminOperation, EventsPage, EventsRequest, ExplainRequest, Explanation, JobId, JobWatch, ReadRequest,
-    ScanRequest, ScannedPage, TransactRequest, Transacted, WriteRequest, Written,
+    AdminOperation, Caller, EventsPage, EventsRequest, ExplainRequest, Explanation, JobId, JobWatch,
+    ReadRequest, ScanRequest, ScannedPage, TransactRequest, TransactResults, WriteRequest, Written,
 };
-use ringkeep_ring::Topology;
+use ringkeep_ring::{BucketSettings, Topology};
 
 /// Executes the operations of a store.
 pub trait Backend: Send + Sync + Debug + 'static {
@@ -38,8 +39,18 @@ pub trait Backend: Send + Sync + Debug + 'static {
     fn read(self: Arc<Self>, request: ReadRequest) -> BoxFuture<'static, Result<(Option<Bytes>, Time)>>;
     /// Writes a key.
     fn write(self: Arc<Self>, request: WriteRequest) -> BoxFuture<'static, Result<Written>>;
-    /// Runs a transaction on a strong bucket.
-    fn transact(self: Arc<Self>, request: TransactRequest) -> BoxFuture<'static, Result<Transacted>>;
+    /// Reads a key of a strong bucket at once, if that needs no other node. `None` if it needs a transaction.
+    fn read_now(
+        &self,
+        _: &Topology,
+        _: &BucketSettings,
+        _key: &[u8],
+        _: Caller,
+    ) -> Option<Option<FoundValue>> {
+        None
+    }
+    /// Runs transactions on a strong bucket.
+    fn transact(self: Arc<Self>, request: TransactRequest) -> BoxFuture<'static, Result<TransactResults>>;
     /// Reads one page of a scan.
     fn scan(self: Arc<Self>, request: ScanRequest) -> BoxFuture<'static, Result<ScannedPage>>;
     /// Starts an admin operation and follows its reports.

@@ -1,6 +1,7 @@
-//! Bucket handles. Each operation looks the bucket up by name in the current topology.
+//! Bucket handles. Each operation takes the settings of the bucket from the current topology.
 
 use std::sync::Arc;
+use std::sync::atomic::{AtomicU32, Ordering};
 use std::time::Duration;
 
 use bytes::Bytes;
@@ -14,24 +15,36 @@ use super::scan::Scan;
 use super::version::Version;
 use ringkeep_base::env::{Deadline, Env};
 use ringkeep_base::error::{Error, ErrorKind, Result};
-use ringkeep_base::ids::BucketId;
+use ringkeep_base::ids::{BucketId, PartitionId};
 use ringkeep_causality::{ContextKey, Payload, Record, Sibling};
-use ringkeep_peers::{Caller, need_of, no_cluster};
-use ringkeep_ring::{BucketSettings, Consistency, Kind, Level, Resolver};
+use ringkeep_commands::{Calls, check_key, check_value};
+use ringkeep_peers::{Caller, TransactRequest, need_of, no_cluster};
+use ringkeep_ring::{BucketSettings, Consistency, Kind, Level, Resolver, Topology};
 use ringkeep_wire::RequestedLevel;
 
 /// A named keyspace of a store. Cheap to clone.
 #[derive(Clone, Debug)]
 pub struct Bucket {
     pub(crate) store: Arc<StoreInner>,
-    pub(crate) name: Arc<str>,
+    name: Arc<Name>,
     /// Whether operations fail if the bucket is strong.
     with_siblings: bool,
 }
 
+/// The name of a bucket, and the id that it had last time. A bucket that is created again gets another one.
+#[derive(Debug)]
+struct Name {
+    text: Box<str>,
+    last_id: AtomicU32,
+}
+
 impl Bucket {
     pub(crate) fn named(store: Arc<StoreInner>, name: &str) -> Self {
-        Self { store, name: name.into(), with_siblings: false }
+        Self {
+            store,
+            name: Arc::new(Name { text: name.into(), last_id: AtomicU32::new(0) }),
+            with_siblings: false,
+        }
     }
 
     /// Returns a handle for callers that merge siblings themselves. Its operations fail if the bucket is
@@ -44,7 +57,7 @@ impl Bucket {
     /// Returns the bucket's name.
     #[must_use]
     pub fn name(&self) -> &str {
-        &self.name
+        &self.name.text
     }
 
     /// Returns the environment in which operations run.
@@ -112,7 +125,7 @@ impl Bucket {
     }
 
     /// Stores several values concurrently. Returns one result per item, in their order. To load millions,
-    /// pass about 10,000 at a time: in a strong bucket, items of the same shard then share a request.
+    /// pass about 10,000 at a time: in a strong bucket, they then share requests.
     pub fn put_many<K: Into<Bytes>, V: Into<Bytes>>(
         &self,
         items: impl IntoIterator<Item = (K, V)>,
@@ -126,21 +139,30 @@ impl Bucket {
         Scan::new(self.clone(), options)
     }
 
-    /// Looks up the bucket's current settings. Fails without a topology, if the bucket does not exist, or if
-    /// it is strong and the caller needs siblings.
-    pub(crate) fn resolve(&self) -> Result<Resolved> {
-        let topology = self.store.backend.topology().ok_or_else(no_cluster)?;
-        let settings = topology.bucket_named(&self.name).ok_or_else(|| {
-            Error::new(
-                ErrorKind::NoSuchBucket,
-                format!("bucket {:?} does not exist: create it first", self.name),
-            )
+    /// Finds the bucket in a topology. Fails if it does not exist, or if it is strong and the caller needs siblings.
+    pub(crate) fn find<'a>(&self, topology: &'a Topology) -> Result<&'a BucketSettings> {
+        let Name { text, last_id } = &*self.name;
+        let known = topology
+            .buckets
+            .get(&BucketId(last_id.load(Ordering::Relaxed)))
+            .filter(|known| known.name == **text);
+        let search =
+            || topology.bucket_named(text).inspect(|found| last_id.store(found.id.0, Ordering::Relaxed));
+        let settings = known.or_else(search).ok_or_else(|| {
+            Error::new(ErrorKind::NoSuchBucket, format!("bucket {text:?} does not exist: create it first"))
         })?;
         if self.with_siblings && settings.kind == Kind::Strong {
             return Err(Error::invalid(
                 "a strong bucket has no siblings to merge or resolve: use update to change its values",
             ));
         }
+        Ok(settings)
+    }
+
+    /// Looks up the bucket's current settings. Fails without a topology, and as `find` does.
+    pub(crate) fn resolve(&self) -> Result<Resolved> {
+        let topology = self.store.backend.topology().ok_or_else(no_cluster)?;
+        let settings = self.find(&topology)?;
         Ok(Resolved {
             scope: Scope {
                 secret: ContextKey(topology.context_key),
@@ -154,6 +176,7 @@ impl Bucket {
             w: default_level(settings, settings.w),
             sloppy: (settings.id != BucketId(0)).then_some(settings.sloppy),
             n: u32::try_from(settings.n.total()).unwrap_or(u32::MAX),
+            topology,
         })
     }
 
@@ -195,22 +218,11 @@ impl Bucket {
     }
 
     pub(crate) fn check_key(&self, key: &[u8]) -> Result<()> {
-        let most = self.store.backend.settings().limits.key_bytes;
-        if key.is_empty() {
-            return Err(Error::invalid("the key is empty"));
-        }
-        if key.len() > most as usize {
-            return Err(Error::invalid(format!("the key has {} bytes, more than {most}", key.len())));
-        }
-        Ok(())
+        check_key(key, self.store.backend.settings().limits.key_bytes as usize)
     }
 
     pub(crate) fn check_value(&self, value: &[u8]) -> Result<()> {
-        let most = self.store.backend.settings().limits.value_bytes;
-        if value.len() > most as usize {
-            return Err(Error::invalid(format!("the value has {} bytes, more than {most}", value.len())));
-        }
-        Ok(())
+        check_value(value, self.store.backend.settings().limits.value_bytes as usize)
     }
 
     /// Checks the options of a read that do not depend on the topology.
@@ -240,8 +252,9 @@ fn chosen(call: Option<Level>, bucket: Option<Level>, store: Option<Consistency>
 }
 
 /// Settings of a bucket in the current topology.
-#[derive(Clone, Copy)]
+#[derive(Clone)]
 pub(crate) struct Resolved {
+    pub(crate) topology: Arc<Topology>,
     pub(crate) id: BucketId,
     pub(crate) kind: Kind,
     pub(crate) resolver: Resolver,
@@ -253,6 +266,24 @@ pub(crate) struct Resolved {
 }
 
 impl Resolved {
+    pub(crate) fn settings(&self) -> Option<&BucketSettings> {
+        self.topology.buckets.get(&self.id)
+    }
+
+    pub(crate) fn partition(&self, key: &[u8]) -> PartitionId {
+        self.topology.partition_of(self.id, key)
+    }
+
+    /// The request for one transaction on a strong bucket.
+    pub(crate) fn request(
+        &self,
+        bucket: &Bucket,
+        calls: impl Into<Calls>,
+        deadline: Deadline,
+    ) -> TransactRequest {
+        TransactRequest::on_keys(&self.topology, self.id, calls, deadline, bucket.env().trace())
+    }
+
     /// Returns the level of a read, from the call, the bucket, the store or `quorum`, in this order.
     pub(crate) fn read_level(
         &self,
@@ -301,6 +332,7 @@ impl Resolved {
         let deleted = record.is_some_and(|record| record.siblings.iter().any(is_delete));
         let seen = record.map(|record| record.clock.clone()).unwrap_or_default();
         let context = Context::seen(self.scope, key.clone(), seen.into());
+        // Pages of scans carry the version of a strong value in its record.
         let newest = record.and_then(|record| record.siblings.last()).filter(|_| self.kind == Kind::Strong);
         let version = newest.map(|sibling| Version::from_number(sibling.dot.time.0));
         Entry { key, siblings, shown, deleted, resolver: self.resolver, context, version }

@@ -56,6 +56,11 @@ impl Context {
         }
     }
 
+    /// The context in a strong bucket, which has no use for one.
+    pub(crate) fn none() -> Self {
+        Self(Form::Token(Bytes::new()))
+    }
+
     pub(crate) fn seen(scope: Scope, key: Bytes, context: CausalContext) -> Self {
         Self(Form::Seen(Arc::new(SeenVersions { scope, key, context })))
     }

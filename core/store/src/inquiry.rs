@@ -13,9 +13,11 @@ use ringkeep_base::env::BoxFuture;
 use ringkeep_base::error::{ErrorKind, Result};
 use ringkeep_base::ids::NodeNumber;
 use ringkeep_peers::{
-    ClusterEvent, EventsPage, EventsRequest, ExplainRequest, Explanation, TransactRequest, gone, no_cluster,
+    ClusterEvent, EventsPage, EventsRequest, ExplainRequest, Explanation, TransactRequest, TransactResults,
+    gone, no_cluster,
 };
 use ringkeep_ring::Kind;
+use ringkeep_wire::strong::ShardId;
 
 /// Events per request of a stream, and the longest wait for the first one in milliseconds.
 const STREAM: (u32, u32) = (64, 10_000);
@@ -56,11 +58,11 @@ impl Bucket {
         // Without data there are no leaders. An election would also fix the owners of all partitions.
         let asks = resolved.kind == Kind::Strong && topology.sealed;
         for partition in topology.partition_ids().filter(|_| asks) {
-            // A transaction without steps only finds the leader.
-            let new = TransactRequest::new(resolved.id, Vec::new(), deadline, backend.env().trace());
-            let request = TransactRequest { partition: Some(partition), ..new };
+            // A transaction without commands only finds the leader.
+            let shard = ShardId { partition, bucket: resolved.id };
+            let request = TransactRequest::new(shard, [], deadline, backend.env().trace());
             let answer = Arc::clone(backend).transact(request);
-            asked.push(async move { (partition, answer.await) });
+            asked.push(async move { (partition, answer.await.and_then(TransactResults::only)) });
         }
         let answers: Vec<_> = stream::iter(asked).buffer_unordered(LEADERS_CONCURRENCY).collect().await;
         let mut leaders = BTreeMap::new();

@@ -19,10 +19,10 @@ use super::version::{Condition, Version};
 use ringkeep_base::env::BoxFuture;
 use ringkeep_base::error::{ErrorKind, Result};
 use ringkeep_causality::{CausalContext, Record, encoding};
-use ringkeep_peers::{ReadRequest, TransactRequest, WriteRequest, Written, record_of};
+use ringkeep_commands::{Call, FoundValue};
+use ringkeep_peers::{ReadRequest, TransactRequest, WriteRequest, Written};
 use ringkeep_ring::{Consistency, Kind};
 use ringkeep_wire::Mutation;
-use ringkeep_wire::strong::Step;
 
 macro_rules! read_options {
     ($name:ident) => {
@@ -245,26 +245,49 @@ impl PutMany {
     }
 }
 
-/// Reads the record of a key. Also returns the time for expiry checks.
-async fn fetch(
-    bucket: &Bucket,
-    key: &Bytes,
-    options: &ReadOptions,
-) -> Result<(Resolved, Option<Record>, u64)> {
+/// The state of a key.
+enum Fetched {
+    Strong(Option<FoundValue>),
+    /// The record, and the time for expiry checks.
+    Eventual(Option<Record>, u64),
+}
+
+impl Fetched {
+    fn entry(self, resolved: &Resolved, key: Bytes) -> Entry {
+        match self {
+            Self::Strong(found) => strong::entry(resolved, key, found),
+            Self::Eventual(record, now) => resolved.entry(key, record.as_ref(), now),
+        }
+    }
+
+    fn value(self, resolved: &Resolved, key: Bytes) -> Result<Option<Bytes>> {
+        match self {
+            Self::Strong(found) => Ok(found.map(|found| found.value)),
+            Self::Eventual(record, now) => resolved.value(key, record.as_ref(), now),
+        }
+    }
+}
+
+/// Reads a key.
+async fn fetch(bucket: &Bucket, key: &Bytes, options: &ReadOptions) -> Result<(Resolved, Fetched)> {
     bucket.check_key(key)?;
     Bucket::check_read(options)?;
     let deadline = bucket.deadline(options.timeout)?;
     let resolved = bucket.resolve_or_wait(deadline).await?;
-    let (caller, trace) = (caller(options.event_loop), bucket.env().trace());
+    let caller = caller(options.event_loop);
     if resolved.kind == Kind::Strong {
         let stale = strong::check_read(options)?;
-        let steps = vec![Step::Get { key: key.clone() }];
-        let new = TransactRequest::new(resolved.id, steps, deadline, trace);
-        let request = TransactRequest { stale, caller, ..new };
-        let (_, mut found) = strong::transact(bucket, &resolved, request).await?;
-        // The leader removes expired values, so do not check them here.
-        return Ok((resolved, found.pop().flatten().map(record_of), 0));
+        if let Some(found) = bucket.read_now(&resolved, key, caller) {
+            // Without this, a loop of local reads would block its thread for all other tasks.
+            tokio::task::coop::consume_budget().await;
+            return Ok((resolved, Fetched::Strong(found)));
+        }
+        let request =
+            TransactRequest { stale, caller, ..resolved.request(bucket, [Call::get(key.clone())], deadline) };
+        let found = strong::transact(bucket, &resolved, request).await?.into_found();
+        return Ok((resolved, Fetched::Strong(found)));
     }
+    let trace = bucket.env().trace();
     let (level, need) = resolved.read_level(options, bucket.store.defaults.consistency)?;
     let request = ReadRequest {
         bucket: resolved.id,
@@ -281,7 +304,7 @@ async fn fetch(
     let (record, now) = timed(bucket, "read", (trace, deadline), reading).await?;
     let record = record.map(|bytes| encoding::decode(&bytes)).transpose()?;
     bucket.store.absorb(record.as_ref().map(|record| record.clock.greatest()).unwrap_or_default());
-    Ok((resolved, record, now.unix_ms()))
+    Ok((resolved, Fetched::Eventual(record, now.unix_ms())))
 }
 
 /// Writes a key and returns the receipt.
@@ -295,14 +318,13 @@ async fn store(bucket: &Bucket, key: &Bytes, change: Mutation, options: &WriteOp
     let resolved = bucket.resolve_or_wait(deadline).await?;
     strong::check_write(options, resolved.kind)?;
     if resolved.kind == Kind::Strong {
-        let step = match change {
-            Mutation::Value(value) => Step::Put { key: key.clone(), expires: expiry(options.ttl), value },
-            Mutation::Tombstone => Step::Delete { key: key.clone() },
+        let call = match change {
+            Mutation::Value(value) => Call::put(key.clone(), value, expiry(options.ttl)),
+            Mutation::Tombstone => Call::delete(key.clone()),
         };
-        let request = strong::conditional(bucket, &resolved, step, options, deadline);
-        let (version, _) = strong::transact(bucket, &resolved, request).await?;
-        let owners = strong::owners(bucket, &resolved, key);
-        return Ok(strong::receipt(&resolved, key.clone(), owners, version));
+        let request = strong::conditional(bucket, &resolved, call, options, deadline);
+        let version = strong::transact(bucket, &resolved, request).await?.version;
+        return Ok(strong::receipt(&resolved, key, version));
     }
     let context = match &options.context {
         Some(context) => Some(context.open(&resolved.scope, key)?),
@@ -352,8 +374,8 @@ fn unless_skewed(stored: Result<Receipt>) -> Option<Result<Receipt>> {
 
 impl Read {
     async fn run(self) -> Result<Entry> {
-        let (resolved, record, now) = fetch(&self.bucket, &self.key, &self.options).await?;
-        Ok(resolved.entry(self.key, record.as_ref(), now))
+        let (resolved, fetched) = fetch(&self.bucket, &self.key, &self.options).await?;
+        Ok(fetched.entry(&resolved, self.key))
     }
 }
 
@@ -384,7 +406,7 @@ impl IntoFuture for Get {
         Box::pin(async move {
             let Self { bucket, key, options } = self;
             let found = fetch(&bucket, &key, &options).await;
-            let value = found.and_then(|(resolved, record, now)| resolved.value(key, record.as_ref(), now));
+            let value = found.and_then(|(resolved, fetched)| fetched.value(&resolved, key));
             value.map_err(|error| error.during("get"))
         })
     }
@@ -449,6 +471,13 @@ impl IntoFuture for GetMany {
     fn into_future(self) -> Self::IntoFuture {
         Box::pin(async move {
             let Self { bucket, keys, options } = self;
+            if let Some((_, results)) = many::read(&bucket, &keys, &options).await {
+                let value = |found: Option<FoundValue>| found.map(|found| found.value);
+                return results
+                    .into_iter()
+                    .map(|found| found.map(value).map_err(|error| error.during("get")))
+                    .collect();
+            }
             let get = |key: Bytes, timeout| {
                 bucket.get(key).options(ReadOptions { timeout, ..options.clone() }).into_future()
             };
@@ -463,6 +492,13 @@ impl IntoFuture for ReadMany {
     fn into_future(self) -> Self::IntoFuture {
         Box::pin(async move {
             let Self { bucket, keys, options } = self;
+            if let Some((resolved, results)) = many::read(&bucket, &keys, &options).await {
+                let entry = |(key, found): (Bytes, Result<_>)| match found {
+                    Ok(found) => Ok(strong::entry(&resolved, key, found)),
+                    Err(error) => Err(error.during("read")),
+                };
+                return keys.into_iter().zip(results).map(entry).collect();
+            }
             let read = |key: Bytes, timeout| {
                 bucket.read(key).options(ReadOptions { timeout, ..options.clone() }).into_future()
             };

@@ -10,8 +10,8 @@ use super::version::Condition;
 use ringkeep_base::env::Deadline;
 use ringkeep_base::error::{Error, ErrorKind, Result};
 use ringkeep_base::settings::TIMEOUT_MS_MAX;
+use ringkeep_commands::Expiry;
 use ringkeep_ring::{Consistency, Level};
-use ringkeep_wire::Expiry;
 
 /// Options of a read.
 #[derive(Clone, Debug, Default)]

@@ -249,5 +249,12 @@ async fn fetch(bucket: &Bucket, resolved: &Resolved, request: ScanRequest) -> Re
     let ScannedPage { mut items, more, last, .. } = page;
     let listed = items.len();
     items.retain(|(_, record)| resolved.has_value(record, now));
-    Ok(Page { sparse: items.len() < listed, items: items.into_iter(), resolved: *resolved, now, more, last })
+    Ok(Page {
+        sparse: items.len() < listed,
+        items: items.into_iter(),
+        resolved: resolved.clone(),
+        now,
+        more,
+        last,
+    })
 }

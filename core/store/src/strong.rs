@@ -8,18 +8,21 @@ use std::time::Duration;
 use bytes::Bytes;
 use tracing::Instrument;
 
+use super::batches::Replied;
 use super::bucket::{Bucket, Resolved, caller};
 use super::context::Context;
-use super::entry::Receipt;
+use super::entry::{Entry, Receipt, Value};
 use super::options::{ReadOptions, Ttl, WriteOptions, change_options, expiry};
 use super::slow::timed;
 use super::version::{Condition, Version};
 use ringkeep_base::env::{BoxFuture, Deadline};
 use ringkeep_base::error::{Detail, Error, ErrorKind, Result};
-use ringkeep_causality::CausalContext;
-use ringkeep_peers::{TransactRequest, Transacted};
+use ringkeep_commands::{
+    Call, Calls, Command, FoundValue, NOT_AN_INTEGER, OVERFLOW, Outcome, Replies, Reply, TOO_LONG,
+};
+use ringkeep_peers::{Caller, TransactRequest};
 use ringkeep_ring::{Consistency, Kind, majority};
-use ringkeep_wire::strong::{FoundValue, Outcome, Step};
+use ringkeep_wire::strong::Transacted;
 
 /// Rejects options that the bucket's kind does not support.
 pub(super) fn check_write(options: &WriteOptions, kind: Kind) -> Result<()> {
@@ -60,61 +63,78 @@ fn only_strong(text: &str) -> Error {
     Error::invalid(format!("{text}; this one is eventual. Create it with kind=strong"))
 }
 
-/// The transaction that carries out a step if the condition in the options holds.
+/// The transaction that runs a command if the condition in the options holds.
 pub(super) fn conditional(
     bucket: &Bucket,
     resolved: &Resolved,
-    step: Step,
+    call: Call,
     options: &WriteOptions,
     deadline: Deadline,
 ) -> TransactRequest {
-    let expected = options.condition.map(Condition::expected);
-    let check = expected.map(|expected| Step::Check { key: step.key().clone(), expected });
-    let steps = check.into_iter().chain([step]).collect();
-    let new = TransactRequest::new(resolved.id, steps, deadline, bucket.env().trace());
+    let new = match options.condition.map(Condition::expected) {
+        Some(expected) => {
+            resolved.request(bucket, [Call::check(call.key().clone(), expected), call], deadline)
+        }
+        None => resolved.request(bucket, [call], deadline),
+    };
     TransactRequest { retry: options.retry.clone(), caller: caller(options.event_loop), ..new }
 }
 
-/// Runs a transaction. Returns the version of the written keys and the results of the steps.
+/// The result of a transaction whose checks have held.
+#[derive(Clone, Debug)]
+pub(crate) struct Executed {
+    /// The version of the written keys.
+    pub(crate) version: Option<Version>,
+    pub(crate) replies: Replies,
+}
+
+impl Executed {
+    /// The reply to the last command, and the version.
+    pub(crate) fn last(mut self) -> Result<Replied> {
+        Ok((self.replies.pop().ok_or_else(no_reply)?, self.version))
+    }
+
+    /// The value that the last command has read.
+    pub(crate) fn into_found(mut self) -> Option<FoundValue> {
+        self.replies.pop()?.into_found()
+    }
+}
+
+pub(super) fn no_reply() -> Error {
+    Error::corrupt("the leader has sent no valid reply to a command")
+}
+
+/// Runs a request with one transaction.
 pub(super) fn transact<'a>(
     bucket: &'a Bucket,
     resolved: &Resolved,
     request: TransactRequest,
-) -> impl Future<Output = Result<(Option<Version>, Vec<Option<FoundValue>>)>> + use<'a> {
-    // Only checks can be refused, and they come first.
-    let checks = request.steps.iter().take_while(|step| matches!(step, Step::Check { .. }));
-    let checked: Vec<Bytes> = checks.map(|step| step.key().clone()).collect();
+) -> impl Future<Output = Result<Executed>> + use<'a> {
+    let calls = request.transactions.first().map(|only| Arc::clone(&only.calls)).unwrap_or_default();
     let measured = (request.trace, request.deadline);
+    let checked = match resolved.kind {
+        Kind::Strong => bucket.check_calls(&calls),
+        Kind::Eventual => Err(only_strong("atomic updates need a strong bucket")),
+    };
     // This is no async function, because its future would hold the request twice.
-    let doing = check_steps(bucket, resolved, &request.steps).map(|()| {
+    let doing = checked.map(|()| {
         let span = tracing::debug_span!("transact", trace = %request.trace, bucket = bucket.name());
         Arc::clone(&bucket.store.backend).transact(request).instrument(span)
     });
-    async move { results(bucket, timed(bucket, "transact", measured, doing?).await?, &checked) }
+    async move { executed(bucket, timed(bucket, "transact", measured, doing?).await?.only()?, &calls) }
 }
 
-fn check_steps(bucket: &Bucket, resolved: &Resolved, steps: &[Step]) -> Result<()> {
-    if resolved.kind != Kind::Strong {
-        return Err(only_strong("atomic updates need a strong bucket"));
-    }
-    for step in steps.iter().filter(|step| **step != Step::Cancel) {
-        bucket.check_key(step.key())?;
-        bucket.check_value(step.value())?;
-    }
-    Ok(())
-}
-
-/// Converts the outcome of a transaction. `checked` are the keys of its checks.
-fn results(
+/// Converts the outcome of a transaction with these commands.
+pub(super) fn executed(
     bucket: &Bucket,
     Transacted { outcome, now, .. }: Transacted,
-    checked: &[Bytes],
-) -> Result<(Option<Version>, Vec<Option<FoundValue>>)> {
+    calls: &[Call],
+) -> Result<Executed> {
     bucket.store.absorb(now);
     match outcome {
-        Outcome::Done { version, results } => Ok((version.map(Version::from), results)),
-        Outcome::Refused { step, found } => {
-            let key = checked.get(usize::from(step)).cloned().unwrap_or_default();
+        Outcome::Done { version, replies } => Ok(Executed { version: version.map(Version::from), replies }),
+        Outcome::Refused { index, found } => {
+            let key = calls.get(usize::from(index)).map(|check| check.key().clone()).unwrap_or_default();
             Err(condition_failed(key, found))
         }
         Outcome::Forgotten { .. } | Outcome::Unknown => {
@@ -133,20 +153,20 @@ fn condition_failed(key: Bytes, found: Option<FoundValue>) -> Error {
     Error::new(ErrorKind::ConditionFailed, text).with_detail(Detail::ConditionFailed { key, found })
 }
 
-/// The number of owners that have certainly stored a write: a majority.
-pub(super) fn owners(bucket: &Bucket, resolved: &Resolved, key: &[u8]) -> u32 {
-    let owners = bucket.store.backend.topology().and_then(|topology| {
-        let settings = topology.buckets.get(&resolved.id)?;
-        u32::try_from(majority(topology.present(topology.partition_of(resolved.id, key), settings).len()))
-            .ok()
-    });
-    owners.unwrap_or(1)
+/// The receipt of a write. A majority of the owners has certainly stored it.
+pub(super) fn receipt(resolved: &Resolved, key: &[u8], version: Option<Version>) -> Receipt {
+    let owners =
+        resolved.settings().map(|bucket| resolved.topology.present(resolved.partition(key), bucket).len());
+    let owners = u32::try_from(majority(owners.unwrap_or(1))).unwrap_or(u32::MAX);
+    Receipt { context: Context::none(), owners, fallbacks: 0, version }
 }
 
-/// The receipt of a write.
-pub(super) fn receipt(resolved: &Resolved, key: Bytes, owners: u32, version: Option<Version>) -> Receipt {
-    let context = Context::seen(resolved.scope, key, CausalContext::default());
-    Receipt { context, owners, fallbacks: 0, version }
+/// The result of a read.
+pub(super) fn entry(resolved: &Resolved, key: Bytes, found: Option<FoundValue>) -> Entry {
+    let version = found.as_ref().map(|found| Version::from(found.version));
+    let siblings = Vec::from_iter(found.map(|found| Value { bytes: found.value, expires: found.expires }));
+    let (shown, resolver) = (version.map(|_| 0), resolved.resolver);
+    Entry { key, siblings, shown, deleted: false, resolver, context: Context::none(), version }
 }
 
 /// See [`Bucket::incr`].
@@ -210,13 +230,77 @@ impl Bucket {
         Update { bucket: self.clone(), key: key.into(), change, options: WriteOptions::default() }
     }
 
-    async fn step(&self, options: &WriteOptions, step: Step) -> Result<FoundValue> {
+    /// Runs commands on keys with one tag at one moment, and returns their replies. Only for the crates of Ringkeep.
+    ///
+    /// # Errors
+    /// `ConditionFailed` if a check fails. Otherwise as for a write.
+    #[doc(hidden)]
+    pub async fn run(&self, calls: Calls) -> Result<Replies> {
+        let deadline = self.deadline(None)?;
+        let resolved = self.resolve_or_wait(deadline).await?;
+        Ok(transact(self, &resolved, resolved.request(self, calls, deadline)).await?.replies)
+    }
+
+    /// Reads a key of a strong bucket at once, if that needs no other node.
+    pub(crate) fn read_now(
+        &self,
+        resolved: &Resolved,
+        key: &[u8],
+        caller: Caller,
+    ) -> Option<Option<FoundValue>> {
+        self.check_key(key).ok()?;
+        self.store.backend.read_now(&resolved.topology, resolved.settings()?, key, caller)
+    }
+
+    /// Like `get` without options, but only if the value is at hand: this node is the only owner of a strong bucket's
+    /// key. It needs no future and no runtime. Only for the crates of Ringkeep.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn get_now(&self, key: &[u8], event_loop: bool) -> Option<Option<Bytes>> {
+        let topology = self.store.backend.topology()?;
+        let bucket = self.find(&topology).ok().filter(|bucket| bucket.kind == Kind::Strong)?;
+        self.check_key(key).ok()?;
+        let found = self.store.backend.read_now(&topology, bucket, key, caller(event_loop))?;
+        Some(found.map(|found| found.value))
+    }
+
+    /// Checks the size of keys and values, before they are sent.
+    pub(crate) fn check_calls(&self, calls: &[Call]) -> Result<()> {
+        let key_bytes_max = self.store.backend.settings().limits.key_bytes as usize;
+        calls.iter().try_for_each(|call| {
+            call.validate(key_bytes_max)?;
+            call.arguments.iter().skip(1).try_for_each(|value| self.check_value(value))
+        })
+    }
+
+    /// Runs a command that changes a key and replies with an integer. A new value gets the ttl of the options.
+    async fn change(&self, command: Command, arguments: &[Bytes], options: &WriteOptions) -> Result<i64> {
         check_write(options, Kind::Strong)?;
         let deadline = self.deadline(options.timeout)?;
         let resolved = self.resolve_or_wait(deadline).await?;
-        let request = conditional(self, &resolved, step, options, deadline);
-        let (_, mut results) = transact(self, &resolved, request).await?;
-        results.pop().flatten().ok_or_else(|| Error::corrupt("a step that always has a result has none"))
+        let call = || Call { expiry: expiry(options.ttl), ..command.call(arguments.iter().cloned()) };
+        let sending = transact(self, &resolved, conditional(self, &resolved, call(), options, deadline));
+        match sending.await?.last()?.0 {
+            Reply::Integer(number) => Ok(number),
+            Reply::Error(text) => Err(self.explain_refusal(call().key(), &text)),
+            _ => Err(no_reply()),
+        }
+    }
+
+    /// Converts the error reply of a command, which has the words of Redis.
+    fn explain_refusal(&self, key: &[u8], text: &str) -> Error {
+        let key = String::from_utf8_lossy(key.get(..64).unwrap_or(key));
+        Error::invalid(match text.strip_prefix("ERR ").unwrap_or(text) {
+            NOT_AN_INTEGER => {
+                format!("the value of {key:?} is not a 64-bit integer: use another key for the counter")
+            }
+            OVERFLOW => format!("the sum at {key:?} exceeds 64 bits"),
+            TOO_LONG => {
+                let most = self.store.backend.settings().limits.value_bytes;
+                format!("the value of {key:?} would have more than {most} bytes: continue under another key")
+            }
+            other => other.to_owned(),
+        })
     }
 }
 
@@ -224,10 +308,11 @@ impl IntoFuture for Incr {
     type Output = Result<i64>;
     type IntoFuture = BoxFuture<'static, Self::Output>;
     fn into_future(self) -> Self::IntoFuture {
+        let Self { bucket, key, by, options } = self;
+        let arguments = [key, if by == 1 { Bytes::from_static(b"1") } else { by.to_string().into() }];
         Box::pin(async move {
-            let step = Step::Add { key: self.key, expires: expiry(self.options.ttl), by: self.by };
-            let sum = self.bucket.step(&self.options, step).await.and_then(|found| number(&found));
-            sum.map_err(|error| self.options.after_retry(error).during("incr"))
+            let sum = bucket.change(Command::IncrBy, &arguments, &options).await;
+            sum.map_err(|error| options.after_retry(error).during("incr"))
         })
     }
 }
@@ -236,17 +321,13 @@ impl IntoFuture for Append {
     type Output = Result<u64>;
     type IntoFuture = BoxFuture<'static, Self::Output>;
     fn into_future(self) -> Self::IntoFuture {
+        let Self { bucket, key, value, options } = self;
+        let arguments = [key, value];
         Box::pin(async move {
-            let step = Step::Append { key: self.key, expires: expiry(self.options.ttl), value: self.value };
-            let length = self.bucket.step(&self.options, step).await.and_then(|found| number(&found));
-            length.map_err(|error| self.options.after_retry(error).during("append"))
+            let length = bucket.change(Command::Append, &arguments, &options).await;
+            length.map(i64::unsigned_abs).map_err(|error| options.after_retry(error).during("append"))
         })
     }
-}
-
-fn number<T: std::str::FromStr>(found: &FoundValue) -> Result<T> {
-    let parsed = std::str::from_utf8(&found.value).ok().and_then(|text| text.parse().ok());
-    parsed.ok_or_else(|| Error::corrupt("the result of a step is not a number"))
 }
 
 impl<F> IntoFuture for Update<F>

@@ -11,15 +11,15 @@ use parking_lot::{Mutex, MutexGuard};
 use super::bucket::Bucket;
 use super::entry::Entry;
 use super::options::{Ttl, after_retry, expiry};
-use super::strong::transact;
+use super::strong::{entry, transact};
 use super::version::Version;
 use ringkeep_base::env::Deadline;
 use ringkeep_base::error::{Error, ErrorKind, Result};
 use ringkeep_base::ids::Time;
 use ringkeep_base::planted;
-use ringkeep_peers::{Caller, TransactRequest, no_cluster, record_of};
+use ringkeep_commands::{Call, Expected, FoundValue};
+use ringkeep_peers::{Caller, TransactRequest};
 use ringkeep_ring::hash::tag;
-use ringkeep_wire::strong::{Expected, FoundValue, Step};
 
 /// The first and the longest pause after a conflict with another transaction. The pause doubles
 /// each time and has random jitter.
@@ -135,11 +135,11 @@ impl Steps {
         Self { seen, changes, conflicted: false, ended: false, pause, earlier, waited: Duration::ZERO }
     }
 
-    /// The steps which check that the snapshot is still current.
-    fn checks(&self) -> impl Iterator<Item = Step> {
-        self.seen.iter().map(|(key, found)| Step::Check {
-            key: key.clone(),
-            expected: found.as_ref().map_or(Expected::Absent, |found| Expected::Version(found.version)),
+    /// The commands which check that the snapshot is still current.
+    fn checks(&self) -> impl Iterator<Item = Call> {
+        let expected = |found: &FoundValue| Expected::Version(found.version);
+        self.seen.iter().map(move |(key, found)| {
+            Call::check(key.clone(), found.as_ref().map_or(Expected::Absent, expected))
         })
     }
 
@@ -193,7 +193,7 @@ impl Transaction {
         let trace = self.bucket.env().trace();
         let cancel = TransactRequest::cancel(resolved.id, request, self.deadline, trace);
         let cancel = TransactRequest { caller: Caller::EventLoop, ..cancel };
-        let (canceled, _) = transact(&self.bucket, &resolved, cancel).await?;
+        let canceled = transact(&self.bucket, &resolved, cancel).await?.version;
         self.repeated.lock().canceled = canceled;
         Ok(canceled.is_some())
     }
@@ -235,7 +235,7 @@ impl Transaction {
         let read = async {
             let found = self.find(key.clone()).await?;
             let resolved = self.bucket.resolve_or_wait(self.deadline).await?;
-            Ok(resolved.entry(key, found.map(record_of).as_ref(), 0))
+            Ok(entry(&resolved, key, found))
         };
         read.await.map_err(|error: Error| self.complete(error))
     }
@@ -268,13 +268,13 @@ impl Transaction {
             steps.check_tags(Some(&key))?;
             (steps.seen.len(), steps.seen.values().flatten().map(|found| found.version).max())
         };
-        let get = || Step::Get { key: key.clone() };
+        let get = || Call::get(key.clone());
         let mut found = None;
-        planted!(ReadsSkipValidation => found = self.run(vec![get()]).await?.pop().flatten());
+        planted!(ReadsSkipValidation => found = self.run(vec![get()]).await?);
         if count > CHECKED_AT_ONCE {
             // Versions rise within a shard. So a value that is no newer than one of the snapshot belongs to it.
             let belongs = |one: &FoundValue| Some(one.version) <= newest;
-            found = self.run(vec![get()]).await?.pop().flatten().filter(belongs);
+            found = self.run(vec![get()]).await?.filter(belongs);
         }
         if found.is_none() {
             let steps = self.steps.lock().checks().chain([get()]).collect();
@@ -283,32 +283,30 @@ impl Transaction {
                     self.steps.lock().conflicted = true;
                     return Err(outdated());
                 }
-                results => results?.pop().flatten(),
+                found => found?,
             };
         }
         self.open_steps()?.seen.insert(key, found.clone());
         Ok(found)
     }
 
-    /// Carries out steps at once, and returns their results.
-    async fn run(&self, steps: Vec<Step>) -> Result<Vec<Option<FoundValue>>> {
+    /// Runs commands at once. Returns the value that the last one has read.
+    async fn run(&self, calls: Vec<Call>) -> Result<Option<FoundValue>> {
         let before = self.deadline.age();
-        let results = self.send(steps).await;
+        let found = self.send(calls).await;
         self.steps.lock().waited += self.deadline.age().saturating_sub(before);
-        results.map_err(|error| self.blame(error))
+        found.map_err(|error| self.blame(error))
     }
 
-    async fn send(&self, steps: Vec<Step>) -> Result<Vec<Option<FoundValue>>> {
+    async fn send(&self, calls: Vec<Call>) -> Result<Option<FoundValue>> {
         let resolved = self.bucket.resolve_or_wait(self.deadline).await?;
-        let topology = self.bucket.store.backend.topology().ok_or_else(no_cluster)?;
-        // A repeated call may have other steps, but its keys are in the same partition.
-        let partition = steps.first().map(|step| topology.partition_of(resolved.id, step.key()));
         let Repeated { request: retry, canceled } = self.repeated.lock().clone();
-        let canceled = canceled.map(Version::time);
-        let new = TransactRequest::new(resolved.id, steps, self.deadline, self.bucket.env().trace());
-        let request = TransactRequest { partition, retry, canceled, caller: Caller::EventLoop, ..new };
-        let (_, results) = transact(&self.bucket, &resolved, request).await?;
-        Ok(results)
+        let (canceled, new) =
+            (canceled.map(Version::time), resolved.request(&self.bucket, calls, self.deadline));
+        // A repeated call may have other commands, but its keys are in the same partition.
+        let request =
+            TransactRequest { is_replaceable: true, retry, canceled, caller: Caller::EventLoop, ..new };
+        Ok(transact(&self.bucket, &resolved, request).await?.into_found())
     }
 
     /// Names the cause that has used up most of the time, if a request fails because the deadline has passed.
@@ -406,7 +404,7 @@ impl Transaction {
     }
 
     /// Ends the transaction. Returns what is to be committed, or `None` after a conflict.
-    fn end(&self) -> Result<Option<Vec<Step>>> {
+    fn end(&self) -> Result<Option<Vec<Call>>> {
         let mut steps = self.open_steps()?;
         steps.ended = true;
         if steps.conflicted {
@@ -415,8 +413,8 @@ impl Transaction {
         steps.check_tags(None)?;
         let changes =
             std::mem::take(&mut steps.changes).into_iter().map(|(key, change)| match change.value {
-                Some(value) => Step::Put { key, expires: expiry(change.ttl), value },
-                None => Step::Delete { key },
+                Some(value) => Call::put(key, value, expiry(change.ttl)),
+                None => Call::delete(key),
             });
         let all = steps.checks().chain(changes).collect();
         steps.seen.clear();

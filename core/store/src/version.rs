@@ -3,7 +3,7 @@
 use std::fmt;
 
 use ringkeep_base::ids::Time;
-use ringkeep_wire::strong::Expected;
+use ringkeep_commands::Expected;
 
 /// The version of a value in a strong bucket. Each write of a key gets a greater one, even after a
 /// delete.

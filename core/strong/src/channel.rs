@@ -92,7 +92,7 @@ mod tests {
         let engine = MemoryEngine::open(&MemoryDisk::new(), Durability::Sync).unwrap();
         let shard = |partition| {
             let id = ShardId { partition: PartitionId(partition), bucket: BucketId(1) };
-            Arc::new(Shard::load(id, &engine, &crate::outcomes::Outcomes::new(1 << 20)).unwrap())
+            Arc::new(Shard::load(id, &engine, &crate::outcomes::Outcomes::new(1 << 20, 1 << 20)).unwrap())
         };
         let (channel, (sender, taken)) = (Arc::new(Channel::default()), tokio::sync::oneshot::channel());
         let taking = Arc::clone(&channel);

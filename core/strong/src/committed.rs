@@ -19,8 +19,9 @@ use super::shard::State;
 use ringkeep_base::error::Result;
 use ringkeep_base::ids::Time;
 use ringkeep_base::planted;
+use ringkeep_commands::{Call, Reply};
 use ringkeep_storage::{Batch, Engine};
-use ringkeep_wire::strong::{BatchInfo, FoundValue, ShardId, Step};
+use ringkeep_wire::strong::{BatchInfo, ShardId};
 
 /// How often a leader announces commits. All its shards share one message to each follower.
 const INTERVAL: Duration = Duration::from_millis(200);
@@ -81,7 +82,7 @@ impl State {
     }
 
     /// Whether no later leader can take back what these reads have found.
-    pub(crate) fn is_committed(&self, steps: &[Step], found: &[Option<FoundValue>]) -> bool {
+    pub(crate) fn is_committed(&self, reads: &[Call], replies: &[Reply]) -> bool {
         let committed = self.committed.max(self.leading.as_ref().map_or(Time(0), Leading::committed));
         planted!(StaleReadsUncommitted => return true);
         if committed >= self.backlog.position().version {
@@ -89,8 +90,10 @@ impl State {
         }
         // An absent key has no version. A batch that has left the backlog may have deleted it.
         let knows_all = self.backlog.base().version <= committed;
-        let keys: BTreeSet<&[u8]> = steps.iter().map(|step| &**step.key()).collect();
-        found.iter().all(|found| found.as_ref().map_or(knows_all, |found| found.version <= committed))
+        let keys: BTreeSet<&[u8]> = reads.iter().map(|read| &**read.key()).collect();
+        replies
+            .iter()
+            .all(|reply| if let Reply::Value(found) = reply { found.version <= committed } else { knows_all })
             && !self.backlog.later_than(committed).flat_map(BatchInfo::keys).any(|key| keys.contains(key))
     }
 }

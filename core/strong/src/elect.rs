@@ -16,7 +16,7 @@ use futures_util::stream::FuturesUnordered;
 
 use super::Strong;
 use super::backlog::Backlog;
-use super::execute::Changes;
+use super::execute::WriteSet;
 use super::keys::{self, HardState};
 use super::leading::Leading;
 use super::poll::{Electorate, Poll};
@@ -274,9 +274,9 @@ impl Strong {
     ) -> Result<bool> {
         loop {
             let needed = match self.begin_now(shard, electorate, term)? {
-                Begun::Leads(lsn, position) => {
-                    self.stored_within(shard, (lsn, position), deadline).await?;
-                    return Ok(true);
+                Begun::Leads(None) => return Ok(true),
+                Begun::Leads(Some(batch)) => {
+                    return self.stored_within(shard, batch, deadline).await.map(|()| true);
                 }
                 Begun::Deposed => return Ok(false),
                 Begun::Lease(needed) => needed,
@@ -330,13 +330,13 @@ impl Strong {
         let mut leading = Leading::new(term, first, before, sets, self.deps.env.uptime_ms());
         leading.full = !has_space(self.engine());
         (state.leading, state.is_current) = (Some(leading), true);
-        let written = self.write(shard.id, state, first, Changes::default(), None);
+        let written = self.write(shard.id, state, first, WriteSet::default(), None, false);
         // Without a batch of its own term, a leader cannot commit.
-        let (lsn, position) = written.inspect_err(|_| state.leading = None)?;
+        let unstored = written.inspect_err(|_| state.leading = None)?;
         if let Some(leading) = &mut state.leading {
             self.notify(shard, leading);
         }
-        Ok(Begun::Leads(lsn, position))
+        Ok(Begun::Leads(unstored))
     }
 
     /// Answers the ballot of a candidate.
@@ -402,7 +402,8 @@ impl Strong {
 
 /// The result of an attempt to start a term.
 enum Begun {
-    Leads(ringkeep_storage::engine::Lsn, Position),
+    /// This node leads. Its first batch may still have to reach the disk.
+    Leads(Option<(ringkeep_storage::engine::Lsn, Position)>),
     /// This replica has promised a later term meanwhile, its data is damaged, or the owners
     /// changed.
     Deposed,

@@ -1,17 +1,21 @@
-//! Executes the steps of a transaction against the current values. Pure: the caller supplies the
-//! records and stores the changes.
+//! The view of a shard on which the commands of a transaction run. Pure: the caller supplies the records and stores
+//! the changes.
 
 use bytes::Bytes;
+use smallvec::SmallVec;
 
+use super::backlog::RECORD_BYTES;
 use super::record::{Expiry, ExpiryPolicy, Record};
 use ringkeep_base::account;
 use ringkeep_base::error::{Error, Result};
 use ringkeep_base::ids::Time;
-use ringkeep_wire::strong::{Expected, FoundValue, Step};
+use ringkeep_commands::{self as commands, Call, FoundValue, KEYS_MAX, Outcome, Reply, View, check_value};
 
-/// Most bytes of stored values that one transaction may read or copy. It cannot yield, because it holds the lock
+/// Most bytes of values that one transaction may read or write. It cannot yield, because it holds the lock
 /// of its shard. Enough to check and replace two values of the largest size.
 const WORK_BYTES_MAX: usize = 33 << 20;
+/// The work of one lookup in the engine, in bytes.
+const LOOKUP_BYTES: usize = 2 << 10;
 
 /// Limits and defaults of the bucket.
 #[derive(Clone, Copy, Debug)]
@@ -20,445 +24,337 @@ pub(crate) struct Rules {
     pub(crate) ttl_ms: Option<u64>,
     /// Most bytes of a value.
     pub(crate) value_bytes_max: usize,
-    /// Most bytes of all results together.
-    pub(crate) results_bytes_max: usize,
+    /// Most bytes of several changes. They must fit into a message to the other owners, as a single value does.
+    pub(crate) update_bytes_max: usize,
 }
 
-/// A value to be written.
-#[derive(Clone, PartialEq, Eq, Debug)]
-pub(crate) struct Draft {
-    /// The version that an unchanged value keeps. Others get that of the batch.
-    pub(crate) version: Option<Time>,
-    pub(crate) expiry: Option<Expiry>,
-    pub(crate) value: Bytes,
-}
-
-/// The new values of a transaction, sorted by key. `None` deletes the key. Most transactions change one key, for
-/// which a tree would allocate a kilobyte.
+/// The new records of a transaction, sorted by key. `None` deletes the key. Version 0 stands for that of the batch.
+/// Most transactions change one key, for which a tree would allocate a kilobyte.
 #[derive(PartialEq, Eq, Default, Debug)]
-pub(crate) struct Changes(pub(crate) Vec<(Bytes, Option<Draft>)>);
+pub(crate) struct WriteSet(pub(crate) SmallVec<[(Bytes, Option<Record>); 1]>);
 
-impl Changes {
+impl WriteSet {
     fn find(&self, key: &Bytes) -> Result<usize, usize> {
         self.0.binary_search_by(|(other, _)| other.cmp(key))
     }
 
-    fn get(&self, key: &Bytes) -> Option<&Option<Draft>> {
-        self.0.get(self.find(key).ok()?).map(|(_, draft)| draft)
-    }
-
-    fn insert(&mut self, key: Bytes, draft: Option<Draft>) {
-        match self.find(&key) {
-            Ok(at) => drop(self.0.splice(at..=at, [(key, draft)])),
-            Err(at) => self.0.insert(at, (key, draft)),
-        }
-    }
-
-    /// Deletes the keys that have no other change.
-    fn with_deletions(mut self, keys: Vec<Bytes>) -> Self {
-        for key in keys {
-            if self.find(&key).is_err() {
-                self.insert(key, None);
+    fn insert(&mut self, key: &Bytes, record: Option<Record>) -> Result<()> {
+        match self.find(key) {
+            Ok(at) => self.0.get_mut(at).into_iter().zip([record]).for_each(|(old, new)| old.1 = new),
+            Err(_) if self.0.len() == KEYS_MAX => {
+                return Err(Error::invalid(format!(
+                    "the transaction changes more than {KEYS_MAX} keys: split it"
+                )));
             }
+            Err(at) => self.0.insert(at, (key.clone(), record)),
         }
-        self
+        Ok(())
     }
-}
 
-/// The result of executing a transaction.
-#[derive(PartialEq, Eq, Debug)]
-pub(crate) enum Effect {
-    /// All checks held.
-    Done {
-        /// A result for each step, with version 0 for values that the transaction itself writes.
-        results: Vec<Option<FoundValue>>,
-        /// The new values.
-        changes: Changes,
-    },
-    /// A check failed.
-    Refused {
-        /// The step that failed.
-        step: u16,
-        /// The present value of its key.
-        found: Option<FoundValue>,
-        /// Deletions of values that turned out to have expired. The failed check may depend on
-        /// them.
-        changes: Changes,
-    },
+    fn check_size(&self, bytes_max: usize) -> Result<()> {
+        let size = |(key, record): &(Bytes, Option<Record>)| {
+            RECORD_BYTES + key.len() + record.as_ref().map_or(0, |record| record.value.len())
+        };
+        let bytes = self.0.iter().map(size).sum::<usize>();
+        if self.0.len() > 1 && bytes > bytes_max {
+            return Err(Error::invalid(format!(
+                "the transaction writes {bytes} bytes, more than {bytes_max}: split it"
+            )));
+        }
+        Ok(())
+    }
 }
 
 /// A transaction in progress: a function that reads records, and the changes so far.
-struct Run<'a> {
-    expiry_policy: ExpiryPolicy,
+struct ShardView<'a> {
+    /// Reads the clocks once. Most transactions need none.
+    policy: &'a dyn Fn() -> ExpiryPolicy,
     rules: Rules,
     read: &'a mut dyn FnMut(&[u8]) -> Result<Option<Record>>,
-    changes: Changes,
-    /// Keys whose value has expired. The transaction deletes them explicitly, so that a later
-    /// leader with another clock does not see them again.
-    expired: Vec<Bytes>,
-    /// Bytes of stored values that were read or copied.
+    writes: WriteSet,
+    /// The deletions of values that have expired. They are explicit, so that a later leader with another clock does
+    /// not see these values again.
+    expired: WriteSet,
+    /// Bytes of values that were read or written.
     worked: usize,
 }
 
-/// Executes the steps. `read` returns the stored record of a key.
+/// Runs commands. `read` returns the stored record of a key. `room` is the number of bytes that replies may still
+/// have. Returns the outcome and the changes. A refused transaction only deletes expired values, on which its failed
+/// check may depend.
 ///
 /// # Errors
-/// `InvalidArgument` if a value is not a number or would be too large, or if the results are too large, and
-/// the errors of `read`. Nothing is changed then.
+/// `InvalidArgument` if the transaction or its replies are too large, `Overloaded` if the client's account has no
+/// room for them, and the errors of `read`. Nothing is changed then.
 pub(crate) fn execute(
-    steps: &[Step],
-    expiry_policy: ExpiryPolicy,
+    calls: &[Call],
+    policy: &dyn Fn() -> ExpiryPolicy,
     rules: Rules,
+    room: &mut usize,
     read: &mut dyn FnMut(&[u8]) -> Result<Option<Record>>,
-) -> Result<Effect> {
-    let mut run =
-        Run { expiry_policy, rules, read, changes: Changes::default(), expired: Vec::new(), worked: 0 };
-    let (mut results, mut room) = (Vec::with_capacity(steps.len()), rules.results_bytes_max);
-    for (step, number) in steps.iter().zip(0..) {
-        match run.step(step)? {
-            Ok(result) => {
-                reserve(&mut room, result.as_ref(), steps)?;
-                results.push(result);
-            }
-            Err(found) => {
-                reserve(&mut room, found.as_ref(), &[])?;
-                let changes = Changes::default().with_deletions(run.expired);
-                return Ok(Effect::Refused { step: number, found, changes });
-            }
+) -> Result<(Outcome, WriteSet)> {
+    let (writes, expired) = (WriteSet::default(), WriteSet::default());
+    let mut view = ShardView { policy, rules, read, writes, expired, worked: 0 };
+    let outcome = commands::execute(calls, &mut view, |reply| reserve(room, reply, calls.len() > 1));
+    account::work(view.worked);
+    let (outcome, mut writes) = (outcome?, view.writes);
+    if matches!(outcome, Outcome::Refused { .. }) {
+        writes.0.clear();
+    }
+    for (key, _) in view.expired.0 {
+        if let Err(at) = writes.find(&key) {
+            writes.0.insert(at, (key, None));
         }
     }
-    Ok(Effect::Done { results, changes: run.changes.with_deletions(run.expired) })
+    writes.check_size(rules.update_bytes_max)?;
+    Ok((outcome, writes))
 }
 
-/// Takes the size of a step's result from the room that is left in the answer, and charges it to the client.
-/// Many steps may return the same large value.
-///
-/// # Errors
-/// `InvalidArgument` if the room does not suffice, `Overloaded` if the client's account does not.
-pub(crate) fn reserve(room: &mut usize, result: Option<&FoundValue>, steps: &[Step]) -> Result<()> {
-    let bytes = result.map_or(0, |found| found.value.len());
+/// Takes the size of a reply from the room that is left in the answer, and charges it to the client. Many commands
+/// may return the same large value.
+fn reserve(room: &mut usize, reply: &Reply, has_others: bool) -> Result<()> {
+    let bytes = reply.byte_len() - size_of::<Reply>();
+    if bytes == 0 {
+        return Ok(());
+    }
     let left = room.checked_sub(bytes);
-    *room = left.ok_or_else(|| {
-        Error::invalid("the results of the transaction exceed limits.frame_bytes: read fewer keys at once")
-    })?;
-    // Several results are copied into one message.
-    account::hold(if steps.len() > 1 { 2 * bytes } else { bytes })
+    *room = left.unwrap_or(0);
+    left.ok_or_else(too_many_replies)?;
+    // Several values are copied into one message.
+    account::hold(if has_others || reply.bytes().is_none() { 2 * bytes } else { bytes })
 }
 
-impl Run<'_> {
-    /// Counts bytes of stored values towards `WORK_BYTES_MAX`.
+pub(crate) fn too_many_replies() -> Error {
+    Error::invalid("the results of the transaction exceed limits.frame_bytes: read fewer keys at once")
+}
+
+impl ShardView<'_> {
+    /// Counts bytes towards `WORK_BYTES_MAX`.
     fn work(&mut self, bytes: usize) -> Result<()> {
         self.worked += bytes;
         if self.worked > WORK_BYTES_MAX {
             return Err(Error::invalid(format!(
-                "the steps of the transaction use more than {WORK_BYTES_MAX} bytes of stored values: split it"
+                "the transaction reads and writes more than {WORK_BYTES_MAX} bytes of values: split it"
             )));
         }
         Ok(())
     }
 
-    fn stored(&mut self, key: &Bytes) -> Result<Option<Record>> {
-        let record = (self.read)(key)?;
-        self.work(record.as_ref().map_or(0, |record| record.value.len()))?;
+    /// The record of a key after the commands so far.
+    fn record(&mut self, key: &Bytes) -> Result<Option<Record>> {
+        let written = self.writes.find(key).ok().and_then(|at| self.writes.0.get(at));
+        let (record, is_stored) = match written {
+            Some((_, record)) => (record.clone(), false),
+            None => ((self.read)(key)?, true),
+        };
+        self.work(usize::from(is_stored) * LOOKUP_BYTES + record.as_ref().map_or(0, |one| one.value.len()))?;
+        if is_stored
+            && record.as_ref().is_some_and(|one| one.expiry.is_some() && (self.policy)().has_expired(one))
+        {
+            return self.expired.insert(key, None).map(|()| None);
+        }
         Ok(record)
     }
 
-    /// Executes one step. The inner error is the current value of the key whose check failed.
-    fn step(&mut self, step: &Step) -> Result<Result<Option<FoundValue>, Option<FoundValue>>> {
-        Ok(Ok(match step {
-            Step::Get { key } => self.current(key)?,
-            Step::Check { key, expected } => {
-                let found = self.current(key)?;
-                let holds = match expected {
-                    Expected::Absent => found.is_none(),
-                    Expected::Present => found.is_some(),
-                    Expected::Version(version) => {
-                        found.as_ref().is_some_and(|found| found.version == *version)
-                    }
-                };
-                if !holds {
-                    return Ok(Err(found));
-                }
-                None
-            }
-            Step::Put { key, expires, value } => {
-                let expiry = match expires {
-                    // A new value gets the expiry of the bucket.
-                    ringkeep_wire::Expiry::Keep => match self.present(key)? {
-                        Some((expiry, _)) => expiry,
-                        None => self.expiry(ringkeep_wire::Expiry::Bucket),
-                    },
-                    expires => self.expiry(*expires),
-                };
-                self.put(key, expiry, value.clone())?;
-                None
-            }
-            Step::Expire { key, expires: ringkeep_wire::Expiry::Keep } => self.checkpoint(key)?,
-            Step::Expire { key, expires } => match self.present(key)? {
-                Some((_, value)) => Some(self.put(key, self.expiry(*expires), value)?),
-                // `current` also records that the value has expired.
-                None => self.current(key)?,
+    fn expiry(&mut self, key: &Bytes, expiry: commands::Expiry) -> Result<Option<Expiry>> {
+        let at = |at_ms| Expiry { at_ms, countdown: None };
+        let after = |ttl_ms: u64| at((self.policy)().now_ms.saturating_add(ttl_ms));
+        Ok(match expiry {
+            commands::Expiry::Bucket => self.rules.ttl_ms.map(after),
+            commands::Expiry::Never => None,
+            commands::Expiry::AfterMs(ttl_ms) => Some(after(ttl_ms)),
+            commands::Expiry::AtMs(at_ms) => Some(at(at_ms.max((self.policy)().now_ms))),
+            commands::Expiry::ElapsedMs(ttl_ms) => Some((self.policy)().countdown(ttl_ms)),
+            commands::Expiry::Keep => match self.record(key)? {
+                Some(record) => record.expiry,
+                None => self.expiry(key, commands::Expiry::Bucket)?,
             },
-            Step::Delete { key } => {
-                // Deleting an absent key writes nothing.
-                if self.current(key)?.is_some() {
-                    self.changes.insert(key.clone(), None);
-                }
-                None
-            }
-            Step::Add { key, expires, by } => {
-                let (expiry, number) = match self.present(key)? {
-                    Some((expiry, value)) => (expiry, integer(key, &value)?),
-                    None => (self.expiry(*expires), 0),
-                };
-                let sum = number.checked_add(*by).ok_or_else(|| {
-                    Error::invalid(format!("{number} + {by} at {:?} exceeds 64 bits", shown(key)))
-                })?;
-                Some(self.put(key, expiry, sum.to_string().into())?)
-            }
-            Step::Append { key, expires, value } => {
-                let before = self.present(key)?;
-                let (expiry, before) = before.unwrap_or_else(|| (self.expiry(*expires), Bytes::new()));
-                self.work(before.len())?;
-                account::work(before.len());
-                let found = self.put(key, expiry, [before, value.clone()].concat().into())?;
-                Some(FoundValue { value: found.value.len().to_string().into(), ..found })
-            }
-            // The leader stores the cancellation with the request's id.
-            Step::Cancel => None,
-            Step::Snapshot { .. } => return Err(Error::invalid("a snapshot must be the only step")),
-        }))
+        })
+    }
+}
+
+impl View for ShardView<'_> {
+    fn now_ms(&self) -> u64 {
+        (self.policy)().now_ms
     }
 
-    /// The value of a key after the steps so far.
-    fn current(&mut self, key: &Bytes) -> Result<Option<FoundValue>> {
-        if let Some(change) = self.changes.get(key) {
-            return Ok(change.as_ref().map(Draft::found));
-        }
-        match self.stored(key)? {
-            Some(record) if self.expiry_policy.has_expired(&record) => {
-                if !self.expired.contains(key) {
-                    self.expired.push(key.clone());
-                }
-                Ok(None)
-            }
-            record => Ok(record.map(|record| record.found())),
-        }
+    fn value_bytes_max(&self) -> usize {
+        self.rules.value_bytes_max
     }
 
-    /// The value and expiry that a step modifies. `None` if the key is absent.
-    fn present(&mut self, key: &Bytes) -> Result<Option<(Option<Expiry>, Bytes)>> {
-        if let Some(change) = self.changes.get(key) {
-            return Ok(change.as_ref().map(|draft| (draft.expiry, draft.value.clone())));
-        }
-        let record = self.stored(key)?.filter(|record| !self.expiry_policy.has_expired(record));
-        Ok(record.map(|record| (record.expiry, record.value)))
+    fn get(&mut self, key: &Bytes) -> Result<Option<FoundValue>> {
+        Ok(self.record(key)?.map(Record::into_found))
     }
 
-    /// Stores the remaining time of a lock, from which the next leader counts. Returns the value of the key.
-    fn checkpoint(&mut self, key: &Bytes) -> Result<Option<FoundValue>> {
-        let found = self.current(key)?;
-        if let (Some(found), Some((Some(expiry), value))) = (&found, self.present(key)?)
-            && expiry.countdown.is_some()
-        {
-            let version = Some(found.version).filter(|version| *version != Time(0));
-            let expiry = Some(self.expiry_policy.countdown(self.expiry_policy.left_ms(expiry)));
-            self.changes.insert(key.clone(), Some(Draft { version, expiry, value }));
-        }
-        Ok(found)
+    fn put(&mut self, key: &Bytes, value: Bytes, expiry: commands::Expiry) -> Result<()> {
+        check_value(&value, self.rules.value_bytes_max)?;
+        self.work(value.len())?;
+        let expiry = self.expiry(key, expiry)?;
+        self.writes.insert(key, Some(Record { version: Time(0), expiry, value }))
     }
 
-    fn put(&mut self, key: &Bytes, expiry: Option<Expiry>, value: Bytes) -> Result<FoundValue> {
-        let most = self.rules.value_bytes_max;
-        if value.len() > most {
-            let length = value.len();
-            return Err(Error::invalid(format!("the value would have {length} bytes; the limit is {most}")));
-        }
-        let draft = Draft { version: None, expiry, value };
-        let found = draft.found();
-        self.changes.insert(key.clone(), Some(draft));
-        Ok(found)
+    fn delete(&mut self, key: &Bytes) -> Result<()> {
+        self.writes.insert(key, None)
     }
 
-    fn expiry(&self, expires: ringkeep_wire::Expiry) -> Option<Expiry> {
-        let ttl_ms = match expires {
-            ringkeep_wire::Expiry::Bucket => self.rules.ttl_ms,
-            ringkeep_wire::Expiry::Never | ringkeep_wire::Expiry::Keep => None,
-            ringkeep_wire::Expiry::AfterMs(ttl_ms) => Some(ttl_ms),
-            ringkeep_wire::Expiry::AtMs(at_ms) => Some(at_ms.saturating_sub(self.expiry_policy.now_ms)),
-            ringkeep_wire::Expiry::ElapsedMs(ttl_ms) => return Some(self.expiry_policy.countdown(ttl_ms)),
+    fn checkpoint(&mut self, key: &Bytes) -> Result<()> {
+        let Some(lock @ Record { expiry: Some(expiry @ Expiry { countdown: Some(_), .. }), .. }) =
+            self.record(key)?
+        else {
+            return Ok(());
         };
-        ttl_ms
-            .map(|ttl_ms| Expiry { at_ms: self.expiry_policy.now_ms.saturating_add(ttl_ms), countdown: None })
+        let policy = (self.policy)();
+        self.writes
+            .insert(key, Some(Record { expiry: Some(policy.countdown(policy.left_ms(expiry))), ..lock }))
     }
-}
-
-impl Draft {
-    /// The value in the form that clients receive. Version 0 is replaced by that of the batch.
-    fn found(&self) -> FoundValue {
-        let (version, expires) = (self.version.unwrap_or_default(), self.expiry.map(|expiry| expiry.at_ms));
-        FoundValue { version, expires, value: self.value.clone() }
-    }
-}
-
-/// Parses an integer in the form in which `Add` writes it: no plus sign, spaces or leading zeros.
-fn integer(key: &[u8], value: &[u8]) -> Result<i64> {
-    let parsed = std::str::from_utf8(value).ok().and_then(|text| text.parse::<i64>().ok());
-    parsed
-        .filter(|_| !matches!(value, [b'+', ..] | [b'0', _, ..] | [b'-', b'0', ..]))
-        .ok_or_else(|| Error::invalid(format!("the value of {:?} is not a 64-bit integer", shown(key))))
-}
-
-fn shown(key: &[u8]) -> String {
-    String::from_utf8_lossy(key.get(..key.len().min(64)).unwrap_or_default()).into_owned()
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
-    use ringkeep_wire::Expiry::{AfterMs, AtMs, Bucket, Keep, Never};
+    use ringkeep_commands::Expiry::{AfterMs, AtMs, Bucket, Keep, Never};
+    use ringkeep_commands::{Command, Expected, NOT_AN_INTEGER, OVERFLOW, TOO_LONG};
 
     const POLICY: ExpiryPolicy = ExpiryPolicy { now_ms: 1_000, timer: 1, uptime_ms: 50, elected_ms: 0 };
-    const RULES: Rules = Rules { ttl_ms: None, value_bytes_max: 8, results_bytes_max: 1_000 };
+    const RULES: Rules = Rules { ttl_ms: None, value_bytes_max: 8, update_bytes_max: 1 << 20 };
 
-    fn key(name: &'static str) -> Bytes {
-        Bytes::from_static(name.as_bytes())
-    }
-
-    /// A store with `a` = 1 at version 5, and `old`, which has expired.
+    /// A store with `a` = 1 at version 5, `soon` = 1 for 50 ms, a lock, and `old`, which has expired.
     fn stored(name: &[u8]) -> Option<Record> {
-        let record = |value, expiry| Some(Record { version: Time(5), expiry, value: key(value) });
+        let record =
+            |value: &'static str, expiry| Some(Record { version: Time(5), expiry, value: value.into() });
         match name {
             b"a" => record("1", None),
+            b"soon" => record("1", Some(Expiry { at_ms: 1_050, countdown: None })),
             b"lock" => record("1", Some(ExpiryPolicy { uptime_ms: 20, ..POLICY }.countdown(100))),
             b"old" => record("9", Some(Expiry { at_ms: 1_000, countdown: None })),
             _ => None,
         }
     }
 
-    fn run(steps: &[Step]) -> Result<Effect> {
-        execute(steps, POLICY, RULES, &mut |name| Ok(stored(name)))
+    /// Parses commands that are separated by semicolons.
+    fn calls(lines: &str) -> Vec<Call> {
+        let call = |line: &str| {
+            let mut words = line.split(' ');
+            let name = words.next().unwrap().to_lowercase();
+            let command = Command::ALL.iter().find(|command| command.spec().name == name).unwrap();
+            command.call(words.map(|word| Bytes::from(word.to_owned())))
+        };
+        lines.split("; ").map(call).collect()
     }
 
-    type Written = Vec<(Bytes, Option<Bytes>)>;
-
-    fn done(steps: &[Step]) -> (Vec<Option<Bytes>>, Written) {
-        match run(steps).unwrap() {
-            Effect::Done { results, changes } => (
-                results.into_iter().map(|found| found.map(|found| found.value)).collect(),
-                changes.0.into_iter().map(|(key, draft)| (key, draft.map(|draft| draft.value))).collect(),
-            ),
-            refused @ Effect::Refused { .. } => panic!("{refused:?}"),
-        }
+    fn run(rules: Rules, calls: &[Call]) -> Result<(Outcome, WriteSet)> {
+        execute(calls, &|| POLICY, rules, &mut 1_000, &mut |name| Ok(stored(name)))
     }
 
-    fn add(name: &'static str, by: i64) -> Step {
-        Step::Add { key: key(name), expires: Never, by }
-    }
-
-    #[test]
-    fn steps_see_what_earlier_steps_did() {
-        let steps = [
-            add("a", 4),
-            add("a", -7),
-            Step::Append { key: key("a"), expires: Never, value: key("x") },
-            Step::Get { key: key("a") },
-            Step::Delete { key: key("a") },
-            Step::Check { key: key("a"), expected: Expected::Absent },
-        ];
-        let (results, changes) = done(&steps);
-        let values = ["5", "-2", "3", "-2x"].map(|value| Some(key(value)));
-        assert_eq!(results.get(..4).unwrap(), values);
-        assert_eq!(changes, [(key("a"), None)]);
+    /// The replies, and the changes as `key=value` or `key`.
+    fn done(calls: &[Call]) -> (Vec<Reply>, Vec<String>) {
+        let (Outcome::Done { replies, .. }, writes) = run(RULES, calls).unwrap() else { panic!("refused") };
+        let text = |bytes: &[u8]| String::from_utf8_lossy(bytes).into_owned();
+        let shown = |(key, record): (Bytes, Option<Record>)| {
+            text(&key) + &record.map(|record| format!("={}", text(&record.value))).unwrap_or_default()
+        };
+        (replies.into_vec(), writes.0.into_iter().map(shown).collect())
     }
 
     #[test]
-    fn a_failed_check_undoes_earlier_steps_and_shows_the_present_value() {
-        let check = |expected| Step::Check { key: key("a"), expected };
-        assert_eq!(done(&[check(Expected::Version(Time(5))), check(Expected::Present)]).1, []);
+    fn commands_see_what_earlier_commands_did() {
+        let mut all = calls("INCRBY a 4; DECRBY a 7; APPEND a x; GET a; DEL a");
+        all.push(Call::check("a", Expected::Absent));
+        let (replies, changes) = done(&all);
+        assert_eq!(replies[..3], [5, -2, 3].map(Reply::Integer));
+        assert_eq!((replies[3].bytes().unwrap(), changes), (&"-2x".into(), vec!["a".to_owned()]));
+    }
+
+    #[test]
+    fn a_failed_check_undoes_earlier_commands_and_shows_the_present_value() {
+        let check = |expected| Call::check("a", expected);
+        assert!(done(&[check(Expected::Version(Time(5))), check(Expected::Present)]).1.is_empty());
         for expected in [Expected::Absent, Expected::Version(Time(4))] {
-            match run(&[add("b", 1), check(expected)]).unwrap() {
-                Effect::Refused { step: 1, found: Some(found), changes } if changes.0.is_empty() => {
-                    assert_eq!((found.version, found.value), (Time(5), key("1")));
-                }
-                other => panic!("{other:?}"),
-            }
+            let (outcome, writes) = run(RULES, &[Call::put("b", "1", Never), check(expected)]).unwrap();
+            let found = stored(b"a").map(Record::into_found);
+            assert_eq!((outcome, writes), (Outcome::Refused { index: 1, found }, WriteSet::default()));
         }
     }
 
     #[test]
     fn an_expired_value_is_absent_and_its_deletion_is_a_change() {
-        assert_eq!(done(&[Step::Get { key: key("old") }]), (vec![None], vec![(key("old"), None)]));
-        assert_eq!(done(&[add("old", 1)]), (vec![Some(key("1"))], vec![(key("old"), Some(key("1")))]));
-        let present = Step::Check { key: key("old"), expected: Expected::Present };
-        match run(&[present]).unwrap() {
-            Effect::Refused { found: None, changes, .. } => assert_eq!(changes.0.len(), 1),
-            other => panic!("{other:?}"),
+        for (line, reply, change) in [
+            ("GET old", Reply::Null, "old"),
+            ("INCR old", Reply::Integer(1), "old=1"),
+            ("REFRESH old", Reply::Integer(0), "old"),
+        ] {
+            assert_eq!(done(&calls(line)), (vec![reply], vec![change.to_owned()]));
         }
-        let expire = Step::Expire { key: key("old"), expires: Never };
-        assert_eq!(done(&[expire]), (vec![None], vec![(key("old"), None)]));
+        let (outcome, writes) = run(RULES, &[Call::check("old", Expected::Present)]).unwrap();
+        assert_eq!((outcome, writes.0.len()), (Outcome::Refused { index: 0, found: None }, 1));
     }
 
     #[test]
     fn expiry_comes_from_the_call_or_the_bucket_and_outlives_changes() {
-        let rules = Rules { ttl_ms: Some(50), ..RULES };
-        let expiry =
-            |steps: &[Step]| match execute(steps, POLICY, rules, &mut |name| Ok(stored(name))).unwrap() {
-                Effect::Done { changes, .. } => changes.0[0].1.as_ref().unwrap().expiry,
-                refused @ Effect::Refused { .. } => panic!("{refused:?}"),
-            };
-        let put = |expires| Step::Put { key: key("b"), expires, value: key("1") };
-        assert_eq!(expiry(&[put(Never)]), None);
-        assert_eq!(expiry(&[put(Bucket)]), Some(Expiry { at_ms: 1_050, countdown: None }));
-        let later = Step::Add { key: key("b"), expires: AfterMs(9), by: 1 };
-        let seven = Some(Expiry { at_ms: 1_007, countdown: None });
-        assert_eq!(expiry(&[put(AfterMs(7)), later]), seven);
-        assert_eq!(expiry(&[put(AfterMs(7)), put(Keep)]), seven);
-        assert_eq!(expiry(&[put(AtMs(1_007))]), seven);
-        let expire = |expires| Step::Expire { key: key("b"), expires };
-        assert_eq!(expiry(&[put(Never), expire(AfterMs(7))]), seven);
-        assert_eq!(expiry(&[put(AfterMs(7)), expire(Never)]), None);
+        let expires = |calls: &[Call]| {
+            let (_, writes) = run(Rules { ttl_ms: Some(90), ..RULES }, calls).unwrap();
+            writes.0[0].1.as_ref().unwrap().expiry.map(|expiry| expiry.at_ms)
+        };
+        let put = |expiry| Call::put("b", "1", expiry);
+        let with = |expiry, command: Command| Call { expiry, ..command.call(["b".into()]) };
+        assert_eq!([Never, Bucket, Keep].map(|one| expires(&[put(one)])), [None, Some(1_090), Some(1_090)]);
+        for calls in [
+            [put(AfterMs(7)), with(AfterMs(9), Command::Incr)],
+            [put(AfterMs(7)), put(Keep)],
+            [put(Never), put(AtMs(1_007))],
+            [put(Never), with(AfterMs(7), Command::Refresh)],
+            [Call::delete("b"), with(AfterMs(7), Command::Incr)],
+        ] {
+            assert_eq!(expires(&calls), Some(1_007), "{calls:?}");
+        }
+        for (lines, expected) in [
+            ("INCR soon", Some(1_050)),
+            ("APPEND soon 0", Some(1_050)),
+            ("SETRANGE soon 0 2", Some(1_050)),
+            ("INCRBYFLOAT soon 1", Some(1_050)),
+            ("SET soon 2 KEEPTTL", Some(1_050)),
+            ("PEXPIRE soon 70; INCR soon", Some(1_070)),
+            ("PERSIST soon; INCR soon", None),
+            ("DEL soon; INCR soon", Some(1_090)),
+        ] {
+            assert_eq!(expires(&calls(lines)), expected, "{lines}");
+        }
     }
 
     #[test]
-    fn steps_on_large_values_are_refused_after_a_bounded_number_of_bytes() {
+    fn commands_on_large_values_are_refused_after_a_bounded_number_of_bytes() {
         let large = Record { version: Time(5), expiry: None, value: vec![0; 4 << 20].into() };
         let rules = Rules { value_bytes_max: 8 << 20, ..RULES };
-        let check = Step::Check { key: key("a"), expected: Expected::Present };
-        for step in [check, Step::Append { key: key("a"), expires: Never, value: key("x") }] {
+        for call in calls("CHECK a *; APPEND a x; SETRANGE a 8000000 x") {
             let mut reads = 0;
             let mut read = |_: &[u8]| {
                 reads += 1;
                 Ok(Some(large.clone()))
             };
-            let error = execute(&vec![step; 1_024], POLICY, rules, &mut read).map(drop).unwrap_err();
+            let error =
+                execute(&vec![call; 1_024], &|| POLICY, rules, &mut 0, &mut read).map(drop).unwrap_err();
             assert!(error.message().contains("split it") && reads < 10, "{reads} reads: {error}");
         }
     }
 
     #[test]
     fn a_checkpoint_stores_the_remaining_time_of_a_lock_and_keeps_its_version() {
-        let checkpoint = |name| [Step::Expire { key: key(name), expires: Keep }];
-        assert_eq!(done(&checkpoint("a")).1, []);
-        let Effect::Done { changes, .. } = run(&checkpoint("lock")).unwrap() else { panic!("refused") };
-        let stored = Draft { version: Some(Time(5)), expiry: Some(POLICY.countdown(70)), value: key("1") };
-        assert_eq!(changes.0, [(key("lock"), Some(stored))]);
+        assert!(done(&calls("CHECKPOINT a; CHECKPOINT soon")).1.is_empty());
+        let stored = Record { version: Time(5), expiry: Some(POLICY.countdown(70)), value: "1".into() };
+        assert_eq!(run(RULES, &calls("CHECKPOINT lock")).unwrap().1.0[..], [("lock".into(), Some(stored))]);
     }
 
     #[test]
-    fn a_value_that_is_no_number_or_too_large_changes_nothing() {
-        let put = |value| Step::Put { key: key("b"), expires: Never, value: key(value) };
-        for (steps, text) in [
-            (vec![put("x"), add("b", 1)], "not a 64-bit integer"),
-            (vec![put("+1"), add("b", 1)], "not a 64-bit integer"),
-            (vec![put("01"), add("b", 1)], "not a 64-bit integer"),
-            (vec![put("-0"), add("b", 1)], "not a 64-bit integer"),
-            (vec![put(""), add("b", 1)], "not a 64-bit integer"),
-            (vec![add("a", i64::MAX)], "exceeds 64 bits"),
-            (vec![put("123456789")], "the limit is 8"),
-        ] {
-            let error = run(&steps).unwrap_err();
-            assert!(error.message().contains(text), "{error}");
+    fn a_command_that_fails_changes_nothing_and_the_others_run() {
+        for value in ["x", "+1", "01", "-0", ""] {
+            let (replies, changes) = done(&calls(&format!("SET b {value}; INCR b; INCR a")));
+            assert_eq!(replies, [Reply::Ok, Reply::error(NOT_AN_INTEGER), Reply::Integer(2)]);
+            assert_eq!(changes, ["a=2".to_owned(), format!("b={value}")]);
         }
+        for (line, error) in [("INCRBY a 9223372036854775807", OVERFLOW), ("APPEND a 12345678", TOO_LONG)] {
+            assert_eq!(done(&calls(line)), (vec![Reply::error(error)], Vec::new()));
+        }
+        let error = run(RULES, &calls("INCR a; SET b 123456789")).unwrap_err();
+        assert!(error.message().contains("more than 8"), "{error}");
     }
 }

@@ -186,6 +186,7 @@ mod tests {
             page: None,
             batches: vec![BatchInfo::new(at(version), [key.clone()].iter(), None)],
             records: vec![(key, Some(Bytes::from_static(b"record")))],
+            large_outcomes: Vec::new(),
         }
     }
 

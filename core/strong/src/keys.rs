@@ -3,6 +3,7 @@
 //! refuses writes to a range that was dropped.
 
 use bytes::{Buf, BufMut, Bytes, BytesMut};
+use smallvec::SmallVec;
 
 use super::backlog;
 use super::record::Record;
@@ -52,6 +53,13 @@ pub(crate) fn record(shard: ShardId, generation: u64, user: &[u8]) -> Bytes {
     [&prefix(shard, generation, RECORDS), user].concat().into()
 }
 
+/// The same for a lookup. A short key needs no allocation.
+pub(crate) fn lookup(shard: ShardId, generation: u64, user: &[u8]) -> SmallVec<[u8; 128]> {
+    let mut key = SmallVec::from_slice(&prefix(shard, generation, RECORDS));
+    key.extend_from_slice(user);
+    key
+}
+
 /// Adds a record to an engine batch, with its entry in the index by time. `None` deletes the key. Every write of a
 /// record must use this function, and hold the lock of the shard until the batch is applied.
 pub(crate) fn put_record(
@@ -92,7 +100,7 @@ pub(crate) fn delete_expiry(
     user: &[u8],
     engine: &dyn Engine,
 ) {
-    let stored = engine.get(&record(shard, generation, user)).ok().flatten();
+    let stored = engine.get(&lookup(shard, generation, user)).ok().flatten();
     if let Some(at_ms) = stored.and_then(|bytes| first_check_ms(user, &Record::decode(&bytes).ok()?)) {
         let key = expiry(batch, at_ms, shard, user);
         batch.delete(key);

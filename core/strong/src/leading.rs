@@ -16,7 +16,7 @@ use tokio::sync::oneshot;
 use super::backlog::{self, Backlog};
 use super::channel::Lane;
 use super::replicate::bytes_of;
-use ringkeep_base::ids::{NodeNumber, Time};
+use ringkeep_base::ids::{Epoch, NodeNumber, Time};
 use ringkeep_base::planted;
 use ringkeep_ring::majority;
 use ringkeep_ring::preference::Nodes;
@@ -191,6 +191,16 @@ impl Leading {
             followers,
             waiting: VecDeque::new(),
         }
+    }
+
+    /// Whether this node commits without any follower. It may still have learners.
+    pub(crate) fn is_majority(&self) -> bool {
+        self.sets.iter().flatten().all(|node| *node == self.term.leader)
+    }
+
+    /// Whether the shard has no other owner, given the epoch in which its owners last changed.
+    pub(crate) fn is_only_owner(&self, epoch: Epoch) -> bool {
+        self.followers.is_empty() && self.term.epoch == epoch
     }
 
     pub(crate) fn followers(&mut self) -> &mut [Follower] {

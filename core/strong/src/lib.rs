@@ -7,8 +7,8 @@
 //! that changed. `docs/decisions/0039-strong-buckets.md` explains why.
 //!
 //! - `shard` is one replica: its log position, its vote, and how it follows a leader.
-//! - `execute` runs the steps of a transaction; `backlog` holds the recent batches. Both are pure.
-//! - `outcomes` recognises repeated requests, and `committed` tells which reads any replica may answer.
+//! - `execute` runs the commands of a transaction; `backlog` holds the recent batches. Both are pure.
+//! - `outcomes` recognises repeated requests, and `committed` tells which `reads` any replica may answer.
 //! - `maintain_leaders` elects leaders in the background after members have joined, left or failed, and
 //!   `transfer` spreads them evenly.
 //! - `catch_up` brings replicas up to date that lack more than the backlog, with the keys that `changed` lists.
@@ -26,12 +26,14 @@ mod engine;
 mod execute;
 mod follow;
 mod keys;
+mod large_outcomes;
 mod leading;
 mod list;
 mod locks;
 mod maintain;
 mod outcomes;
 mod poll;
+mod reads;
 mod record;
 mod replicate;
 mod shard;
@@ -52,12 +54,11 @@ use rustc_hash::FxBuildHasher;
 
 use channel::{Channel, Lane};
 use committed::Unannounced;
-use execute::reserve;
 use keys::HardState;
 pub use maintain::Lag;
 use outcomes::Outcomes;
 use ringkeep_base::Env;
-use ringkeep_base::error::{Error, Result};
+use ringkeep_base::error::Result;
 use ringkeep_base::hlc::Hlc;
 use ringkeep_base::ids::{BucketId, Epoch, NodeNumber, PartitionId};
 use ringkeep_base::settings::Settings;
@@ -66,12 +67,11 @@ use ringkeep_engines::Lease;
 use ringkeep_peers::{Peers, TopologySource};
 use ringkeep_ring::Topology;
 use ringkeep_storage::Engine;
-use ringkeep_storage::engine::Cached;
 use ringkeep_storage::key::Bounds;
-use ringkeep_wire::strong::{FoundValue, Position, ReplicaState, ShardId, Step, UPDATE_PARTS_MAX};
+use ringkeep_wire::strong::{FoundValue, ReplicaState, ShardId, UPDATE_PARTS_MAX};
 use shard::{Shard, State, load_sections};
 pub use stored::StoredShard;
-pub use transact::{Answer, Transaction};
+pub use transact::Shards;
 
 /// The replicas of strong shards on this node.
 #[derive(Debug)]
@@ -135,6 +135,7 @@ pub struct StrongDeps {
 struct Limits {
     peer_timeout: Duration,
     clock_skew_max_ms: u64,
+    key_bytes_max: usize,
     value_bytes_max: usize,
     /// Most bytes that the results of a transaction may have: they are sent in one message.
     results_bytes_max: usize,
@@ -151,14 +152,15 @@ impl Strong {
         let limits = Limits {
             peer_timeout: Duration::from_millis(settings.timeouts.peer_ms),
             clock_skew_max_ms: settings.limits.clock_skew_ms,
+            key_bytes_max: settings.limits.key_bytes as usize,
             value_bytes_max: settings.limits.value_bytes as usize,
             results_bytes_max: settings.limits.frame_bytes as usize,
             update_bytes_max: (settings.limits.frame_bytes as usize / 2)
                 .min(UPDATE_PARTS_MAX * backlog::RECORD_BYTES),
         };
-        let outcome_bytes = usize::try_from(settings.memory().outcomes).unwrap_or(usize::MAX);
+        let (memory, size) = (settings.memory(), |bytes| usize::try_from(bytes).unwrap_or(usize::MAX));
         let strong = Self {
-            outcomes: Outcomes::new(outcome_bytes),
+            outcomes: Outcomes::new(size(memory.outcomes), size(memory.writer / 4)),
             unannounced: Unannounced::default(),
             timer: ringkeep_ring::token(BucketId(0), deps.timer.as_bytes()),
             with_locks: Mutex::default(),
@@ -268,30 +270,10 @@ impl Strong {
         keys::stored(self.engine())
     }
 
-    /// Whether this node leads a shard that has no other owner.
-    #[must_use]
-    pub fn leads_alone(&self, id: ShardId, topology: &Topology) -> bool {
-        let Some(shard) = self.shards.read().get(&id).cloned() else { return false };
-        let mut state = shard.state.lock();
-        let epoch = topology.buckets.get(&id.bucket).map(|bucket| topology.changed_for(id.partition, bucket));
-        state
-            .leading
-            .as_mut()
-            .is_some_and(|leading| Some(leading.term.epoch) == epoch && leading.followers().is_empty())
-    }
-
     /// Whether this node leads a shard, as far as it knows.
     #[must_use]
     pub fn leads(&self, id: ShardId) -> bool {
         self.shards.read().get(&id).is_some_and(|shard| shard.state.lock().leading.is_some())
-    }
-
-    /// Whether a key can be read without the disk.
-    #[must_use]
-    pub fn is_in_memory(&self, id: ShardId, key: &[u8]) -> bool {
-        let Some(shard) = self.shards.read().get(&id).cloned() else { return false };
-        let generation = shard.state.lock().hard_state.generation;
-        matches!(self.engine().get_cached(&keys::record(id, generation, key)), Cached::Hit(_))
     }
 
     /// This node's record of a key, and whether the replica is complete, except perhaps for the
@@ -303,34 +285,7 @@ impl Strong {
         let shard = self.shard(id)?;
         let state = shard.state.lock();
         let record = state.read(id, key, self.engine())?;
-        Ok((record.map(|record| record.found()), state.is_consistent()))
-    }
-
-    /// Reads keys from this node's replica, which may lack the latest writes. Returns `None` if the
-    /// replica is empty or incomplete, or cannot tell whether its values are committed. The leader answers then.
-    ///
-    /// # Errors
-    /// `InvalidArgument` for steps other than reads and for results that are too large, and errors from the
-    /// storage engine.
-    pub fn read_stale(&self, id: ShardId, steps: &[Step]) -> Result<Option<Vec<Option<FoundValue>>>> {
-        let shard = self.shard(id)?;
-        let state = shard.state.lock();
-        let (mut results, mut room) = (Vec::with_capacity(steps.len()), self.limits.results_bytes_max);
-        // The leader deletes expired values, but this replica may not have received that yet.
-        let now_ms = self.deps.env.unix_ms();
-        for step in steps {
-            let Step::Get { key } = step else {
-                return Err(Error::invalid("only reads can be answered by any replica"));
-            };
-            let record = state.read(id, key, self.engine())?;
-            let found = record.filter(|record| !record.has_expired_at(now_ms)).map(|record| record.found());
-            reserve(&mut room, found.as_ref(), steps)?;
-            results.push(found);
-        }
-        let knows = state.is_consistent()
-            && state.backlog.position() != Position::default()
-            && state.is_committed(steps, &results);
-        Ok(knows.then_some(results))
+        Ok((record.map(record::Record::into_found), state.is_consistent()))
     }
 
     /// The replica of a shard. It is loaded on first use, and unloaded again once it is idle, so

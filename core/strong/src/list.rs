@@ -11,17 +11,17 @@ use super::Strong;
 use super::keys;
 use super::record::{ExpiryPolicy, Record};
 use super::shard::Shard;
-use super::transact::Transaction;
 use ringkeep_base::account::{self, CURSOR_BYTES, ITEM_BYTES};
 use ringkeep_base::env::Deadline;
 use ringkeep_base::error::{Error, ErrorKind, Result};
 use ringkeep_base::ids::{PartitionId, Time};
+use ringkeep_commands::{Command, KEYS_MAX};
 use ringkeep_peers::{current, gone};
 use ringkeep_ring::Topology;
 use ringkeep_storage::key::{after, prefix_bounds};
 use ringkeep_storage::{NextKeys, refill};
 use ringkeep_wire::listing::{Listed, Listing, share};
-use ringkeep_wire::strong::{RequestId, STEPS_MAX, ShardId, Step, Term};
+use ringkeep_wire::strong::{ShardId, Term};
 
 /// Number of expired values after which a page deletes them and checks its deadline.
 const EXPIRED_MAX: usize = 4_096;
@@ -111,7 +111,7 @@ impl Strong {
                 Some(record) => {
                     account::hold(if is_large { record.value.len() } else { 0 })?;
                     bytes += key.len() + record.value.len();
-                    page.items.push((key, record.found()));
+                    page.items.push((key, record.into_found()));
                 }
                 // The key was deleted meanwhile.
                 None => {}
@@ -169,7 +169,7 @@ impl Strong {
             let Some(leading) = state.leading.as_ref().filter(|leading| leading.term.epoch == epoch) else {
                 continue;
             };
-            let (term, expiry_policy) = (leading.term, self.expiry_policy(leading, self.now()));
+            let (term, expiry_policy) = (leading.term, self.expiry_policy(leading.elected_ms));
             let generation = state.hard_state.generation;
             let start = listing.after.clone().max(listing.prefix.clone());
             let from = keys::record(id, generation, &start);
@@ -223,16 +223,14 @@ impl Strong {
 
     /// Deletes expired values, so that a later leader with another clock does not return them.
     async fn expire(self: &Arc<Self>, shard: ShardId, keys: &[Bytes], deadline: Deadline) -> Result<()> {
-        for keys in keys.chunks(STEPS_MAX) {
+        for keys in keys.chunks(KEYS_MAX) {
             // Reading an expired value deletes it.
-            let steps: Vec<Step> = keys.iter().map(|key| Step::Get { key: key.clone() }).collect();
-            let (id, seen) = (RequestId::default(), Time(0));
-            let all = Transaction { shard, id, again: false, seen, steps: &steps, deadline };
-            match self.transact(&all).await {
+            let calls: Vec<_> = keys.iter().map(|key| Command::Exists.call([key.clone()])).collect();
+            match self.transact_own(shard, &calls[..], deadline).await {
                 // The values are too large for one transaction.
                 Err(error) if error.kind() == ErrorKind::InvalidArgument => {
-                    for steps in steps.chunks(1) {
-                        self.transact(&Transaction { steps, ..all }).await?;
+                    for call in calls {
+                        self.transact_own(shard, [call], deadline).await?;
                         tokio::task::yield_now().await;
                     }
                 }

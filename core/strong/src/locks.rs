@@ -9,10 +9,8 @@ use futures_util::{StreamExt, stream};
 use super::Strong;
 use super::record::Countdown;
 use super::shard::State;
-use super::transact::Transaction;
-use ringkeep_base::ids::Time;
-use ringkeep_wire::Expiry;
-use ringkeep_wire::strong::{RequestId, STEPS_MAX, ShardId, Step};
+use ringkeep_commands::{Call, Command, KEYS_MAX};
+use ringkeep_wire::strong::ShardId;
 
 /// The shortest time between two checkpoints of a lock, in milliseconds. A holder with the default ttl renews
 /// its lock sooner, so it causes none.
@@ -52,13 +50,11 @@ impl Strong {
     pub async fn checkpoint_locks(self: &Arc<Self>, uptime_ms: u64) {
         let ids: Vec<ShardId> = self.with_locks.lock().iter().copied().collect();
         let due: Vec<_> = ids.into_iter().map(|id| (id, self.take_due_locks(id, uptime_ms))).collect();
-        let due = stream::iter(due.into_iter().filter(|(_, steps)| !steps.is_empty()));
-        due.for_each_concurrent(CONCURRENCY, |(shard, steps)| async move {
-            let (id, seen) = (RequestId::default(), Time(0));
+        let due = stream::iter(due.into_iter().filter(|(_, calls)| !calls.is_empty()));
+        due.for_each_concurrent(CONCURRENCY, |(shard, calls)| async move {
             let deadline = self.deps.env.deadline(self.limits.peer_timeout);
-            for steps in steps.chunks(STEPS_MAX) {
-                let transaction = Transaction { shard, id, again: false, seen, steps, deadline };
-                if self.transact(&transaction).await.is_err() {
+            for calls in calls.chunks(KEYS_MAX) {
+                if self.transact_own(shard, calls, deadline).await.is_err() {
                     break;
                 }
             }
@@ -66,8 +62,8 @@ impl Strong {
         .await;
     }
 
-    /// The steps that checkpoint the due locks of a shard. Postpones these locks, in case the steps fail.
-    fn take_due_locks(&self, id: ShardId, uptime_ms: u64) -> Vec<Step> {
+    /// The commands that checkpoint the due locks of a shard. Postpones these locks, in case the commands fail.
+    fn take_due_locks(&self, id: ShardId, uptime_ms: u64) -> Vec<Call> {
         let Some(shard) = self.shards.read().get(&id).cloned() else {
             self.with_locks.lock().remove(&id);
             return Vec::new();
@@ -80,11 +76,11 @@ impl Strong {
         if state.checkpoints.is_empty() {
             self.with_locks.lock().remove(&id);
         }
-        let mut steps = Vec::new();
+        let mut calls = Vec::new();
         for (key, due_ms) in state.checkpoints.iter_mut().filter(|(_, due_ms)| **due_ms <= uptime_ms) {
             *due_ms = uptime_ms.saturating_add(INTERVAL_MS_MIN);
-            steps.push(Step::Expire { key: key.clone(), expires: Expiry::Keep });
+            calls.push(Command::Checkpoint.call([key.clone()]));
         }
-        steps
+        calls
     }
 }

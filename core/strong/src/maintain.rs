@@ -18,15 +18,15 @@ use super::outcomes::KEPT_SECONDS;
 use super::shard::{Shard, State};
 use ringkeep_base::env::Deadline;
 use ringkeep_base::error::{Error, ErrorKind, Result};
-use ringkeep_base::ids::{Epoch, NodeNumber, PartitionId, Time, TraceId};
+use ringkeep_base::ids::{Epoch, NodeNumber, PartitionId, Time};
 use ringkeep_base::planted;
 use ringkeep_base::watched::Watched;
 use ringkeep_peers::current;
 use ringkeep_ring::{BucketSettings, Departure, Kind, Stage, Topology};
-use ringkeep_wire::strong::{Ballot, Position, RequestId, ShardId, Term, Vote};
-use ringkeep_wire::{Request, Response, Route};
+use ringkeep_wire::strong::{Ballot, Position, ShardId, Term, Vote};
+use ringkeep_wire::{Request, Response};
 
-use super::transact::{Answer, Transaction};
+use ringkeep_wire::strong::{Answer, Transact, Transaction};
 
 /// How often to check for changes.
 const POLL_INTERVAL: Duration = Duration::from_millis(200);
@@ -292,21 +292,26 @@ impl Strong {
         topology: &Topology,
         deadline: Deadline,
     ) -> Result<()> {
-        let (id, seen) = (RequestId::default(), Time(0));
-        let transaction = Transaction { shard, id, again: false, seen, steps: &[], deadline };
-        let Answer::Leader(mut leader) = self.transact(&transaction).await? else { return Ok(()) };
+        let Answer::NotLeader(mut leader) = self.transact_own(shard, [], deadline).await? else {
+            return Ok(());
+        };
         for _ in 0..HOPS {
-            let ShardId { partition, bucket } = shard;
-            let trace = TraceId::default();
             let epoch =
                 topology.required_epoch(self.owners_changed(shard, &*current(self.deps.source.as_ref())?));
-            let route = Route { bucket, partition, epoch, sloppy: false, trace };
             let timeout_ms = u32::try_from(self.limits.peer_timeout.as_millis()).unwrap_or(u32::MAX);
-            let (again, forward, steps) = (false, false, Vec::new());
-            let ask = Request::Transact { route, id, again, forward, seen, timeout_ms, steps };
-            match self.deps.peers.call(leader, ask, deadline).await?.into_result()? {
-                Response::Transacted { .. } => return Ok(()),
-                Response::NotLeader { leader: other } => leader = other,
+            let ask = Transact::new(
+                shard.bucket,
+                epoch,
+                timeout_ms,
+                [Transaction::new(shard.partition, [])].into(),
+            );
+            let response =
+                self.deps.peers.call(leader, Request::Transact(ask), deadline).await?.into_result()?;
+            let Response::Transacted(mut answers) = response else { break };
+            match answers.pop() {
+                Some(Answer::Transacted(_)) => return Ok(()),
+                Some(Answer::NotLeader(other)) => leader = other,
+                Some(Answer::Failed(error)) => return Err(error),
                 _ => break,
             }
         }

@@ -12,25 +12,32 @@ use std::time::Duration;
 use bytes::Bytes;
 use parking_lot::Mutex;
 use smallvec::SmallVec;
+use xxhash_rust::xxh3::xxh3_64;
 
 use super::backlog::Backlog;
+use super::large_outcomes::LargeOutcomes;
 use ringkeep_base::Env;
+use ringkeep_base::error::Result;
 use ringkeep_base::ids::Time;
 use ringkeep_base::planted;
-use ringkeep_wire::strong::{BatchInfo, Position, RequestId};
+use ringkeep_commands::Outcome;
+use ringkeep_wire::strong::{BatchInfo, Position, RequestId, decode_outcome, encode_outcome};
 
 /// How long an outcome is kept. Callers must repeat a request within this time.
 pub(crate) const KEPT_SECONDS: u32 = 120;
 /// The memory of an outcome without its bytes, in a tree whose nodes are half empty.
 const ENTRY_BYTES: usize = 160;
+/// The largest outcome in a log entry. For a larger one, the entry has `LARGE`, its hash, and the outcome for a
+/// replica that lacks it.
+const INLINE_BYTES_MAX: usize = 1_024;
+const LARGE: u8 = 0xff;
 
 /// The result of looking up a request that may be a retry.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub(crate) enum RequestState {
     /// The request has not been executed.
     New,
-    /// The batch with this version executed the request. The outcome is empty if it was too large
-    /// to keep.
+    /// The batch with this version executed the request. `decode` reads its outcome.
     Answered(Time, Bytes),
     /// The client has received the answer and has sent newer requests since.
     Over,
@@ -54,6 +61,7 @@ struct Table {
     logs: u64,
     /// By `RequestId::token`.
     tokens: BTreeMap<u64, TokenOutcomes>,
+    large: LargeOutcomes,
 }
 
 /// The outcomes of all clients that use one token.
@@ -90,6 +98,12 @@ pub(crate) struct ShardOutcomes {
     forgotten: Time,
     /// The greatest version in each later second with an outcome, oldest first.
     seconds: VecDeque<(u32, Time)>,
+}
+
+/// The hash of a large outcome in a log entry, and the bytes after it.
+fn split_large(kept: &[u8]) -> Option<(u64, &[u8])> {
+    let (hash, rest) = kept.strip_prefix(&[LARGE])?.split_first_chunk()?;
+    Some((u64::from_le_bytes(*hash), rest))
 }
 
 impl Entry {
@@ -134,7 +148,14 @@ impl Table {
                 later.get_mut().second = entry.second;
                 return;
             }
-            btree_map::Entry::Occupied(mut earlier) => earlier.insert(entry).bytes(),
+            btree_map::Entry::Occupied(mut earlier) => {
+                let earlier = earlier.insert(entry);
+                if let Some((hash, _)) = split_large(&earlier.outcome).filter(|_| earlier.number < id.number)
+                {
+                    self.large.remove(id.token, hash);
+                }
+                earlier.bytes()
+            }
             btree_map::Entry::Vacant(free) => {
                 free.insert(entry);
                 0
@@ -153,8 +174,10 @@ impl Table {
 }
 
 impl Outcomes {
-    pub(crate) fn new(bytes_max: usize) -> Arc<Self> {
-        Arc::new(Self(Mutex::new(Table { bytes_max, bytes: 0, second: 0, logs: 0, tokens: BTreeMap::new() })))
+    /// Creates a table with budgets for the small and for the large outcomes.
+    pub(crate) fn new(bytes_max: usize, large_bytes_max: usize) -> Arc<Self> {
+        let (tokens, large) = (BTreeMap::new(), LargeOutcomes::new(large_bytes_max));
+        Arc::new(Self(Mutex::new(Table { bytes_max, bytes: 0, second: 0, logs: 0, tokens, large })))
     }
 
     /// Removes outcomes when their time is over, for as long as the node runs.
@@ -171,6 +194,7 @@ impl Outcomes {
         let mut table = self.0.lock();
         table.second = second;
         let since = table.kept_since();
+        table.large.remove_before(since);
         table.tokens.retain(|_, token| {
             if token.oldest < since {
                 token.remove_before(since);
@@ -198,6 +222,56 @@ impl ShardOutcomes {
     /// Starts again with another log of the same shard.
     pub(crate) fn replace(&mut self, backlog: &Backlog) {
         *self = self.all.of(backlog);
+    }
+
+    /// Encodes an outcome for the log entry with this version.
+    pub(crate) fn encode(&self, token: u64, outcome: &Outcome, version: Time) -> Vec<u8> {
+        let bytes = encode_outcome(outcome);
+        if bytes.len() <= INLINE_BYTES_MAX {
+            return bytes;
+        }
+        let hash = self.keep_large(token, bytes.into());
+        let lacking = if let Outcome::Done { .. } = outcome {
+            Outcome::Forgotten { version }
+        } else {
+            Outcome::Unknown
+        };
+        [&[LARGE][..], &hash.to_le_bytes(), &encode_outcome(&lacking)].concat()
+    }
+
+    /// Decodes the outcome of a log entry.
+    ///
+    /// # Errors
+    /// `Corruption` if the bytes are invalid.
+    pub(crate) fn decode(&self, token: u64, kept: Bytes) -> Result<Outcome> {
+        let Some((hash, lacking)) = split_large(&kept) else { return decode_outcome(kept) };
+        let large = self.all.0.lock().large.get(token, hash);
+        decode_outcome(large.unwrap_or_else(|| kept.slice_ref(lacking)))
+    }
+
+    /// Keeps an outcome that is too large for its log entry. Returns its hash.
+    pub(crate) fn keep_large(&self, token: u64, outcome: Bytes) -> u64 {
+        let hash = xxh3_64(&outcome);
+        let mut table = self.all.0.lock();
+        let second = table.second;
+        table.large.insert(token, second, hash, outcome);
+        hash
+    }
+
+    /// The large outcomes of these entries, with their tokens, as far as they fit into `room`.
+    pub(crate) fn large<'a>(
+        &self,
+        entries: impl Iterator<Item = &'a BatchInfo>,
+        mut room: usize,
+    ) -> Vec<(u64, Bytes)> {
+        let large = |info: &BatchInfo| {
+            let (id, kept) = info.request()?;
+            let (hash, _) = split_large(kept)?;
+            let outcome = self.all.0.lock().large.get(id.token, hash)?;
+            room = room.checked_sub(outcome.len())?;
+            Some((id.token, outcome))
+        };
+        entries.filter_map(large).collect()
     }
 
     /// Keeps the outcome of a batch that was appended to the log.

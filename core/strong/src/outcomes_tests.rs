@@ -24,7 +24,7 @@ fn done(version: u64) -> RequestState {
 
 /// The outcomes of a node, and of one of its shards.
 fn empty() -> (Arc<Outcomes>, ShardOutcomes) {
-    let all = Outcomes::new(BUDGET);
+    let all = Outcomes::new(BUDGET, BUDGET);
     let shard = all.of(&Backlog::default());
     (all, shard)
 }
@@ -50,7 +50,7 @@ fn a_replica_that_has_caught_up_knows_the_outcomes_of_its_leader() {
     let (all, mut leader) = empty();
     leader.note(&batch(5, id(0, 1, 5)));
     all.of(&Backlog::default()).note(&batch(6, id(0, 2, 1)));
-    let mut follower = Outcomes::new(BUDGET).of(&Backlog::after(at(9)));
+    let mut follower = Outcomes::new(BUDGET, BUDGET).of(&Backlog::after(at(9)));
     leader.until(Time(9)).for_each(|info| follower.note(&info));
     assert_eq!(follower.recognise(id(0, 1, 5), Time(0), true), done(5));
     assert_eq!(follower.recognise(id(0, 2, 1), Time(0), true), Unknown, "it ran in another shard");

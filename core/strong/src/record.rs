@@ -7,7 +7,7 @@ use bytes::{BufMut, Bytes, BytesMut};
 use ringkeep_base::error::{Error, Result};
 use ringkeep_base::ids::Time;
 use ringkeep_base::planted;
-use ringkeep_wire::strong::FoundValue;
+use ringkeep_commands::FoundValue;
 
 /// When a value expires.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
@@ -84,17 +84,12 @@ impl Record {
         Ok(Self { version, expiry, value: bytes.slice(start..) })
     }
 
-    /// Whether a value has expired at this Unix time. Only the leader knows when a lock ends.
-    pub(crate) fn has_expired_at(&self, now_ms: u64) -> bool {
-        self.expiry.is_some_and(|expiry| expiry.countdown.is_none() && expiry.at_ms <= now_ms)
-    }
-
     /// The record in the form that clients receive.
-    pub(crate) fn found(&self) -> FoundValue {
+    pub(crate) fn into_found(self) -> FoundValue {
         FoundValue {
             version: self.version,
             expires: self.expiry.map(|expiry| expiry.at_ms),
-            value: self.value.clone(),
+            value: self.value,
         }
     }
 }

@@ -195,6 +195,7 @@ impl Strong {
                 Ok(Some((one, update))) => {
                     let batches = update.batches.iter().map(backlog::bytes_of);
                     bytes += batches.chain(update.records.iter().map(bytes_of)).sum::<usize>();
+                    bytes += update.large_outcomes.iter().map(|(_, outcome)| outcome.len()).sum::<usize>();
                     sent.push(one);
                     updates.push(update);
                 }
@@ -254,6 +255,12 @@ impl Strong {
             return Ok(None);
         };
         let (version, latest, replicated) = (position.version, position == latest, state.replicated);
+        let room = self
+            .limits
+            .results_bytes_max
+            .saturating_sub(2 * MESSAGE_BYTES + records.iter().map(bytes_of).sum::<usize>());
+        let large_outcomes =
+            state.outcomes.large(batches.iter().chain(page.iter().flat_map(|page| &page.outcomes)), room);
         drop(guard);
         let is_first_page = is_consistent && page.as_ref().is_some_and(|page| page.to.is_some());
         let committed = if page.is_some() { Time(0) } else { announced.min(version) };
@@ -269,6 +276,7 @@ impl Strong {
             page,
             batches,
             records,
+            large_outcomes,
         };
         Ok(Some((
             Sent { shard: Arc::clone(shard), term, read_index, committed, since, position, is_first_page },

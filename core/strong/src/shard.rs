@@ -21,7 +21,6 @@ use super::record::Record;
 use ringkeep_base::error::{Error, ErrorKind, Result};
 use ringkeep_base::ids::{Epoch, Time};
 use ringkeep_base::planted;
-use ringkeep_base::settings::Durability;
 use ringkeep_storage::engine::{Batch, Engine, Lsn};
 use ringkeep_storage::key::after;
 use ringkeep_wire::strong::{
@@ -303,6 +302,7 @@ impl State {
         id: ShardId,
         info: BatchInfo,
         changes: impl Iterator<Item = (Bytes, Option<Record>)>,
+        is_buffered: bool,
         engine: &dyn Engine,
     ) -> Result<Lsn> {
         let generation = self.hard_state.generation;
@@ -327,9 +327,6 @@ impl State {
         // A full disk still accepts deletes. The batch entry overwrites an old one, so it needs no
         // new space.
         let batch = if frees { batch.freeing_space() } else { batch };
-        // No request is answered before the next message to a follower, or before the next sync. Both write
-        // the buffer.
-        let is_buffered = has_followers || engine.durability() == Durability::Sync;
         let lsn = engine.apply(if is_buffered { batch.buffered() } else { batch })?;
         self.outcomes.note(&info);
         self.backlog.push(info);
@@ -341,9 +338,13 @@ impl State {
         Ok(lsn)
     }
 
-    /// Records what an update tells about the other owners.
+    /// Records what an update tells about the other owners, and keeps its large outcomes.
     pub(crate) fn hear(&mut self, update: &Update) {
         self.replicated = self.replicated.max(update.replicated);
+        for (token, outcome) in &update.large_outcomes {
+            // It is a slice of a message.
+            self.outcomes.keep_large(*token, Bytes::copy_from_slice(outcome));
+        }
     }
 
     /// Whether the replica has all records of one position.
@@ -356,7 +357,7 @@ impl State {
     /// # Errors
     /// `Corruption`, and errors from the storage engine.
     pub(crate) fn read(&self, id: ShardId, key: &[u8], engine: &dyn Engine) -> Result<Option<Record>> {
-        let found = engine.get(&keys::record(id, self.hard_state.generation, key))?;
+        let found = engine.get(&keys::lookup(id, self.hard_state.generation, key))?;
         found.as_ref().map(Record::decode).transpose()
     }
 }

@@ -20,7 +20,7 @@ fn at(version: u64) -> Position {
 }
 
 fn load(id: ShardId, engine: &dyn Engine) -> Shard {
-    Shard::load(id, engine, &Outcomes::new(1 << 20)).unwrap()
+    Shard::load(id, engine, &Outcomes::new(1 << 20, 1 << 20)).unwrap()
 }
 
 /// An empty replica, and its engine.
@@ -45,6 +45,7 @@ fn update(shard: &Shard, since: Position, version: u64, page: Option<Page>) -> U
         page: page.map(Box::new),
         batches: vec![info],
         records: vec![(Bytes::from_static(b"k"), None)],
+        large_outcomes: Vec::new(),
     }
 }
 

@@ -14,9 +14,10 @@ use ringkeep_base::account;
 use ringkeep_base::env::Deadline;
 use ringkeep_base::error::Result;
 use ringkeep_base::ids::Time;
+use ringkeep_commands::{FoundValue, Outcome, Reply};
 use ringkeep_storage::engine::Snapshot;
 use ringkeep_wire::listing::Listed;
-use ringkeep_wire::strong::{FoundValue, Outcome, ShardId};
+use ringkeep_wire::strong::ShardId;
 
 /// The most keys and bytes in a page. A larger value has its own. It fits into the smallest frame.
 const PAGE: (usize, usize) = (4_096, 512 << 10);
@@ -65,7 +66,7 @@ impl Snapshots {
 }
 
 impl Strong {
-    /// Executes `Step::Snapshot`. The caller holds the lock of the shard.
+    /// Runs `Command::Snapshot`. The caller holds the lock of the shard.
     pub(crate) fn read_snapshot(&self, shard: ShardId, state: &State, cursor: Time) -> Result<Outcome> {
         account::hold(2 * PAGE.1)?;
         let mut records = if cursor == Time(0) {
@@ -74,7 +75,7 @@ impl Strong {
         } else if let Some(records) = self.snapshots.take(shard, cursor) {
             records
         } else {
-            return Ok(Outcome::Refused { step: 0, found: None });
+            return Ok(Outcome::Refused { index: 0, found: None });
         };
         let (mut page, mut bytes) = (Listed::default(), 0);
         while let Some(item) = records.next_if(|item| {
@@ -82,7 +83,7 @@ impl Strong {
             page.items.is_empty() || page.items.len() < PAGE.0 && bytes <= PAGE.1
         }) {
             let (key, record) = item?;
-            page.items.push((keys::user_key(key), Record::decode(&record)?.found()));
+            page.items.push((keys::user_key(key), Record::decode(&record)?.into_found()));
         }
         page.more = records.peek().is_some();
         // Each page has a new cursor, so that a repeated request cannot skip a page.
@@ -96,6 +97,6 @@ impl Strong {
             });
         }
         let found = FoundValue { version: cursor, expires: None, value: page.encode() };
-        Ok(Outcome::Done { version: None, results: vec![Some(found)] })
+        Ok(Outcome::Done { version: None, replies: [Reply::Value(found)].into() })
     }
 }

@@ -52,7 +52,8 @@ impl StoredShard {
         let bounds = keys::records(self.id, self.generation);
         let from = behind.map_or(bounds.from, |key| after(&keys::record(self.id, self.generation, key)));
         let page = engine.scan(&from, &bounds.to, PAGE.0, PAGE.1)?;
-        let read = |(key, bytes): (Bytes, Bytes)| Ok((keys::user_key(key), Record::decode(&bytes)?.found()));
+        let read =
+            |(key, bytes): (Bytes, Bytes)| Ok((keys::user_key(key), Record::decode(&bytes)?.into_found()));
         page.items.into_iter().map(read).collect()
     }
 }

@@ -122,7 +122,7 @@ impl Strong {
     /// has inherited.
     fn ends(&self, id: ShardId, state: &mut State, key: &Bytes, record: &Record) -> bool {
         let Some(leading) = &state.leading else { return false };
-        if self.expiry_policy(leading, self.now()).has_expired(record) {
+        if self.expiry_policy(leading.elected_ms).has_expired(record) {
             return true;
         }
         if record.expiry.is_some_and(|one| one.countdown.is_some()) && !state.checkpoints.contains_key(key) {

@@ -11,11 +11,12 @@ use ringkeep_base::error::ErrorKind;
 use ringkeep_base::ids::{ClusterId, Time, TraceId};
 use ringkeep_base::settings::Durability;
 use ringkeep_base::throttle::Throttle;
+use ringkeep_commands::{Call, Calls, Command, Outcome};
 use ringkeep_peers::{Check, Introduce, Pool};
 use ringkeep_ring::{BucketSettings, Member, Replicas};
 use ringkeep_storage::{MemoryDisk, MemoryEngine};
 use ringkeep_wire::listing::Listing;
-use ringkeep_wire::strong::{BatchInfo, Outcome, RequestId, Term, Update};
+use ringkeep_wire::strong::{Answer, BatchInfo, Position, RequestId, Term, Transact, Transaction, Update};
 use ringkeep_wire::{Expiry, Hello, TcpTransport};
 
 #[derive(Debug)]
@@ -81,20 +82,50 @@ pub(super) fn shard(partition: u16) -> ShardId {
 }
 
 /// Runs a transaction in a shard.
-async fn run(strong: &Arc<Strong>, shard: ShardId, steps: Vec<Step>) -> Result<Answer> {
-    let (id, deadline) = (RequestId::default(), strong.deps.env.deadline(Duration::from_secs(20)));
-    strong.transact(&Transaction { shard, id, again: false, seen: Time(0), steps: &steps, deadline }).await
+async fn run(strong: &Arc<Strong>, shard: ShardId, calls: Vec<Call>) -> Result<Answer> {
+    strong.transact_own(shard, calls, strong.deps.env.deadline(Duration::from_secs(20))).await
 }
 
-/// Runs an attempt of one request in shard 1, which the client first sent after it had seen a version. Returns
-/// the version of the outcome, and whether a check failed.
-async fn attempt(strong: &Arc<Strong>, seen: Option<Time>, steps: Vec<Step>) -> (Option<Time>, bool) {
-    let (shard, id) = (shard(1), RequestId { token: 0, client: 1, slot: 0, number: 1 });
-    let (seen, deadline) = (seen.unwrap_or_default(), strong.deps.env.deadline(Duration::from_secs(20)));
-    let request = Transaction { shard, id, again: true, seen, steps: &steps, deadline };
-    match strong.transact(&request).await.unwrap() {
-        Answer::Outcome(Outcome::Done { version, .. }, _) => (version, false),
-        Answer::Outcome(Outcome::Refused { .. }, _) => (None, true),
+/// Runs transactions as one request. Each is in the shard of the key `n`, unless it begins with another key.
+async fn batch(
+    strong: &Arc<Strong>,
+    transactions: impl IntoIterator<Item = Transaction>,
+) -> Vec<Result<Outcome>> {
+    let (topology, deadline) =
+        (strong.deps.source.current().unwrap(), strong.deps.env.deadline(Duration::from_secs(20)));
+    let place = |one: Transaction| {
+        let key = one.calls[0].keys().next().map_or(&b"n"[..], |key| key);
+        Transaction { partition: topology.partition_of(BucketId(0), key), ..one.clone() }
+    };
+    let request =
+        Transact::new(BucketId(0), topology.epoch, 0, transactions.into_iter().map(place).collect());
+    let outcome = |answer| match answer {
+        Answer::Transacted(done) => Ok(done.outcome),
+        Answer::Failed(error) => Err(error),
+        other => panic!("{other:?}"),
+    };
+    let answers = strong
+        .transact(&request, (&topology, &topology.buckets[&BucketId(0)]), Shards::Owned, deadline)
+        .await;
+    answers.into_iter().map(outcome).collect()
+}
+
+fn transaction(calls: impl Into<Calls>) -> Transaction {
+    Transaction::new(PartitionId(0), calls)
+}
+
+/// Runs an attempt of one request, which the client first sent after it had seen a version.
+async fn repeat(strong: &Arc<Strong>, seen: Option<Time>, calls: Vec<Call>) -> Outcome {
+    let id = RequestId { token: 0, client: 1, slot: 0, number: 1 };
+    let request = Transaction { id, again: true, seen: seen.unwrap_or_default(), ..transaction(calls) };
+    batch(strong, [request]).await.remove(0).unwrap()
+}
+
+/// Like `repeat`. Returns the version of the outcome, and whether a check failed.
+async fn attempt(strong: &Arc<Strong>, seen: Option<Time>, calls: Vec<Call>) -> (Option<Time>, bool) {
+    match repeat(strong, seen, calls).await {
+        Outcome::Done { version, .. } => (version, false),
+        Outcome::Refused { .. } => (None, true),
         other => panic!("{other:?}"),
     }
 }
@@ -102,8 +133,8 @@ async fn attempt(strong: &Arc<Strong>, seen: Option<Time>, steps: Vec<Step>) -> 
 /// Writes a value to shard 1.
 async fn put(strong: &Arc<Strong>, key: &'static str, expires: Expiry) {
     let key = Bytes::from_static(key.as_bytes());
-    let steps = vec![Step::Put { value: key.clone(), key, expires }];
-    assert!(matches!(run(strong, shard(1), steps).await.unwrap(), Answer::Outcome(..)));
+    let steps = vec![Call::put(key.clone(), key, expires)];
+    assert!(matches!(run(strong, shard(1), steps).await.unwrap(), Answer::Transacted(_)));
 }
 
 #[tokio::test]
@@ -145,8 +176,8 @@ async fn the_sweep_deletes_values_once_they_expire_and_reads_no_others() {
     let disk = MemoryDisk::new();
     let (strong, clock) = alone_on(&disk);
     let exists = |key: &str| strong.inspect(shard(1), key.as_bytes()).unwrap().0.is_some();
-    let (key, value) = (Bytes::from_static(b"large"), vec![0; 1 << 20].into());
-    run(&strong, shard(1), vec![Step::Put { key, expires: Expiry::Never, value }]).await.unwrap();
+    let (key, value) = ("large", vec![0; 1 << 20]);
+    run(&strong, shard(1), vec![Call::put(key, value, Expiry::Never)]).await.unwrap();
     put(&strong, "late", Expiry::AfterMs(600_000)).await;
     put(&strong, "soon", Expiry::AfterMs(20_000)).await;
     put(&strong, "kept", Expiry::AfterMs(20_000)).await;
@@ -195,6 +226,7 @@ async fn a_follower_keeps_the_entry_of_an_expired_value_until_it_leads() {
         page: None,
         batches: vec![BatchInfo::new(Position { term, version }, [key.clone()].iter(), None)],
         records: vec![(key, Some(record::Record { version, expiry, value: Bytes::new() }.encode()))],
+        large_outcomes: Vec::new(),
     };
     strong.update(&[update]).await.unwrap();
     for (leads, expected) in [(false, (true, 1)), (false, (true, 1)), (true, (false, 1)), (true, (false, 0))]
@@ -213,7 +245,7 @@ async fn a_list_ends_at_its_deadline_although_it_skips_many_expired_values() {
     let (strong, clock) = alone();
     for number in 0..10_u64 {
         let key = |part: u64| Bytes::copy_from_slice(&(number * 1_000 + part).to_be_bytes());
-        let put = |part| Step::Put { key: key(part), expires: Expiry::AfterMs(1_000), value: Bytes::new() };
+        let put = |part| Call::put(key(part), Bytes::new(), Expiry::AfterMs(1_000));
         run(&strong, shard(1), (0..1_000).map(put).collect()).await.unwrap();
     }
     clock.0.fetch_add(1_000, Ordering::Relaxed);
@@ -247,8 +279,8 @@ async fn a_page_reads_few_values_that_it_does_not_return() {
     let disk = MemoryDisk::new();
     let (strong, _) = alone_on(&disk);
     for number in 0..=255_u8 {
-        let (key, value) = (Bytes::copy_from_slice(&[number]), vec![number; 128 << 10].into());
-        let steps = vec![Step::Put { key, expires: Expiry::Never, value }];
+        let (key, value) = (Bytes::copy_from_slice(&[number]), vec![number; 128 << 10]);
+        let steps = vec![Call::put(key, value, Expiry::Never)];
         run(&strong, shard(u16::from(number % 16)), steps).await.unwrap();
     }
 
@@ -264,26 +296,28 @@ async fn a_page_reads_few_values_that_it_does_not_return() {
 #[tokio::test]
 async fn a_transaction_returns_no_more_than_fits_into_a_message() {
     let (strong, _) = alone();
-    let (key, value) = (Bytes::from_static(b"k"), vec![0; 4 << 20].into());
-    run(&strong, shard(1), vec![Step::Put { key: key.clone(), expires: Expiry::Never, value }])
-        .await
-        .unwrap();
-    let gets = |count| vec![Step::Get { key: key.clone() }; count];
+    let (key, value) = (Bytes::from_static(b"k"), vec![0; 4 << 20]);
+    run(&strong, shard(1), vec![Call::put(key.clone(), value, Expiry::Never)]).await.unwrap();
+    let gets = |count| vec![Call::get(key.clone()); count];
     assert!(run(&strong, shard(1), gets(4)).await.is_ok());
-    assert!(strong.read_stale(shard(1), &gets(4)).unwrap().is_some());
+    let rules = strong.rules(&strong.deps.source.current().unwrap().buckets[&BucketId(0)]);
+    let stale =
+        |count| strong.read_stale(shard(1), &gets(count), rules, &mut { strong.limits.results_bytes_max });
+    assert!(stale(4).unwrap().is_some());
     let refused = run(&strong, shard(1), gets(5)).await.unwrap_err();
     assert_eq!(refused.kind(), ErrorKind::InvalidArgument);
-    let refused = strong.read_stale(shard(1), &gets(5)).unwrap_err();
+    let refused = stale(5).unwrap_err();
     assert_eq!(refused.kind(), ErrorKind::InvalidArgument);
 }
 
 #[tokio::test]
-async fn a_canceled_request_is_executed_only_with_new_steps() {
+async fn a_canceled_request_is_executed_only_with_new_commands() {
     let (strong, _) = alone();
-    let add = || vec![Step::Add { key: Bytes::from_static(b"n"), expires: Expiry::Never, by: 1 }];
-    let cancel = || vec![Step::Cancel];
-    let sum = || strong.inspect(shard(1), b"n").unwrap().0.map(|found| found.value);
-    put(&strong, "k", Expiry::Never).await;
+    let add = || vec![Command::Incr.call(["n".into()])];
+    let cancel = || vec![Command::Cancel.call([])];
+    let shard = shard(strong.deps.source.current().unwrap().partition_of(BucketId(0), b"n").0);
+    let sum = || strong.inspect(shard, b"n").unwrap().0.map(|found| found.value);
+    run(&strong, shard, vec![Call::put("k", "", Expiry::Never)]).await.unwrap();
     let (first, _) = attempt(&strong, None, cancel()).await;
     let (second, _) = attempt(&strong, None, cancel()).await;
     assert!(first.is_some() && second > first, "an attempt after the first cancellation is canceled, too");
@@ -298,4 +332,39 @@ async fn a_canceled_request_is_executed_only_with_new_steps() {
         attempt(&strong, seen, add()).await;
     }
     assert_eq!(sum().as_deref(), Some(&b"1"[..]));
+}
+
+#[tokio::test]
+async fn a_retry_gets_the_original_reply_whatever_its_size() {
+    let (strong, _) = alone();
+    let value = Bytes::from(vec![7; 8 << 20]);
+    batch(&strong, [transaction([Call::put("n", value.clone(), Expiry::Never)])]).await.remove(0).unwrap();
+    for _ in 0..2 {
+        let found = repeat(&strong, None, vec![Command::GetDel.call(["n".into()])]).await.into_found();
+        assert!(found.is_some_and(|found| found.value == value));
+    }
+}
+
+#[tokio::test]
+async fn the_transactions_of_a_batch_end_each_by_itself() {
+    let (strong, _) = alone();
+    let large = || transaction([Call::get("large")]);
+    batch(&strong, [transaction([Call::put("large", vec![0; 7 << 20], Expiry::Never)])])
+        .await
+        .remove(0)
+        .unwrap();
+    let all = [
+        transaction([Call::put("a", "1", Expiry::Never)]),
+        transaction([Call::put("b", "1", Expiry::Never), Call::put("", "1", Expiry::Never)]),
+        transaction([Command::Set.call(["c".into()])]),
+        large(),
+        large(),
+        large(),
+        transaction([Call::put("d", "1", Expiry::Never)]),
+    ];
+    let ended: Vec<_> = batch(&strong, all).await.iter().map(Result::is_ok).collect();
+    assert_eq!(ended, [true, false, false, true, true, false, true]);
+    let stored = batch(&strong, ["a", "b", "c", "d"].map(|key| transaction([Call::get(key)]))).await;
+    let stored: Vec<_> = stored.into_iter().map(|outcome| outcome.unwrap().into_found().is_some()).collect();
+    assert_eq!(stored, [true, false, false, true]);
 }

@@ -1,85 +1,74 @@
 //! Serves requests at the leader of a shard. The leader applies a transaction to its own replica,
 //! then waits until a majority of the owners has stored it. A read waits until a majority has
 //! confirmed the leader, so that it never returns an outdated value.
+//!
+//! The transactions of a request are all applied first. So they share a write to the log, and a message to each
+//! follower.
 
+use std::cell::LazyCell;
 use std::sync::Arc;
 
-use bytes::Bytes;
+use futures_util::future::join_all;
+use smallvec::{SmallVec, smallvec};
 use tokio::sync::oneshot;
 use tokio::time::Instant;
 
-use super::backlog::RECORD_BYTES;
-use super::execute::{Changes, Draft, Effect, Rules, execute};
+use super::Strong;
+use super::execute::{Rules, WriteSet, execute, too_many_replies};
 use super::leading::Leading;
 use super::outcomes::RequestState;
 use super::record::{ExpiryPolicy, Record};
 use super::shard::{Shard, State};
-use super::{Limits, Strong};
+use ringkeep_base::account;
 use ringkeep_base::env::Deadline;
 use ringkeep_base::error::{Error, ErrorKind, Result};
-use ringkeep_base::hlc::{LeaseNeeded, Reading};
-use ringkeep_base::ids::{NodeNumber, Time};
+use ringkeep_base::hlc::LeaseNeeded;
+use ringkeep_base::ids::Time;
 use ringkeep_base::planted;
 use ringkeep_base::settings::Durability;
+use ringkeep_commands::{Calls, Command, Outcome, Reply, number};
 use ringkeep_peers::{current, gone};
 use ringkeep_ring::{BucketSettings, Topology};
 use ringkeep_storage::engine::Lsn;
-use ringkeep_wire::strong::{BatchInfo, Outcome, Position, RequestId, ShardId, Step};
+use ringkeep_wire::strong::{
+    Answer, Answers, BatchInfo, Position, RequestId, ShardId, Transact, Transacted, Transaction, Transactions,
+};
 
-/// The largest outcome that replicas keep in order to answer a retry.
-const OUTCOME_BYTES_MAX: usize = 1_024;
-
-/// A request of a client.
-#[derive(Clone, Copy, Debug)]
-pub struct Transaction<'a> {
-    /// The shard that contains all keys of the transaction.
-    pub shard: ShardId,
-    /// Identifies retries of the same request.
-    pub id: RequestId,
-    /// Whether an earlier attempt may have been executed.
-    pub again: bool,
-    /// The greatest version that the client had seen when it first sent the request.
-    pub seen: Time,
-    /// The steps.
-    pub steps: &'a [Step],
-    /// When the client gives up.
-    pub deadline: Deadline,
+/// The shards in which a node runs the transactions of a request.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub enum Shards {
+    /// Those that it leads or can be elected for.
+    Owned,
+    /// Only those that it already leads, without any other owner. There, a transaction needs no id, because no
+    /// answer can get lost. For the others, the node names itself as the leader.
+    Unshared,
 }
 
-impl Transaction<'_> {
-    /// Whether this request cancels an earlier attempt.
-    fn cancels(&self) -> bool {
-        self.steps == [Step::Cancel]
-    }
+/// A request at the leader.
+struct Run<'a> {
+    request: &'a Transact,
+    topology: &'a Topology,
+    bucket: &'a BucketSettings,
+    shards: Shards,
+    arrived: Instant,
+    /// The bytes that further replies may have.
+    room: usize,
+    waiting: SmallVec<[Waiting; 1]>,
+    unstored: Unstored<'a>,
 }
 
-/// The answer to a transaction.
-#[derive(Clone, PartialEq, Eq, Debug)]
-pub enum Answer {
-    /// The outcome, and the time on the leader's clock.
-    Outcome(Outcome, Time),
-    /// Another owner leads the shard, or should lead it.
-    Leader(NodeNumber),
+/// A transaction whose answer waits for other owners, or for the local disk.
+struct Waiting {
+    /// Its index in the request.
+    index: usize,
+    shard: Arc<Shard>,
+    settled: oneshot::Receiver<()>,
 }
 
-/// The time on all clocks. A request reads them once.
-#[derive(Clone, Copy, Debug)]
-pub(crate) struct Now {
-    instant: Instant,
-    reading: Reading,
-}
-
-/// The state of a transaction after the leader has executed it on its own replica.
+/// The state of a transaction after the leader has tried it on its own replica.
 enum Started {
-    /// The outcome can be returned immediately.
-    Done(Result<Outcome>, Time),
-    /// The outcome must wait for other owners, and for the local disk if `written` is set.
-    Waiting {
-        outcome: Result<Outcome>,
-        now: Time,
-        settled: oneshot::Receiver<()>,
-        written: Option<(Lsn, Position)>,
-    },
+    /// It has this answer, once the request no longer waits.
+    Answered(Answer),
     /// The clock's lease must first be extended to this time.
     Lease(Time),
     /// This node is not the leader.
@@ -87,125 +76,272 @@ enum Started {
 }
 
 impl Strong {
-    /// Executes a transaction if this node leads the shard or can be elected. Otherwise returns the
-    /// leader.
+    /// Runs the transactions of a request on a strong bucket of `topology`, each if this node leads its shard or
+    /// can be elected. The answers have no time, except with the outcome `Unknown`.
     ///
-    /// # Errors
-    /// `QuorumUnavailable` if no majority of the owners answers, `Timeout`, `InvalidArgument`, and
-    /// errors from the storage engine. The error says whether the transaction may have been
-    /// executed.
-    pub async fn transact(self: &Arc<Self>, request: &Transaction<'_>) -> Result<Answer> {
-        let writes = request.steps.iter().any(Step::writes);
+    /// A transaction fails with `QuorumUnavailable` if no majority of the owners answers, with `Timeout`,
+    /// `InvalidArgument`, or an error of the storage engine.
+    pub async fn transact(
+        self: &Arc<Self>,
+        request: &Transact,
+        (topology, bucket): (&Topology, &BucketSettings),
+        shards: Shards,
+        deadline: Deadline,
+    ) -> Answers {
+        let mut run = self.run(request, topology, bucket, shards);
+        let (mut answers, mut later) = (Answers::with_capacity(request.transactions.len()), Vec::new());
+        for (index, transaction) in request.transactions.iter().enumerate() {
+            if index > 0 {
+                account::turn().await;
+            }
+            let started = match self.admit(&mut run, transaction) {
+                Ok(None) => self.start(&mut run, index, transaction),
+                ended => ended.map(|answer| answer.map_or(Started::Follows, Started::Answered)),
+            };
+            answers.push(match started {
+                Ok(Started::Answered(answer)) => answer,
+                Ok(Started::Lease(_) | Started::Follows) => {
+                    later.extend((shards == Shards::Owned).then_some((index, transaction)));
+                    Answer::NotLeader(self.deps.number)
+                }
+                Err(error) => Answer::Failed(error),
+            });
+        }
+        if !run.waiting.is_empty() {
+            // Waits are boxed. They would make the future of a local request too large for the allocator's fast path.
+            Box::pin(self.settle(&mut run, &mut answers, deadline)).await;
+        }
+        if !later.is_empty() {
+            Box::pin(self.elect_for(request, &later, run.room, &mut answers, deadline)).await;
+        }
+        answers
+    }
+
+    /// Runs some transactions of a request whose shards need an election or a longer lease first.
+    async fn elect_for(
+        self: &Arc<Self>,
+        request: &Transact,
+        later: &[(usize, &Transaction)],
+        room: usize,
+        answers: &mut [Answer],
+        deadline: Deadline,
+    ) {
+        let reply_bytes_max = u32::try_from(room / later.len()).unwrap_or(u32::MAX);
+        let alone = |(_, transaction): &(usize, &Transaction)| {
+            let transactions = smallvec![Transaction::clone(transaction)];
+            self.lead_and_transact(Transact { reply_bytes_max, transactions, ..*request }, deadline)
+        };
+        for ((index, _), answer) in later.iter().zip(join_all(later.iter().map(alone)).await) {
+            replace(answers, *index, answer.unwrap_or_else(Answer::Failed));
+        }
+    }
+
+    /// Runs a request with one transaction, after an election if that is necessary.
+    async fn lead_and_transact(self: &Arc<Self>, request: Transact, deadline: Deadline) -> Result<Answer> {
+        let transaction = request.transactions.first().ok_or_else(|| Error::invalid("no transaction"))?;
         loop {
             let topology = current(self.deps.source.as_ref())?;
-            let bucket =
-                topology.buckets.get(&request.shard.bucket).ok_or_else(|| gone(request.shard.bucket))?;
-            let shard = self.shard(request.shard)?;
-            let started = self.start(&shard, request, &topology, bucket)?;
-            match started {
-                Started::Done(outcome, now) => return Ok(Answer::Outcome(outcome?, now)),
-                Started::Waiting { outcome, now, settled, written } => {
-                    let maybe = |error: Error| error.maybe_applied_if(writes);
-                    match written {
-                        None => self.settle(&shard, settled, request).await,
-                        Some(batch) => Box::pin(self.store_and_settle(&shard, batch, settled, request)).await,
-                    }
-                    .map_err(maybe)?;
-                    return Ok(Answer::Outcome(outcome?, now));
+            let bucket = topology.buckets.get(&request.bucket).ok_or_else(|| gone(request.bucket))?;
+            let mut run = self.run(&request, &topology, bucket, Shards::Owned);
+            match self.start(&mut run, 0, transaction)? {
+                Started::Answered(answer) => {
+                    let mut answers = vec![answer];
+                    self.settle(&mut run, &mut answers, deadline).await;
+                    return match answers.swap_remove(0) {
+                        Answer::Failed(error) => Err(error),
+                        answer => Ok(answer),
+                    };
                 }
-                // Rare waits are boxed. They would make the future of each request too large for the
-                // allocator's fast path.
-                Started::Lease(needed) => {
-                    Box::pin(request.deadline.limit(self.deps.lease.extend(needed))).await??;
-                }
+                Started::Lease(needed) => deadline.limit(self.deps.lease.extend(needed)).await??,
                 Started::Follows => {
-                    if let Some(leader) = Box::pin(self.lead(&shard, request.deadline)).await? {
-                        return Ok(Answer::Leader(leader));
+                    let shard =
+                        self.shard(ShardId { partition: transaction.partition, bucket: bucket.id })?;
+                    if let Some(leader) = self.lead(&shard, deadline).await? {
+                        return Ok(Answer::NotLeader(leader));
                     }
                 }
             }
         }
+    }
+
+    /// Runs a transaction for this node's own maintenance. The answer is `Transacted` or `NotLeader`.
+    pub(crate) async fn transact_own(
+        self: &Arc<Self>,
+        shard: ShardId,
+        calls: impl Into<Calls>,
+        deadline: Deadline,
+    ) -> Result<Answer> {
+        let transactions: Transactions = smallvec![Transaction::new(shard.partition, calls)];
+        self.lead_and_transact(Transact::new(shard.bucket, Default::default(), 0, transactions), deadline)
+            .await
+    }
+
+    fn run<'a>(
+        self: &'a Arc<Self>,
+        request: &'a Transact,
+        topology: &'a Topology,
+        bucket: &'a BucketSettings,
+        shards: Shards,
+    ) -> Run<'a> {
+        let (arrived, room) =
+            (self.deps.env.now(), self.limits.results_bytes_max.min(request.reply_bytes_max as usize));
+        let unstored = Unstored { strong: self, batches: SmallVec::new() };
+        Run { request, topology, bucket, shards, arrived, room, waiting: SmallVec::new(), unstored }
+    }
+
+    /// Checks a transaction. Returns its answer if the leader is not needed for it.
+    fn admit(&self, run: &mut Run<'_>, transaction: &Transaction) -> Result<Option<Answer>> {
+        let Run { topology, bucket, .. } = *run;
+        let Transaction { partition, calls, .. } = transaction;
+        for call in calls.iter() {
+            call.validate(self.limits.key_bytes_max)?;
+            if call.keys().any(|key| topology.partition_of(bucket.id, key) != *partition) {
+                return Err(Error::invalid(
+                    "the keys of the transaction are in different partitions: give them the same {tag}",
+                ));
+            }
+        }
+        if run.shards == Shards::Owned && !topology.leaders(*partition, bucket).contains(&self.deps.number) {
+            return Ok(Some(Answer::Moved(topology.epoch)));
+        }
+        // After replies that were too large, nothing more is read in vain.
+        if run.room == 0 && calls.iter().any(ringkeep_commands::Call::reads) {
+            return Err(too_many_replies());
+        }
+        if !run.request.stale {
+            return Ok(None);
+        }
+        let shard = ShardId { partition: *partition, bucket: bucket.id };
+        Ok(self
+            .read_stale(shard, calls, self.rules(bucket), &mut run.room)?
+            .map(|outcome| self.answer(outcome)))
     }
 
     /// Executes a transaction on the leader's replica.
     fn start(
         self: &Arc<Self>,
-        shard: &Arc<Shard>,
-        request: &Transaction<'_>,
-        topology: &Topology,
-        bucket: &BucketSettings,
+        run: &mut Run<'_>,
+        index: usize,
+        transaction: &Transaction,
     ) -> Result<Started> {
+        let shard = self.shard(ShardId { partition: transaction.partition, bucket: run.bucket.id })?;
         let mut guard = shard.state.lock();
         let state = &mut *guard;
-        let now = self.now();
-        self.check_clock(request, state, now)?;
+        self.check_clock(transaction, state)?;
         // After a change of the owners, the present leader serves requests until the next one is elected.
         // Only an empty transaction, with which `maintain_leaders` starts the election, needs the next one.
-        let epoch = topology.changed_for(shard.id.partition, bucket);
-        let leads = |leading: &&Leading| {
-            !leading.is_paused && (!request.steps.is_empty() || self.stays(leading, epoch))
+        let (epoch, is_empty) =
+            (run.topology.changed_for(shard.id.partition, run.bucket), transaction.calls.is_empty());
+        let leads = |leading: &&mut Leading| {
+            !leading.is_paused
+                && (!is_empty || self.stays(leading, epoch))
+                && (run.shards == Shards::Owned || leading.is_only_owner(epoch))
         };
-        let Some(leading) = state.leading.as_ref().filter(leads) else { return Ok(Started::Follows) };
-        if leading.awaits_catch_up(now.instant, self.limits.peer_timeout) {
+        let Some(leading) = state.leading.as_mut().filter(leads) else { return Ok(Started::Follows) };
+        if leading.awaits_catch_up(run.arrived, self.limits.peer_timeout) {
             let text =
                 "most owners of the key are down or catching up: it works again once one has caught up";
             return Err(Error::new(ErrorKind::QuorumUnavailable, text));
         }
-        let (expiry_policy, writes) =
-            (self.expiry_policy(leading, now), request.steps.iter().any(Step::writes));
-        if let (Some(leading), []) = (&mut state.leading, request.steps) {
+        if is_empty {
             leading.probe();
         }
-        if let [Step::Snapshot { cursor }] = request.steps {
-            let page = self.read_snapshot(shard.id, state, *cursor)?;
-            return Ok(self.wait_to_read(shard, state, Ok(page), now));
-        }
-        // Requests without an id are never retried.
-        let identified = writes && request.id != RequestId::default();
-        if identified && let Some(known) = Self::recognise(state, request)? {
-            return Ok(self.wait(shard, state, Ok(known), None, now));
-        }
-        let effect = execute(request.steps, expiry_policy, self.rules(bucket), &mut |key| {
-            state.read(shard.id, key, self.engine())
-        });
-        let effect = match effect.and_then(|effect| self.check_size(effect)) {
-            // The error depends on what was read, so it needs the same confirmation as a read.
-            Err(error) if error.kind() == ErrorKind::InvalidArgument => {
-                return Ok(self.wait_to_read(shard, state, Err(error), now));
+        let elected_ms = leading.elected_ms;
+        let answer = match self.apply_transaction(run, &shard, state, transaction, elected_ms) {
+            Ok(Ok(Outcome::Unknown)) => {
+                // It is later than all versions in the shard. Some may come from a leader with a wrong clock, so only
+                // a client that has to repeat its request gets it.
+                let now = self.deps.hlc.read(self.deps.env.reading()).max(state.backlog.position().version);
+                Answer::Transacted(Transacted { outcome: Outcome::Unknown, leader: self.deps.number, now })
             }
-            effect => effect?,
+            Ok(Ok(outcome)) => self.answer(outcome),
+            Ok(Err(LeaseNeeded(needed))) => return Ok(Started::Lease(needed)),
+            // The error depends on what was read, so it needs the same confirmation as a read.
+            Err(error) if error.kind() == ErrorKind::InvalidArgument && !error.maybe_applied() => {
+                state.leading.iter_mut().for_each(Leading::next_read_index);
+                Answer::Failed(error)
+            }
+            Err(error) => return Err(error),
         };
-        let (mut outcome, changes) = match effect {
-            Effect::Done { results, changes } => (Outcome::Done { version: None, results }, changes),
-            Effect::Refused { step, found, changes } => (Outcome::Refused { step, found }, changes),
-        };
-        let is_retried_write = writes && request.again;
-        planted!(ForgetsRefusals => let is_retried_write = false);
-        if changes.0.is_empty() && !is_retried_write {
-            return Ok(self.wait_to_read(shard, state, Ok(outcome), now));
+        let version = state.backlog.position().version;
+        let Some(leading) = &mut state.leading else { return Ok(Started::Follows) };
+        if !leading.is_settled(version) {
+            let settled = leading.wait(version, run.arrived);
+            self.notify(&shard, leading);
+            drop(guard);
+            run.waiting.push(Waiting { index, shard, settled });
         }
-        let floor = state.backlog.position().version.max(request.seen);
-        let version = match self.next_version(floor) {
-            Ok(version) => version,
-            Err(needed) => return Ok(Started::Lease(needed.0)),
-        };
-        date(&mut outcome, version, changes.0.is_empty() && !request.cancels());
-        let kept = identified.then(|| kept(request, &outcome));
-        let kept = kept.as_deref().map(|outcome| (request.id, outcome));
-        let written = self.write(shard.id, state, version, changes, kept)?;
-        Ok(self.wait(shard, state, Ok(outcome), Some(written), now))
+        Ok(Started::Answered(answer))
     }
 
-    fn rules(&self, bucket: &BucketSettings) -> Rules {
-        let Limits { value_bytes_max, results_bytes_max, .. } = self.limits;
-        Rules { ttl_ms: bucket.ttl_ms, value_bytes_max, results_bytes_max }
+    /// Runs the commands of a transaction and stores their changes, unless it is a retry.
+    fn apply_transaction(
+        &self,
+        run: &mut Run<'_>,
+        shard: &Arc<Shard>,
+        state: &mut State,
+        transaction: &Transaction,
+        elected_ms: u64,
+    ) -> Result<Result<Outcome, LeaseNeeded>> {
+        let Transaction { id, again, seen, calls, .. } = transaction;
+        let (writes, cancels) = (transaction.writes(), is_only(transaction, Command::Cancel));
+        // Requests without an id are never retried.
+        let identified = writes && *id != RequestId::default();
+        if identified && let Some(known) = Self::recognise(state, transaction, cancels)? {
+            return Ok(Ok(known));
+        }
+        let (mut outcome, changes) = match calls.first().filter(|_| is_only(transaction, Command::Snapshot)) {
+            Some(call) => {
+                let cursor = number(call.argument(0)).and_then(|cursor| u64::try_from(cursor).ok());
+                (self.read_snapshot(shard.id, state, Time(cursor.unwrap_or(0)))?, WriteSet::default())
+            }
+            None => {
+                // The clocks are read under the lock of the shard, so that no stored time is later.
+                let policy = LazyCell::new(|| self.expiry_policy(elected_ms));
+                let mut read = |key: &[u8]| state.read(shard.id, key, self.engine());
+                execute(calls, &|| *policy, self.rules(run.bucket), &mut run.room, &mut read)?
+            }
+        };
+        let is_retried_write = writes && *again;
+        planted!(ForgetsRefusals => let is_retried_write = false);
+        if changes.0.is_empty() && !is_retried_write {
+            state.leading.iter_mut().for_each(Leading::next_read_index);
+            return Ok(Ok(outcome));
+        }
+        let version = match self.next_version(state.backlog.position().version.max(*seen)) {
+            Ok(version) => version,
+            Err(needed) => return Ok(Err(needed)),
+        };
+        date(&mut outcome, version, changes.0.is_empty() && !cancels);
+        // A canceled attempt is refused if it arrives late.
+        let kept = if cancels { &Outcome::Refused { index: 0, found: None } } else { &outcome };
+        let kept = identified.then(|| state.outcomes.encode(id.token, kept, version));
+        let (kept, shares_write) =
+            (kept.as_deref().map(|kept| (*id, kept)), run.request.transactions.len() > 1);
+        if let Some((lsn, position)) = self.write(shard.id, state, version, changes, kept, shares_write)? {
+            run.unstored.batches.push((Arc::clone(shard), lsn, position));
+        }
+        Ok(Ok(outcome))
+    }
+
+    fn answer(&self, outcome: Outcome) -> Answer {
+        Answer::Transacted(Transacted { outcome, leader: self.deps.number, now: Time(0) })
+    }
+
+    pub(crate) fn rules(&self, bucket: &BucketSettings) -> Rules {
+        let super::Limits { value_bytes_max, update_bytes_max, .. } = self.limits;
+        Rules { ttl_ms: bucket.ttl_ms, value_bytes_max, update_bytes_max }
     }
 
     /// Refuses a client whose clock is far ahead. It may have seen a version that an earlier leader issued with a
     /// wrong clock, which is allowed.
-    fn check_clock(&self, request: &Transaction<'_>, state: &State, now: Now) -> Result<()> {
-        let ahead_ms = request.seen.unix_ms().saturating_sub(self.deps.hlc.read(now.reading).unix_ms());
-        if ahead_ms > self.limits.clock_skew_max_ms && request.seen > state.backlog.position().version {
+    fn check_clock(&self, transaction: &Transaction, state: &State) -> Result<()> {
+        if transaction.seen <= state.backlog.position().version {
+            return Ok(());
+        }
+        let now = self.deps.hlc.read(self.deps.env.reading());
+        let ahead_ms = transaction.seen.unix_ms().saturating_sub(now.unix_ms());
+        if ahead_ms > self.limits.clock_skew_max_ms {
             let text = format!("the client's clock is {ahead_ms} ms ahead of this node's");
             return Err(Error::new(ErrorKind::ClockSkew, text));
         }
@@ -218,47 +354,17 @@ impl Strong {
         Ok(minted.max(floor.next()))
     }
 
-    /// Refuses changes that would not fit into a message to the other owners. A single value always does.
-    fn check_size(&self, effect: Effect) -> Result<Effect> {
-        let (Effect::Done { changes, .. } | Effect::Refused { changes, .. }) = &effect;
-        let size = |(key, draft): &(Bytes, Option<Draft>)| {
-            RECORD_BYTES + key.len() + draft.as_ref().map_or(0, |draft| draft.value.len())
-        };
-        let (bytes, most) = (changes.0.iter().map(size).sum::<usize>(), self.limits.update_bytes_max);
-        if changes.0.len() > 1 && bytes > most {
-            let text = format!("the transaction writes {bytes} bytes; the limit is {most}");
-            return Err(Error::invalid(text));
-        }
-        Ok(effect)
-    }
-
-    /// Like `wait`, for an outcome that only depends on what was read.
-    fn wait_to_read(
-        self: &Arc<Self>,
-        shard: &Arc<Shard>,
-        state: &mut State,
-        outcome: Result<Outcome>,
-        now: Now,
-    ) -> Started {
-        if let Some(leading) = &mut state.leading {
-            leading.next_read_index();
-        }
-        self.wait(shard, state, outcome, None, now)
-    }
-
-    /// The outcome of an earlier attempt of this request, if there was one.
-    fn recognise(state: &State, request: &Transaction<'_>) -> Result<Option<Outcome>> {
-        match state.outcomes.recognise(request.id, request.seen, request.again) {
+    /// The outcome of an earlier attempt of this transaction, if there was one.
+    fn recognise(state: &State, transaction: &Transaction, cancels: bool) -> Result<Option<Outcome>> {
+        let Transaction { id, seen, again, .. } = *transaction;
+        match state.outcomes.recognise(id, seen, again) {
             RequestState::New => Ok(None),
-            RequestState::Answered(_, outcome) if request.cancels() => {
-                let executed =
-                    outcome.is_empty() || matches!(Outcome::decode(outcome)?, Outcome::Done { .. });
-                Ok(executed.then(|| Outcome::Done { version: None, results: vec![None] }))
-            }
-            RequestState::Answered(version, outcome) if outcome.is_empty() => {
-                Ok(Some(Outcome::Forgotten { version }))
-            }
-            RequestState::Answered(_, outcome) => Outcome::decode(outcome).map(Some),
+            RequestState::Answered(_, kept) => Ok(match state.outcomes.decode(id.token, kept)? {
+                Outcome::Done { .. } | Outcome::Forgotten { .. } if cancels => {
+                    Some(Outcome::Done { version: None, replies: smallvec![Reply::Ok] })
+                }
+                outcome => Some(outcome).filter(|_| !cancels),
+            }),
             RequestState::Unknown => Ok(Some(Outcome::Unknown)),
             RequestState::Foreign => {
                 Err(Error::invalid("the request belongs to another token: repeat it with that token"))
@@ -269,37 +375,44 @@ impl Strong {
         }
     }
 
-    /// Stores a batch in the leader's replica. The caller notifies the followers.
+    /// Stores a batch in the leader's replica. With `shares_write`, it may wait in the buffer for further ones. Returns
+    /// it if the caller must pass it to `store`. The caller also notifies the followers.
     pub(crate) fn write(
         &self,
         id: ShardId,
         state: &mut State,
         version: Time,
-        changes: Changes,
+        changes: WriteSet,
         request: Option<(RequestId, &[u8])>,
-    ) -> Result<(Lsn, Position)> {
+        shares_write: bool,
+    ) -> Result<Option<(Lsn, Position)>> {
         let position = Position { term: state.hard_state.current_term, version };
         let info = BatchInfo::new(position, changes.0.iter().map(|(key, _)| key), request);
-        let locks =
-            changes.0.iter().map(|(key, draft)| (key, draft.as_ref().and_then(|one| one.expiry?.countdown)));
+        let locks = changes
+            .0
+            .iter()
+            .map(|(key, record)| (key, record.as_ref().and_then(|one| one.expiry?.countdown)));
         let locks = locks.filter(|(key, lock)| lock.is_some() || state.checkpoints.contains_key(*key));
         let locks: Vec<_> = locks.map(|(key, lock)| (key.clone(), lock)).collect();
-        let record = |draft: Draft| Record {
-            version: draft.version.unwrap_or(version),
-            expiry: draft.expiry,
-            value: draft.value,
+        let dated = |record: Record| Record {
+            version: Some(record.version).filter(|kept| *kept > Time(0)).unwrap_or(version),
+            ..record
         };
-        let changes = changes.0.into_iter().map(|(key, draft)| (key, draft.map(record)));
-        match state.lead(id, info, changes, self.engine()) {
+        let changes = changes.0.into_iter().map(|(key, record)| (key, record.map(dated)));
+        // No request is answered before the next sync, or before a follower has answered the next message. Both write
+        // the buffer. Learners alone delay no answer.
+        let is_alone = state.leading.as_ref().is_none_or(Leading::is_majority);
+        let waits = self.engine().durability() == Durability::Sync || is_alone && shares_write;
+        match state.lead(id, info, changes, waits || !is_alone, self.engine()) {
             Ok(lsn) => {
                 locks.iter().for_each(|(key, lock)| self.track_lock(id, state, key, *lock));
                 if let Some(leading) = &mut state.leading {
                     self.unannounced.add(id, leading);
-                    if self.engine().durability() == Durability::Interval {
+                    if !waits {
                         leading.stored(version);
                     }
                 }
-                Ok((lsn, position))
+                Ok(waits.then_some((lsn, position)))
             }
             Err(error) => {
                 // Unless the disk was full, the batch may or may not have been stored. Step down,
@@ -315,66 +428,47 @@ impl Strong {
         }
     }
 
-    /// Returns the outcome immediately if it is settled. Otherwise notifies the followers and
-    /// returns a receiver to wait on.
-    fn wait(
-        self: &Arc<Self>,
-        shard: &Arc<Shard>,
-        state: &mut State,
-        outcome: Result<Outcome>,
-        written: Option<(Lsn, Position)>,
-        now: Now,
-    ) -> Started {
-        let version = state.backlog.position().version;
-        let (since, now) = (now.instant, self.deps.hlc.read(now.reading).max(version));
-        let Some(leading) = &mut state.leading else { return Started::Follows };
-        if leading.is_settled(version) {
-            return Started::Done(outcome, now);
-        }
-        let settled = leading.wait(version, since);
-        self.notify(shard, leading);
-        let written = written.filter(|_| self.engine().durability() == Durability::Sync);
-        Started::Waiting { outcome, now, settled, written }
-    }
-
-    /// Waits until a transaction is committed and the leader is confirmed.
-    async fn settle(
-        self: &Arc<Self>,
-        shard: &Arc<Shard>,
-        settled: oneshot::Receiver<()>,
-        request: &Transaction<'_>,
-    ) -> Result<()> {
-        match request.deadline.limit(settled).await {
-            Ok(Ok(())) => Ok(()),
-            Ok(Err(_)) => Err(Error::new(
-                ErrorKind::QuorumUnavailable,
-                "the key's leader has stepped down: no majority of the owners follows it",
-            )),
+    /// Waits until the transactions of a request are committed, and their leaders are confirmed. Replaces the
+    /// answers of those that fail.
+    async fn settle(self: &Arc<Self>, run: &mut Run<'_>, answers: &mut [Answer], deadline: Deadline) {
+        let Run { request, waiting, unstored, .. } = run;
+        let mut fail = |index: usize, error: Error| {
+            let writes = request.transactions.get(index).is_some_and(Transaction::writes);
+            replace(answers, index, Answer::Failed(error.maybe_applied_if(writes)));
+        };
+        let ended = deadline.limit(async {
+            let mut settled = std::pin::pin!(async {
+                while let Some(last) = waiting.last_mut() {
+                    if (&mut last.settled).await.is_err() {
+                        fail(last.index, stepped_down());
+                    }
+                    waiting.pop();
+                }
+            });
+            // The followers alone may be a majority, so this does not wait for a local disk that is slow or hangs.
+            tokio::select! {
+                biased;
+                stored = unstored.store() => stored?,
+                () = &mut settled => return Ok(()),
+            }
+            settled.await;
+            Ok(())
+        });
+        let (error, is_late) = match ended.await {
+            Ok(Ok(())) => return,
+            Ok(Err(error)) => (error, false),
+            Err(late) if !unstored.batches.is_empty() => (late, false),
             Err(_) => {
-                let mut state = shard.state.lock();
+                (Error::new(ErrorKind::Timeout, "no majority of the key's owners answered in time"), true)
+            }
+        };
+        for Waiting { index, shard, mut settled } in waiting.drain(..) {
+            if settled.try_recv().is_err() {
                 let (now, longest) = (self.deps.env.now(), self.limits.peer_timeout);
-                state.leading = state.leading.take().filter(|leading| !leading.is_stuck(now, longest));
-                Err(Error::new(ErrorKind::Timeout, "no majority of the key's owners answered in time"))
+                shard.state.lock().leading.take_if(|leading| is_late && leading.is_stuck(now, longest));
+                fail(index, error.clone());
             }
         }
-    }
-
-    /// Waits until a transaction is committed. The followers alone may be a majority, so this does not wait for
-    /// a local disk that is slow or hangs.
-    async fn store_and_settle(
-        self: &Arc<Self>,
-        shard: &Arc<Shard>,
-        batch: (Lsn, Position),
-        settled: oneshot::Receiver<()>,
-        request: &Transaction<'_>,
-    ) -> Result<()> {
-        let mut settled = std::pin::pin!(self.settle(shard, settled, request));
-        tokio::select! {
-            biased;
-            stored = self.stored_within(shard, batch, request.deadline) => stored?,
-            settled = &mut settled => return settled,
-        }
-        settled.await
     }
 
     /// Waits until a batch of this leader is on its own disk.
@@ -384,78 +478,90 @@ impl Strong {
         (lsn, position): (Lsn, Position),
         deadline: Deadline,
     ) -> Result<()> {
-        let mut storing = Storing { strong: self, shard, batch: Some((lsn, position)) };
-        deadline.limit(self.stored_at(shard, lsn, position)).await??;
-        storing.batch = None;
-        Ok(())
+        let mut unstored = Unstored { strong: self, batches: smallvec![(Arc::clone(shard), lsn, position)] };
+        deadline.limit(unstored.store()).await?
     }
 
-    /// Waits for the local disk, then counts this node as one owner that has the batch.
-    async fn stored_at(&self, shard: &Shard, lsn: Lsn, position: Position) -> Result<()> {
-        if let Some(stored) = self.engine().acknowledged(lsn) {
-            stored.await?;
+    /// Waits for the local disk, then counts this node as one owner that has these batches.
+    async fn store(&self, batches: &[(Arc<Shard>, Lsn, Position)]) -> Result<()> {
+        let Some((_, last, _)) = batches.last() else { return Ok(()) };
+        let written = match self.engine().acknowledged(*last) {
+            Some(stored) => stored.await.map(Ok)?,
+            None => self.engine().write_buffered(),
+        };
+        for (shard, _, position) in batches {
+            let mut state = shard.state.lock();
+            let is_same = |leading: &mut Leading| leading.term == position.term;
+            // The next leader stores a batch of its own, and with it this one.
+            state.leading.take_if(|leading| written.is_err() && is_same(leading));
+            if let Some(leading) = &mut state.leading
+                && is_same(leading)
+            {
+                leading.stored(position.version);
+            }
         }
-        let mut state = shard.state.lock();
-        if let Some(leading) = state.leading.as_mut().filter(|leading| leading.term == position.term) {
-            leading.stored(position.version);
-        }
-        Ok(())
+        written
     }
 
-    pub(crate) fn now(&self) -> Now {
-        Now { instant: self.deps.env.now(), reading: self.deps.env.reading() }
-    }
-
-    pub(crate) fn expiry_policy(&self, leading: &Leading, now: Now) -> ExpiryPolicy {
+    /// Reads the clocks of a node that has led a shard since this uptime.
+    pub(crate) fn expiry_policy(&self, elected_ms: u64) -> ExpiryPolicy {
         ExpiryPolicy {
-            now_ms: now.reading.wall.unix_ms(),
+            now_ms: self.deps.env.unix_ms(),
             timer: self.timer,
-            uptime_ms: u64::try_from(now.reading.uptime.as_millis()).unwrap_or(u64::MAX),
-            elected_ms: leading.elected_ms,
+            uptime_ms: self.deps.env.uptime_ms(),
+            elected_ms,
         }
     }
 }
 
-/// A leader's batch that is not on its disk yet. Later reads depend on the batch. So if the caller stops
+/// The batches of a leader that are not on its disk yet. Later reads depend on them. So if the caller stops
 /// waiting, a task waits instead.
-struct Storing<'a> {
+struct Unstored<'a> {
     strong: &'a Arc<Strong>,
-    shard: &'a Arc<Shard>,
-    batch: Option<(Lsn, Position)>,
+    batches: SmallVec<[(Arc<Shard>, Lsn, Position); 1]>,
 }
 
-impl Drop for Storing<'_> {
-    fn drop(&mut self) {
-        let Some((lsn, position)) = self.batch else { return };
-        let (strong, shard) = (Arc::clone(self.strong), Arc::clone(self.shard));
-        self.strong.deps.env.spawn(async move {
-            // If the disk fails, the next write reports it.
-            let _stored = strong.stored_at(&shard, lsn, position).await;
-        });
+impl Unstored<'_> {
+    async fn store(&mut self) -> Result<()> {
+        self.strong.store(&self.batches).await.map(|()| self.batches.clear())
     }
+}
+
+impl Drop for Unstored<'_> {
+    fn drop(&mut self) {
+        if !self.batches.is_empty() {
+            let (strong, batches) = (Arc::clone(self.strong), std::mem::take(&mut self.batches));
+            // If the disk fails, the next write reports it.
+            self.strong.deps.env.spawn(async move { drop(strong.store(&batches).await) });
+        }
+    }
+}
+
+fn stepped_down() -> Error {
+    Error::new(
+        ErrorKind::QuorumUnavailable,
+        "the key's leader has stepped down: no majority of the owners follows it",
+    )
+}
+
+fn replace(answers: &mut [Answer], index: usize, answer: Answer) {
+    if let Some(place) = answers.get_mut(index) {
+        *place = answer;
+    }
+}
+
+fn is_only(transaction: &Transaction, command: Command) -> bool {
+    matches!(&*transaction.calls, [call] if call.command == command)
 }
 
 /// Fills in the version of values that the transaction wrote.
 fn date(outcome: &mut Outcome, batch: Time, unchanged: bool) {
-    if let Outcome::Done { version, results } = outcome {
-        *version = Some(batch).filter(|_| !unchanged);
-        for found in results.iter_mut().flatten().filter(|found| found.version == Time(0)) {
-            found.version = batch;
-        }
-    }
-}
-
-/// Encodes an outcome for later retries. If it is too large, only the fact that the request was
-/// executed is kept, or `Unknown`.
-fn kept(request: &Transaction<'_>, outcome: &Outcome) -> Vec<u8> {
-    if request.cancels() {
-        // A canceled attempt is refused if it arrives late.
-        return Outcome::Refused { step: 0, found: None }.encode();
-    }
-    let bytes = outcome.encode();
-    match outcome {
-        _ if bytes.len() <= OUTCOME_BYTES_MAX => bytes,
-        Outcome::Done { .. } => Vec::new(),
-        _ => Outcome::Unknown.encode(),
+    let Outcome::Done { version, replies } = outcome else { return };
+    *version = Some(batch).filter(|_| !unchanged);
+    for reply in replies {
+        reply.for_each_mut(&mut |reply| match reply {
+            Reply::Value(found) if found.version == Time(0) => found.version = batch,
+            _ => {}
+        });
     }
 }

@@ -447,7 +447,7 @@ impl Connection {
             return Ok(Taken::Done);
         }
         if let Some(admitted) = &mut admitted {
-            admitted.add_steps(&request);
+            admitted.add_calls(&request);
         }
         Ok(Taken::Request(id, request, admitted))
     }

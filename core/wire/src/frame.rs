@@ -80,7 +80,7 @@ kinds! {
     Forwarded = 0x1e,
     /// A control request, encoded as protobuf.
     ControlRequest = 0x1f,
-    /// A client's transaction on keys of one shard.
+    /// A batch of transactions on a strong bucket.
     Transact = 0x20,
     /// Sends new batches from the leader of some shards to a follower.
     Replicate = 0x21,
@@ -124,8 +124,6 @@ kinds! {
     Late = 0xa0,
     /// Response to `Transact`.
     Transacted = 0xa1,
-    /// Response to `Transact`: another node leads the shard.
-    NotLeader = 0xa2,
     /// Response to `Replicate`.
     Replicated = 0xa3,
     /// Response to `Ballot`.

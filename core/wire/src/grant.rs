@@ -12,10 +12,10 @@ use super::frame;
 use super::hello::{Hello, Role};
 use super::origin::principal_id;
 use super::request::Request;
-use super::strong::Step;
 use ringkeep_base::account::Principal;
 use ringkeep_base::error::{Error, ErrorKind, Result};
 use ringkeep_base::ids::BucketId;
+use ringkeep_commands::Rights;
 
 /// The secret of a client without a certificate, 1 to `BYTES_MAX` bytes. Its `Debug` output hides the secret.
 #[derive(Clone, PartialEq, Eq)]
@@ -193,14 +193,11 @@ fn needed(request: &Request, message: Option<&Kind>) -> (AccessLevel, &'static s
     match (request, message) {
         (Request::Read { .. } | Request::Scan { .. }, _) => (AccessLevel::Reader, "read"),
         (Request::Write { .. }, _) => (AccessLevel::Writer, "write"),
-        // A snapshot keeps memory and files beyond its request.
-        (Request::Transact { steps, .. }, _) if matches!(steps[..], [Step::Snapshot { .. }]) => {
-            (AccessLevel::Admin, "back up the cluster")
-        }
-        (Request::Transact { steps, .. }, _) if steps.iter().any(Step::writes) => {
-            (AccessLevel::Writer, "write")
-        }
-        (Request::Transact { .. }, _) => (AccessLevel::Reader, "read"),
+        (Request::Transact(batch), _) => match batch.rights() {
+            Rights::Read => (AccessLevel::Reader, "read"),
+            Rights::Write => (AccessLevel::Writer, "write"),
+            Rights::Admin => (AccessLevel::Admin, "back up the cluster"),
+        },
         (
             _,
             Some(
@@ -218,9 +215,8 @@ fn needed(request: &Request, message: Option<&Kind>) -> (AccessLevel, &'static s
 
 fn touched(request: &Request, message: Option<&Kind>) -> Result<Touched> {
     Ok(match (request, message) {
-        (Request::Read { route, .. } | Request::Write { route, .. } | Request::Transact { route, .. }, _) => {
-            Touched::Bucket(route.bucket)
-        }
+        (Request::Read { route, .. } | Request::Write { route, .. }, _) => Touched::Bucket(route.bucket),
+        (Request::Transact(batch), _) => Touched::Bucket(batch.bucket),
         (Request::Scan { bucket, .. }, _) => Touched::Bucket(*bucket),
         (_, Some(Kind::Explain(explain))) => Touched::Bucket(BucketId(explain.bucket)),
         (_, Some(Kind::StartJob(start))) => {

@@ -5,10 +5,11 @@ use bytes::{BufMut, Bytes};
 use super::codec::{Reader, put_epoch, put_short_bytes, put_trace};
 use super::merkle::{put_count, read_list};
 use super::message::{EMPTY, KEY_BYTES_MAX};
-use super::transaction::{FoundValue, put_found, read_found};
+use super::transaction::{put_found, read_found};
 use ringkeep_base::account::is_left_out;
 use ringkeep_base::error::Result;
 use ringkeep_base::ids::{BucketId, Epoch, PartitionId, Time, TraceId};
+use ringkeep_commands::FoundValue;
 
 /// Maximum number of partitions of a ring.
 const PARTITIONS_MAX: usize = 16_384;

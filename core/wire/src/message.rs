@@ -5,6 +5,7 @@ use bytes::{BufMut, Bytes};
 use super::codec::{Reader, put_epoch, put_short_bytes, put_trace};
 use ringkeep_base::error::{Error, Result};
 use ringkeep_base::ids::{BucketId, Epoch, PartitionId, TraceId};
+pub use ringkeep_commands::Expiry;
 
 /// Maximum size of a key in bytes.
 pub const KEY_BYTES_MAX: usize = 4_096;
@@ -105,54 +106,35 @@ pub enum Mutation {
     Tombstone,
 }
 
-/// When a written value expires.
-#[derive(Clone, Copy, PartialEq, Eq, Hash, Debug)]
-pub enum Expiry {
-    /// After the bucket's TTL, if it has one.
-    Bucket,
-    /// Never, even if the bucket has a TTL.
-    Never,
-    /// This many milliseconds after the write, by the coordinator's clock.
-    AfterMs(u64),
-    /// At this Unix time in milliseconds.
-    AtMs(u64),
-    /// When the current value of the key expires. Only in strong buckets.
-    Keep,
-    /// Once this many milliseconds have elapsed, whatever the clocks say. For locks in strong buckets.
-    ElapsedMs(u64),
-}
-
-impl Expiry {
-    pub(super) fn put(self, out: &mut Vec<u8>) {
-        match self {
-            Self::Bucket => out.put_u8(0),
-            Self::Never => out.put_u8(1),
-            Self::AfterMs(after) => {
-                out.put_u8(2);
-                out.put_u64_le(after);
-            }
-            Self::Keep => out.put_u8(3),
-            Self::AtMs(at) => {
-                out.put_u8(4);
-                out.put_u64_le(at);
-            }
-            Self::ElapsedMs(elapsed) => {
-                out.put_u8(5);
-                out.put_u64_le(elapsed);
-            }
+pub(super) fn put_expiry(out: &mut Vec<u8>, expiry: Expiry) {
+    match expiry {
+        Expiry::Bucket => out.put_u8(0),
+        Expiry::Never => out.put_u8(1),
+        Expiry::AfterMs(after) => {
+            out.put_u8(2);
+            out.put_u64_le(after);
+        }
+        Expiry::Keep => out.put_u8(3),
+        Expiry::AtMs(at) => {
+            out.put_u8(4);
+            out.put_u64_le(at);
+        }
+        Expiry::ElapsedMs(elapsed) => {
+            out.put_u8(5);
+            out.put_u64_le(elapsed);
         }
     }
+}
 
-    pub(super) fn read(reader: &mut Reader) -> Result<Self> {
-        match reader.u8()? {
-            0 => Ok(Self::Bucket),
-            1 => Ok(Self::Never),
-            2 => Ok(Self::AfterMs(reader.u64()?)),
-            3 => Ok(Self::Keep),
-            4 => Ok(Self::AtMs(reader.u64()?)),
-            5 => Ok(Self::ElapsedMs(reader.u64()?)),
-            tag => Err(Error::corrupt(format!("message has the unknown expiry {tag}"))),
-        }
+pub(super) fn read_expiry(reader: &mut Reader) -> Result<Expiry> {
+    match reader.u8()? {
+        0 => Ok(Expiry::Bucket),
+        1 => Ok(Expiry::Never),
+        2 => Ok(Expiry::AfterMs(reader.u64()?)),
+        3 => Ok(Expiry::Keep),
+        4 => Ok(Expiry::AtMs(reader.u64()?)),
+        5 => Ok(Expiry::ElapsedMs(reader.u64()?)),
+        tag => Err(Error::corrupt(format!("message has the unknown expiry {tag}"))),
     }
 }
 

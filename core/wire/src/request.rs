@@ -11,7 +11,7 @@ use super::merkle::MerkleRequest;
 use super::message::{Expiry, Mutation, RequestedLevel, Route, SettledItem};
 use super::shipment::Shipment;
 use super::strong::{Ballot, Update};
-use super::transaction::{RequestId, Step};
+use super::transaction::Transact;
 use ringkeep_base::ids::{BucketId, Epoch, PartitionId, Time, TraceId};
 
 /// A request from one side of a connection to the other.
@@ -148,24 +148,8 @@ pub enum Request {
     Ingest(Ingest),
     /// A control message, encoded as protobuf.
     Control(Bytes),
-    /// Runs a client's transaction on keys of one shard of a strong bucket.
-    Transact {
-        /// The route of the keys.
-        route: Route,
-        /// The request id, which identifies retries.
-        id: RequestId,
-        /// Whether an earlier attempt may have been executed.
-        again: bool,
-        /// Whether the sender is a member that cannot reach the leader. The receiver then forwards the
-        /// request like that of a client, instead of naming the leader.
-        forward: bool,
-        /// The cluster's time when the client first sent the request, as far as the client knew it.
-        seen: Time,
-        /// Timeout of the leader in milliseconds.
-        timeout_ms: u32,
-        /// The steps.
-        steps: Vec<Step>,
-    },
+    /// Runs transactions on a strong bucket.
+    Transact(Transact),
     /// Sends new batches from the leader of some shards to a follower.
     Replicate {
         /// The sender's epoch.
@@ -195,7 +179,7 @@ impl Request {
             Self::Ship(_) => Kind::Ship,
             Self::Ingest(_) => Kind::Ingest,
             Self::Control(_) => Kind::ControlRequest,
-            Self::Transact { .. } => Kind::Transact,
+            Self::Transact(_) => Kind::Transact,
             Self::Replicate { .. } => Kind::Replicate,
             Self::Ballot(_) => Kind::Ballot,
             Self::List(_) => Kind::List,
@@ -208,8 +192,8 @@ impl Request {
             Self::Apply { route, .. }
             | Self::Fetch { route, .. }
             | Self::Write { route, .. }
-            | Self::Read { route, .. }
-            | Self::Transact { route, .. } => Some(&mut route.trace),
+            | Self::Read { route, .. } => Some(&mut route.trace),
+            Self::Transact(batch) => Some(&mut batch.trace),
             Self::Page { trace, .. } | Self::Scan { trace, .. } => Some(trace),
             Self::Collect { .. }
             | Self::Merkle(_)

@@ -8,10 +8,12 @@ use super::frame::Kind;
 use super::listing::Listed;
 use super::merkle::MerkleResponse;
 use super::message::{Confirmation, EMPTY, KEY_BYTES_MAX, PageItem};
-use super::strong::{FoundValue, Outcome, Updated, Vote, put_updated, read_updated};
+use super::strong::{Updated, Vote, put_updated, read_updated};
+use super::transaction::{Answer, Answers, Transacted, put_answers, read_answers};
 use ringkeep_base::account::ITEM_BYTES;
 use ringkeep_base::error::{Error, Result};
-use ringkeep_base::ids::{Dot, Epoch, NodeNumber, Time};
+use ringkeep_base::ids::{Dot, Epoch, Time};
+use ringkeep_commands::{Outcome, Reply};
 
 /// A response. `now` is always the answering node's clock, unless stated otherwise.
 #[derive(Clone, Debug)]
@@ -97,21 +99,8 @@ pub enum Response {
     },
     /// A control message, encoded as protobuf.
     Control(Bytes),
-    /// The transaction has ended.
-    Transacted {
-        /// The outcome.
-        outcome: Outcome,
-        /// The node that executed it.
-        leader: NodeNumber,
-        /// The leader's clock, or 0 if it is wrong. With the outcome `Unknown`, a time later than all
-        /// versions in the shard.
-        now: Time,
-    },
-    /// Another node leads the shard or should lead it. Nothing was executed.
-    NotLeader {
-        /// That node.
-        leader: NodeNumber,
-    },
+    /// The answer to each transaction of a batch.
+    Transacted(Answers),
     /// The followers' answers, in the order of the updates.
     Replicated(Vec<Updated>),
     /// An owner's vote.
@@ -149,8 +138,7 @@ impl Response {
             Self::Control(_) => Kind::ControlResponse,
             Self::Failed(_) => Kind::Failed,
             Self::Late { .. } => Kind::Late,
-            Self::Transacted { .. } => Kind::Transacted,
-            Self::NotLeader { .. } => Kind::NotLeader,
+            Self::Transacted(_) => Kind::Transacted,
             Self::Replicated(_) => Kind::Replicated,
             Self::Vote(_) => Kind::Vote,
             Self::Listed(_) => Kind::Listed,
@@ -159,7 +147,6 @@ impl Response {
 
     /// An upper bound for the encoded keys and values of this response, in bytes.
     pub(super) fn content_bytes(&self) -> usize {
-        let value = |found: &Option<FoundValue>| found.as_ref().map_or(0, |found| found.value.len());
         match self {
             Self::Record { record, .. } => record.as_ref().map_or(0, Bytes::len),
             Self::Page { items, .. } => {
@@ -168,10 +155,13 @@ impl Response {
             Self::Listed(Listed { items, .. }) => {
                 items.iter().map(|(key, found)| ITEM_BYTES + key.len() + found.value.len()).sum()
             }
-            Self::Transacted { outcome: Outcome::Done { results, .. }, .. } => {
-                results.iter().map(|found| ITEM_BYTES + value(found)).sum()
+            Self::Transacted(answers) => {
+                let bytes = |answer: &Answer| match answer {
+                    Answer::Transacted(done) => ITEM_BYTES + done.outcome.byte_len(),
+                    _ => ITEM_BYTES,
+                };
+                answers.iter().map(bytes).sum()
             }
-            Self::Transacted { outcome: Outcome::Refused { found, .. }, .. } => value(found),
             _ => 0,
         }
     }
@@ -179,7 +169,12 @@ impl Response {
     /// Whether `encode` copies the values, because there are several.
     pub(super) fn is_copied(&self) -> bool {
         match self {
-            Self::Transacted { outcome: Outcome::Done { results, .. }, .. } => results.len() > 1,
+            Self::Transacted(answers) => match &answers[..] {
+                [Answer::Transacted(Transacted { outcome: Outcome::Done { replies, .. }, .. })] => {
+                    replies.len() > 1 || matches!(replies[..], [Reply::Array(_)])
+                }
+                answers => answers.len() > 1,
+            },
             Self::Page { items, .. } => items.len() > 1,
             other => matches!(other, Self::Listed(_)),
         }
@@ -255,12 +250,7 @@ impl Response {
             Self::Control(bytes) => return bytes,
             Self::Failed(error) => failure::encode(head, error),
             Self::Late { ms } => head.put_u32_le(*ms),
-            Self::Transacted { outcome, leader, now } => {
-                head.put_u64_le(now.0);
-                head.put_u32_le(leader.0);
-                return outcome.put(head);
-            }
-            Self::NotLeader { leader } => head.put_u32_le(leader.0),
+            Self::Transacted(answers) => return put_answers(head, answers),
             Self::Replicated(answers) => put_updated(head, answers),
             Self::Vote(vote) => vote.put(head),
             Self::Listed(listed) => return listed.put(head),
@@ -322,12 +312,7 @@ impl Response {
             Kind::ControlResponse => Self::Control(reader.rest(usize::MAX)?),
             Kind::Failed => Self::Failed(failure::decode(&mut reader)?),
             Kind::Late => Self::Late { ms: reader.u32()? },
-            Kind::Transacted => Self::Transacted {
-                now: reader.time()?,
-                leader: NodeNumber(reader.u32()?),
-                outcome: Outcome::read(&mut reader)?,
-            },
-            Kind::NotLeader => Self::NotLeader { leader: NodeNumber(reader.u32()?) },
+            Kind::Transacted => Self::Transacted(read_answers(&mut reader)?),
             Kind::Replicated => Self::Replicated(read_updated(&mut reader)?),
             Kind::Vote => Self::Vote(Vote::read(&mut reader)?),
             Kind::Listed => Self::Listed(Listed::read(&mut reader)?),

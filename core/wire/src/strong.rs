@@ -15,7 +15,11 @@ use ringkeep_base::ids::{BucketId, Epoch, NodeNumber, PartitionId, Time};
 
 pub use super::catch_up::{Digest, Page, Progress, Section};
 pub use super::election::{Ballot, ReplicaState, Vote};
-pub use super::transaction::{Expected, FoundValue, Outcome, RequestId, STEPS_MAX, Step};
+pub use super::transaction::{
+    Answer, Answers, RequestId, TRANSACTIONS_MAX, Transact, Transacted, Transaction, Transactions,
+    decode_outcome, encode_outcome,
+};
+pub use ringkeep_commands::FoundValue;
 
 /// Maximum number of updates in a message, and of batches, records and keys in an update.
 pub const UPDATE_PARTS_MAX: usize = 1 << 16;
@@ -96,6 +100,8 @@ pub struct Update {
     pub batches: Vec<BatchInfo>,
     /// The current records of all keys that these batches changed. `None` if the key was deleted.
     pub records: Vec<(Bytes, Option<Bytes>)>,
+    /// The outcomes that are too large for the entries of these batches, each with the token of its request.
+    pub large_outcomes: Vec<(u64, Bytes)>,
 }
 
 /// A replica's answer to an update.
@@ -132,6 +138,7 @@ const FLAG_SAME_TERM: u8 = 1;
 const FLAG_PAGE: u8 = 2;
 const FLAG_LATEST: u8 = 4;
 const FLAG_RESERVE: u8 = 8;
+const FLAG_OUTCOMES: u8 = 16;
 
 impl ShardId {
     pub(super) fn put(self, out: &mut Vec<u8>) {
@@ -193,7 +200,7 @@ impl Position {
 }
 
 impl BatchInfo {
-    /// Creates an entry. The outcome of the request is encoded, or empty if it is too large to keep.
+    /// Creates an entry. The outcome of the request is encoded.
     #[must_use]
     pub fn new<'a>(
         position: Position,
@@ -231,8 +238,7 @@ impl BatchInfo {
         })
     }
 
-    /// The request that created the batch, with its encoded outcome. The outcome is empty if it was too large
-    /// to keep.
+    /// The request that created the batch, with its encoded outcome.
     #[must_use]
     pub fn request(&self) -> Option<(RequestId, &[u8])> {
         let start = INFO_HEAD_BYTES + self.keys().map(|key| 2 + key.len()).sum::<usize>();
@@ -282,6 +288,7 @@ impl Update {
     pub(super) fn put(&self, out: &mut Vec<u8>) -> &Bytes {
         let same_term = self.since.term == self.term;
         let flags = flag(same_term, FLAG_SAME_TERM) | flag(self.page.is_some(), FLAG_PAGE);
+        let flags = flags | flag(!self.large_outcomes.is_empty(), FLAG_OUTCOMES);
         out.put_u8(flags | flag(self.latest, FLAG_LATEST) | flag(self.uses_reserve, FLAG_RESERVE));
         self.shard.put(out);
         self.term.put(out);
@@ -293,6 +300,13 @@ impl Update {
         out.put_u64_le(self.committed.0);
         out.put_u64_le(self.replicated.0);
         self.page.iter().for_each(|page| page.put(out));
+        if !self.large_outcomes.is_empty() {
+            put_count(out, self.large_outcomes.len());
+        }
+        for (token, outcome) in &self.large_outcomes {
+            out.put_u64_le(*token);
+            put_long_bytes(out, outcome);
+        }
         put_batches(out, &self.batches);
         put_count(out, self.records.len());
         let Some((last, others)) = self.records.split_last() else { return &EMPTY };
@@ -304,12 +318,22 @@ impl Update {
     }
 
     pub(super) fn read(reader: &mut Reader) -> Result<Self> {
-        let flags = read_flags(reader, FLAG_SAME_TERM | FLAG_PAGE | FLAG_LATEST | FLAG_RESERVE)?;
+        let flags =
+            read_flags(reader, FLAG_SAME_TERM | FLAG_PAGE | FLAG_LATEST | FLAG_RESERVE | FLAG_OUTCOMES)?;
         let (shard, term) = (ShardId::read(reader)?, Term::read(reader)?);
         let since_term = if flags & FLAG_SAME_TERM == 0 { Term::read(reader)? } else { term };
         let since = Position { term: since_term, version: reader.time()? };
         let (version, committed, replicated) = (reader.time()?, reader.time()?, reader.time()?);
         let page = if flags & FLAG_PAGE == 0 { None } else { Some(Box::new(Page::read(reader)?)) };
+        let outcome = |reader: &mut Reader| Ok((reader.u64()?, reader.long_bytes(usize::MAX)?));
+        let large_outcomes = if flags & FLAG_OUTCOMES == 0 {
+            Vec::new()
+        } else {
+            read_list(reader, UPDATE_PARTS_MAX, 12, outcome)?
+        };
+        if flags & FLAG_OUTCOMES != 0 && large_outcomes.is_empty() {
+            return Err(Error::corrupt("an update announces outcomes, and has none"));
+        }
         Ok(Self {
             shard,
             term,
@@ -322,6 +346,7 @@ impl Update {
             page,
             batches: read_batches(reader)?,
             records: read_list(reader, UPDATE_PARTS_MAX, 3, read_record)?,
+            large_outcomes,
         })
     }
 }

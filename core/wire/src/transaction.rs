@@ -1,17 +1,29 @@
-//! A transaction on keys of one shard, and its outcome.
+//! Batches of transactions on the shards of a strong bucket, and their answers.
+
+use std::borrow::Cow;
 
 use bytes::{BufMut, Bytes};
+use smallvec::SmallVec;
 use xxhash_rust::xxh3::xxh3_64;
 
-use super::codec::{Reader, flag, put_length, put_short_bytes, read_flags};
+use super::codec::{Reader, flag, put_epoch, put_length, put_long_bytes, put_trace, read_flags};
+use super::failure;
 use super::merkle::{put_count, read_list};
-use super::message::{EMPTY, Expiry, KEY_BYTES_MAX, VALUE_BYTES_MAX};
+use super::message::{EMPTY, put_expiry, read_expiry};
 use ringkeep_base::error::{Error, Result};
-use ringkeep_base::ids::Time;
+use ringkeep_base::ids::{BucketId, Epoch, NodeNumber, PartitionId, Time, TraceId};
+use ringkeep_commands::{
+    ARGUMENTS_MAX, Arguments, CALLS_MAX, Call, Calls, Command, FoundValue, Outcome, Reply, Rights, rights,
+};
 
-/// Maximum number of steps in a transaction.
-pub const STEPS_MAX: usize = 1_024;
+/// The most transactions in a batch.
+pub const TRANSACTIONS_MAX: usize = 1_024;
+/// The most levels of lists in a reply.
+const DEPTH_MAX: usize = 8;
 
+const FLAG_AGAIN: u8 = 1;
+const FLAG_STALE: u8 = 1;
+const FLAG_FORWARD: u8 = 2;
 /// Says that the token of a request id follows the flags.
 pub(super) const FLAG_TOKEN: u8 = 2;
 
@@ -30,123 +42,73 @@ pub struct RequestId {
     pub number: u32,
 }
 
-/// A condition on the state of a key.
-#[derive(Clone, Copy, PartialEq, Eq, Hash, Debug)]
-pub enum Expected {
-    /// There is no value.
-    Absent,
-    /// There is a value.
-    Present,
-    /// The value still has this version.
-    Version(Time),
-}
-
-/// One step of a transaction.
-#[derive(Clone, PartialEq, Eq, Hash, Debug)]
-pub enum Step {
-    /// Reads a key.
-    Get {
-        /// The key.
-        key: Bytes,
-    },
-    /// Aborts the transaction without any change unless the key is in this state.
-    Check {
-        /// The key.
-        key: Bytes,
-        /// The required state.
-        expected: Expected,
-    },
-    /// Writes a value.
-    Put {
-        /// The key.
-        key: Bytes,
-        /// When the value expires.
-        expires: Expiry,
-        /// The value.
-        value: Bytes,
-    },
-    /// Deletes a key.
-    Delete {
-        /// The key.
-        key: Bytes,
-    },
-    /// Adds to a decimal integer. An absent key counts as 0. The result is the sum.
-    Add {
-        /// The key.
-        key: Bytes,
-        /// When the value expires, if the key was absent. Existing values keep their expiry.
-        expires: Expiry,
-        /// The number to add.
-        by: i64,
-    },
-    /// Changes the expiry of a value. The result is the value, if there is one. With `Keep`, the value also
-    /// keeps its version, and the remaining time of a lock is stored.
-    Expire {
-        /// The key.
-        key: Bytes,
-        /// The new expiry.
-        expires: Expiry,
-    },
-    /// Appends to a value. An absent key counts as empty. The result is the new length in bytes, as
-    /// a decimal number.
-    Append {
-        /// The key.
-        key: Bytes,
-        /// When the value expires, if the key was absent. Existing values keep their expiry.
-        expires: Expiry,
-        /// The bytes to append.
-        value: Bytes,
-    },
-    /// Cancels an earlier attempt of the same request, unless it was executed. The only step, and only in a
-    /// repeated request. The outcome has a version if the attempt was canceled. From then on, the id
-    /// stands for the new steps of a client that has seen this version.
-    Cancel,
-    /// Reads the next page of a snapshot of the whole shard. The only step. The value of the result is an encoded
-    /// `Listed`, and its version the next cursor. Refused if this leader does not have the snapshot.
-    Snapshot {
-        /// The cursor from the previous page, which is valid once. 0 takes a new snapshot.
-        cursor: Time,
-    },
-}
-
-/// A value that a transaction read or wrote.
+/// Commands on keys of one shard, which take effect together.
 #[derive(Clone, PartialEq, Eq, Debug)]
-pub struct FoundValue {
-    /// The version of the batch that wrote it.
-    pub version: Time,
-    /// Expiry time in Unix milliseconds.
-    pub expires: Option<u64>,
-    /// The value.
-    pub value: Bytes,
+pub struct Transaction {
+    /// The partition of all keys.
+    pub partition: PartitionId,
+    /// Identifies retries. Reads have none.
+    pub id: RequestId,
+    /// Whether an earlier attempt may have been executed.
+    pub again: bool,
+    /// The cluster's time when the client first sent the transaction, or 0 if the client knew only a wrong one.
+    pub seen: Time,
+    /// The commands. Without any, the transaction only finds or elects the leader.
+    pub calls: Calls,
 }
 
-/// The outcome of a transaction.
+/// The transactions of a batch.
+pub type Transactions = SmallVec<[Transaction; 1]>;
+
+/// A batch of independent transactions for one node. They share a frame, a write to the log and a confirmation.
 #[derive(Clone, PartialEq, Eq, Debug)]
-pub enum Outcome {
-    /// All steps were executed.
-    Done {
-        /// The new version of the written keys. `None` if nothing was written.
-        version: Option<Time>,
-        /// The result of each step. Only `Get`, `Add`, `Append` and `Expire` have one, and only if
-        /// there is a value.
-        results: Vec<Option<FoundValue>>,
-    },
-    /// A check failed. Nothing was changed.
-    Refused {
-        /// The step that failed.
-        step: u16,
-        /// The current value of its key.
-        found: Option<FoundValue>,
-    },
-    /// An earlier attempt executed the request, but its results were too large to keep.
-    Forgotten {
-        /// The version of the keys that it wrote.
-        version: Time,
-    },
-    /// An earlier attempt may have executed the request, but so long ago that the replicas no
-    /// longer know. This attempt changed nothing.
-    Unknown,
+pub struct Transact {
+    /// The bucket.
+    pub bucket: BucketId,
+    /// The sender's epoch, or an earlier one since which nothing has changed for these shards.
+    pub epoch: Epoch,
+    /// The trace id of the operation.
+    pub trace: TraceId,
+    /// Whether any replica may answer reads, possibly without the latest writes.
+    pub stale: bool,
+    /// Whether the sender is a member that cannot reach the leader. The receiver then forwards the
+    /// request like that of a client, instead of naming the leader.
+    pub forward: bool,
+    /// Timeout of the leader in milliseconds.
+    pub timeout_ms: u32,
+    /// The most bytes of all replies. The transactions that exceed it fail with `InvalidArgument`, and change nothing.
+    pub reply_bytes_max: u32,
+    /// At least one transaction.
+    pub transactions: Transactions,
 }
+
+/// The end of a transaction.
+#[derive(Clone, PartialEq, Eq, Debug)]
+pub struct Transacted {
+    /// The outcome.
+    pub outcome: Outcome,
+    /// The node that executed it.
+    pub leader: NodeNumber,
+    /// The leader's clock, or 0 if it is wrong. With the outcome `Unknown`, a time later than all
+    /// versions in the shard.
+    pub now: Time,
+}
+
+/// A node's answer to one transaction of a batch.
+#[derive(Clone, Debug)]
+pub enum Answer {
+    /// The transaction has ended.
+    Transacted(Transacted),
+    /// This other node leads the shard or should lead it. Nothing was executed.
+    NotLeader(NodeNumber),
+    /// The shard has other owners or rules in this epoch of the answering node. Nothing was executed.
+    Moved(Epoch),
+    /// The transaction failed. The error says whether it may have been executed.
+    Failed(Error),
+}
+
+/// The answers to a batch, in the order of its transactions.
+pub type Answers = Vec<Answer>;
 
 impl RequestId {
     /// This id for a client with this token. Requests without an id stay without one.
@@ -188,182 +150,303 @@ impl RequestId {
     }
 }
 
-impl Step {
-    /// The key of the step. Empty for `Cancel` and `Snapshot`.
-    #[must_use]
-    pub fn key(&self) -> &Bytes {
-        match self {
-            Self::Get { key }
-            | Self::Check { key, .. }
-            | Self::Put { key, .. }
-            | Self::Delete { key }
-            | Self::Add { key, .. }
-            | Self::Expire { key, .. }
-            | Self::Append { key, .. } => key,
-            Self::Cancel | Self::Snapshot { .. } => &EMPTY,
-        }
+impl Transaction {
+    /// Creates a transaction without an id.
+    pub fn new(partition: PartitionId, calls: impl Into<Calls>) -> Self {
+        Self { partition, id: RequestId::default(), again: false, seen: Time(0), calls: calls.into() }
     }
 
-    /// Whether the step can change something.
+    /// Whether a command can change something.
     #[must_use]
     pub fn writes(&self) -> bool {
-        !matches!(self, Self::Get { .. } | Self::Check { .. } | Self::Snapshot { .. })
+        self.calls.iter().any(Call::writes)
     }
 
-    /// The value in the step. Empty if it has none.
-    #[must_use]
-    pub fn value(&self) -> &Bytes {
-        match self {
-            Self::Put { value, .. } | Self::Append { value, .. } => value,
-            _ => &EMPTY,
-        }
+    fn put(&self, out: &mut Vec<u8>) -> &Bytes {
+        out.put_u16_le(self.partition.0);
+        self.id.put(out);
+        self.id.put_token(flag(self.again, FLAG_AGAIN), out);
+        out.put_u64_le(self.seen.0);
+        put_list(out, &self.calls, put_call)
     }
 
-    /// Encodes everything except the value.
-    fn put(&self, out: &mut Vec<u8>) {
-        let tag = match self {
-            Self::Get { .. } => 0,
-            Self::Check { expected: Expected::Absent, .. } => 1,
-            Self::Check { expected: Expected::Present, .. } => 2,
-            Self::Check { expected: Expected::Version(_), .. } => 3,
-            Self::Put { .. } => 4,
-            Self::Delete { .. } => 5,
-            Self::Add { .. } => 6,
-            Self::Append { .. } => 7,
-            Self::Expire { .. } => 8,
-            Self::Cancel => 9,
-            Self::Snapshot { .. } => 10,
+    /// `room` is the number of commands and arguments that the request may still have.
+    fn read(reader: &mut Reader, room: &mut (usize, usize)) -> Result<Self> {
+        let (partition, id) = (reader.partition()?, RequestId::read(reader)?);
+        let (flags, token) = RequestId::read_token(reader, FLAG_AGAIN)?;
+        let (seen, count) = (reader.time()?, read_count(reader, &mut room.0)?);
+        let calls: Calls = match count {
+            1 => [read_call(reader, &mut room.1)?].into(),
+            _ => (0..count).map(|_| read_call(reader, &mut room.1)).collect::<Result<_>>()?,
         };
-        out.put_u8(tag);
-        put_short_bytes(out, self.key());
-        match self {
-            Self::Check { expected: Expected::Version(time), .. } | Self::Snapshot { cursor: time } => {
-                out.put_u64_le(time.0);
-            }
-            Self::Put { expires, value, .. } | Self::Append { expires, value, .. } => {
-                expires.put(out);
-                put_length(out, value);
-            }
-            Self::Add { expires, by, .. } => {
-                expires.put(out);
-                out.put_i64_le(*by);
-            }
-            Self::Expire { expires, .. } => expires.put(out),
-            Self::Get { .. } | Self::Check { .. } | Self::Delete { .. } | Self::Cancel => {}
-        }
-    }
-
-    fn read(reader: &mut Reader) -> Result<Self> {
-        let (tag, key) = (reader.u8()?, reader.short_bytes(KEY_BYTES_MAX)?);
-        let check = |key, expected| Ok(Self::Check { key, expected });
-        match tag {
-            0 => Ok(Self::Get { key }),
-            1 => check(key, Expected::Absent),
-            2 => check(key, Expected::Present),
-            3 => check(key, Expected::Version(reader.time()?)),
-            4 => Ok(Self::Put {
-                key,
-                expires: Expiry::read(reader)?,
-                value: reader.long_bytes(VALUE_BYTES_MAX)?,
-            }),
-            5 => Ok(Self::Delete { key }),
-            6 => {
-                Ok(Self::Add { key, expires: Expiry::read(reader)?, by: i64::from_le_bytes(reader.array()?) })
-            }
-            7 => Ok(Self::Append {
-                key,
-                expires: Expiry::read(reader)?,
-                value: reader.long_bytes(VALUE_BYTES_MAX)?,
-            }),
-            8 => Ok(Self::Expire { key, expires: Expiry::read(reader)? }),
-            9 if key.is_empty() => Ok(Self::Cancel),
-            10 if key.is_empty() => Ok(Self::Snapshot { cursor: reader.time()? }),
-            other => Err(Error::corrupt(format!("a transaction has a step of the unknown kind {other}"))),
-        }
+        Ok(Self { partition, id: RequestId { token, ..id }, again: flags & FLAG_AGAIN != 0, seen, calls })
     }
 }
 
-/// Encodes the steps except the last value, which it returns instead of copying it.
-pub(super) fn put_steps<'a>(head: &mut Vec<u8>, steps: &'a [Step]) -> &'a Bytes {
-    put_count(head, steps.len());
-    let Some((last, others)) = steps.split_last() else { return &EMPTY };
-    for step in others {
-        step.put(head);
-        head.put_slice(step.value());
-    }
-    last.put(head);
-    last.value()
-}
-
-pub(super) fn read_steps(reader: &mut Reader) -> Result<Vec<Step>> {
-    read_list(reader, STEPS_MAX, 3, Step::read)
-}
-
-impl Outcome {
-    /// Encodes the outcome for storage in the replicas.
+impl Transact {
+    /// Creates a batch that only the leaders answer, with replies of any size.
     #[must_use]
-    pub fn encode(&self) -> Vec<u8> {
-        // Enough for a put or a counter.
-        let mut bytes = Vec::with_capacity(64);
-        let last = self.put(&mut bytes);
-        bytes.extend_from_slice(last);
-        bytes
+    pub fn new(bucket: BucketId, epoch: Epoch, timeout_ms: u32, transactions: Transactions) -> Self {
+        let (trace, reply_bytes_max) = (TraceId::default(), u32::MAX);
+        Self { bucket, epoch, trace, stale: false, forward: false, timeout_ms, reply_bytes_max, transactions }
     }
 
-    /// Decodes the output of `encode`.
-    ///
-    /// # Errors
-    /// `Corruption` if the bytes are invalid.
-    pub fn decode(bytes: Bytes) -> Result<Self> {
-        let mut reader = Reader::new(bytes);
-        let outcome = Self::read(&mut reader)?;
-        reader.end()?;
-        Ok(outcome)
+    /// The commands of all transactions.
+    pub fn calls(&self) -> impl Iterator<Item = &Call> {
+        self.transactions.iter().flat_map(|transaction| transaction.calls.iter())
     }
 
-    /// Encodes everything except the last value, which it returns.
-    pub(super) fn put(&self, out: &mut Vec<u8>) -> &Bytes {
-        match self {
-            Self::Done { version, results } => {
+    /// The rights that the commands need.
+    #[must_use]
+    pub fn rights(&self) -> Rights {
+        rights(self.calls())
+    }
+
+    /// Encodes everything except the last argument, which it returns.
+    pub(super) fn put(&self, version: u8, out: &mut Vec<u8>) -> &Bytes {
+        out.put_u32_le(self.bucket.0);
+        put_epoch(out, self.epoch);
+        put_trace(out, version, self.trace);
+        out.put_u8(flag(self.stale, FLAG_STALE) | flag(self.forward, FLAG_FORWARD));
+        out.put_u32_le(self.timeout_ms);
+        out.put_u32_le(self.reply_bytes_max);
+        put_list(out, &self.transactions, |out, transaction| transaction.put(out))
+    }
+
+    pub(super) fn read(version: u8, reader: &mut Reader) -> Result<Self> {
+        let (bucket, epoch, trace) = (reader.bucket()?, reader.epoch()?, reader.trace(version)?);
+        let flags = read_flags(reader, FLAG_STALE | FLAG_FORWARD)?;
+        let (stale, forward) = (flags & FLAG_STALE != 0, flags & FLAG_FORWARD != 0);
+        let (timeout_ms, reply_bytes_max) = (reader.u32()?, reader.u32()?);
+        let mut room = (CALLS_MAX, ARGUMENTS_MAX);
+        let transactions =
+            read_items(reader, &mut { TRANSACTIONS_MAX }, |reader| Transaction::read(reader, &mut room))?;
+        if transactions.is_empty() {
+            return Err(Error::corrupt("a batch has no transaction"));
+        }
+        Ok(Self { bucket, epoch, trace, stale, forward, timeout_ms, reply_bytes_max, transactions })
+    }
+}
+
+/// Encodes a list. `put` encodes an item except for its last bytes, which it returns. Those of the last item are not
+/// copied, but returned.
+fn put_list<'a, T>(
+    out: &mut Vec<u8>,
+    items: &'a [T],
+    put: impl Fn(&mut Vec<u8>, &'a T) -> &'a Bytes,
+) -> &'a Bytes {
+    put_count(out, items.len());
+    items.iter().fold(&EMPTY, |tail, item| {
+        out.put_slice(tail);
+        put(out, item)
+    })
+}
+
+/// Reads the length of a list, and takes it from `room`.
+fn read_count(reader: &mut Reader, room: &mut usize) -> Result<usize> {
+    let (count, most) = (reader.u32()? as usize, reader.left().min(*room));
+    if count > most {
+        return Err(Error::corrupt(format!("message has {count} items, more than {most}")));
+    }
+    *room -= count;
+    Ok(count)
+}
+
+/// Reads a list that mostly has one or two items.
+fn read_items<T, const N: usize>(
+    reader: &mut Reader,
+    room: &mut usize,
+    mut read: impl FnMut(&mut Reader) -> Result<T>,
+) -> Result<SmallVec<[T; N]>> {
+    let count = read_count(reader, room)?;
+    let mut items = SmallVec::with_capacity(count);
+    for _ in 0..count {
+        items.push(read(reader)?);
+    }
+    Ok(items)
+}
+
+fn put_call<'a>(out: &mut Vec<u8>, call: &'a Call) -> &'a Bytes {
+    out.put_u16_le(call.command as u16);
+    put_expiry(out, call.expiry);
+    put_list(out, &call.arguments, |out, argument| {
+        put_length(out, argument);
+        argument
+    })
+}
+
+fn read_call(reader: &mut Reader, room: &mut usize) -> Result<Call> {
+    let code = reader.u16()?;
+    let unknown = || Error::corrupt(format!("a transaction has the unknown command {code}"));
+    let (command, expiry) = (*Command::ALL.get(usize::from(code)).ok_or_else(unknown)?, read_expiry(reader)?);
+    let arguments: Arguments = read_items(reader, room, |reader| reader.long_bytes(usize::MAX))?;
+    Ok(Call { command, arguments, expiry })
+}
+
+/// Encodes everything except the last value, which it returns.
+pub(super) fn put_answers<'a>(out: &mut Vec<u8>, answers: &'a [Answer]) -> &'a Bytes {
+    put_list(out, answers, |out, answer| {
+        match answer {
+            Answer::Transacted(Transacted { outcome, leader, now }) => {
                 out.put_u8(0);
-                out.put_u64_le(version.map_or(0, |version| version.0));
-                put_count(out, results.len());
-                let Some((last, others)) = results.split_last() else { return &EMPTY };
-                for found in others {
-                    let value = put_found(out, found.as_ref());
-                    out.put_slice(value);
-                }
-                put_found(out, last.as_ref())
+                out.put_u64_le(now.0);
+                out.put_u32_le(leader.0);
+                return put_outcome(out, outcome);
             }
-            Self::Refused { step, found } => {
+            Answer::NotLeader(leader) => {
                 out.put_u8(1);
-                out.put_u16_le(*step);
-                put_found(out, found.as_ref())
+                out.put_u32_le(leader.0);
             }
-            Self::Forgotten { version } => {
+            Answer::Moved(epoch) => {
                 out.put_u8(2);
-                out.put_u64_le(version.0);
-                &EMPTY
+                put_epoch(out, *epoch);
             }
-            Self::Unknown => {
+            Answer::Failed(error) => {
                 out.put_u8(3);
-                &EMPTY
+                failure::encode(out, error);
             }
         }
-    }
+        &EMPTY
+    })
+}
 
-    pub(super) fn read(reader: &mut Reader) -> Result<Self> {
-        match reader.u8()? {
-            0 => Ok(Self::Done {
-                version: Some(reader.time()?).filter(|version| *version != Time(0)),
-                results: read_list(reader, STEPS_MAX, 1, read_found)?,
+pub(super) fn read_answers(reader: &mut Reader) -> Result<Answers> {
+    let mut room = (CALLS_MAX, ARGUMENTS_MAX);
+    read_list(reader, TRANSACTIONS_MAX, 5, |reader| {
+        Ok(match reader.u8()? {
+            0 => Answer::Transacted(Transacted {
+                now: reader.time()?,
+                leader: NodeNumber(reader.u32()?),
+                outcome: read_outcome(reader, &mut room)?,
             }),
-            1 => Ok(Self::Refused { step: reader.u16()?, found: read_found(reader)? }),
-            2 => Ok(Self::Forgotten { version: reader.time()? }),
-            3 => Ok(Self::Unknown),
-            other => Err(Error::corrupt(format!("a transaction has the unknown outcome {other}"))),
+            1 => Answer::NotLeader(NodeNumber(reader.u32()?)),
+            2 => Answer::Moved(reader.epoch()?),
+            3 => Answer::Failed(failure::decode(reader)?),
+            other => return Err(Error::corrupt(format!("a transaction has the unknown answer {other}"))),
+        })
+    })
+}
+
+/// Encodes an outcome for storage in the replicas.
+#[must_use]
+pub fn encode_outcome(outcome: &Outcome) -> Vec<u8> {
+    let mut bytes = Vec::with_capacity(32 + outcome.byte_len());
+    let last = put_outcome(&mut bytes, outcome);
+    bytes.extend_from_slice(last);
+    bytes
+}
+
+/// Decodes the output of `encode_outcome`.
+///
+/// # Errors
+/// `Corruption` if the bytes are invalid.
+pub fn decode_outcome(bytes: Bytes) -> Result<Outcome> {
+    let mut reader = Reader::new(bytes);
+    let outcome = read_outcome(&mut reader, &mut (CALLS_MAX, ARGUMENTS_MAX))?;
+    reader.end()?;
+    Ok(outcome)
+}
+
+fn put_outcome<'a>(out: &mut Vec<u8>, outcome: &'a Outcome) -> &'a Bytes {
+    match outcome {
+        Outcome::Done { version, replies } => {
+            out.put_u8(0);
+            out.put_u64_le(version.map_or(0, |version| version.0));
+            return put_list(out, replies, put_reply);
+        }
+        Outcome::Refused { index, found } => {
+            out.put_u8(1);
+            out.put_u16_le(*index);
+            return put_found(out, found.as_ref());
+        }
+        Outcome::Forgotten { version } => {
+            out.put_u8(2);
+            out.put_u64_le(version.0);
+        }
+        Outcome::Unknown => out.put_u8(3),
+    }
+    &EMPTY
+}
+
+/// `room` is the number of replies that the message may still have, and `nested` that of the items in their lists.
+fn read_outcome(reader: &mut Reader, (room, nested): &mut (usize, usize)) -> Result<Outcome> {
+    match reader.u8()? {
+        0 => Ok(Outcome::Done {
+            version: Some(reader.time()?).filter(|version| *version != Time(0)),
+            replies: read_items(reader, room, |reader| read_reply(reader, nested, DEPTH_MAX))?,
+        }),
+        1 => Ok(Outcome::Refused { index: reader.u16()?, found: read_found(reader)? }),
+        2 => Ok(Outcome::Forgotten { version: reader.time()? }),
+        3 => Ok(Outcome::Unknown),
+        other => Err(Error::corrupt(format!("a transaction has the unknown outcome {other}"))),
+    }
+}
+
+/// The tags 0 and 1 are those of `put_found`.
+fn put_reply<'a>(out: &mut Vec<u8>, reply: &'a Reply) -> &'a Bytes {
+    let mut text = |tag, text: &str| {
+        out.put_u8(tag);
+        put_long_bytes(out, text.as_bytes());
+    };
+    match reply {
+        Reply::Null => return put_found(out, None),
+        Reply::Value(found) => return put_found(out, Some(found)),
+        Reply::Ok => out.put_u8(2),
+        Reply::NullArray => out.put_u8(3),
+        Reply::Integer(number) => {
+            out.put_u8(4);
+            out.put_i64_le(*number);
+        }
+        Reply::Bulk(bytes) => {
+            out.put_u8(5);
+            put_length(out, bytes);
+            return bytes;
+        }
+        Reply::Simple(simple) => text(6, simple),
+        Reply::Error(error) => text(7, error),
+        Reply::Text(verbatim) => text(8, verbatim),
+        Reply::Array(replies) | Reply::Set(replies) => {
+            out.put_u8(if matches!(reply, Reply::Array(_)) { 9 } else { 10 });
+            return put_list(out, replies, put_reply);
+        }
+        Reply::Map(entries) => {
+            out.put_u8(11);
+            return put_list(out, entries, |out, (name, value)| {
+                let tail = put_reply(out, name);
+                out.put_slice(tail);
+                put_reply(out, value)
+            });
         }
     }
+    &EMPTY
+}
+
+fn read_reply(reader: &mut Reader, room: &mut usize, depth: usize) -> Result<Reply> {
+    let text = |reader: &mut Reader| {
+        String::from_utf8(reader.long_bytes(usize::MAX)?.into())
+            .map_err(|_| Error::corrupt("a reply is not UTF-8"))
+    };
+    Ok(match reader.u8()? {
+        0 => Reply::Null,
+        1 => Reply::Value(read_value(reader)?),
+        2 => Reply::Ok,
+        3 => Reply::NullArray,
+        4 => Reply::Integer(i64::from_le_bytes(reader.array()?)),
+        5 => Reply::Bulk(reader.long_bytes(usize::MAX)?),
+        6 => Reply::Simple(Cow::Owned(text(reader)?)),
+        7 => Reply::Error(text(reader)?),
+        8 => Reply::Text(text(reader)?),
+        tag @ 9..=11 if depth > 0 => {
+            let count = read_count(reader, room)?;
+            let mut next = || read_reply(reader, room, depth - 1);
+            match tag {
+                9 => Reply::Array((0..count).map(|_| next()).collect::<Result<_>>()?),
+                10 => Reply::Set((0..count).map(|_| next()).collect::<Result<_>>()?),
+                _ => Reply::Map((0..count).map(|_| Ok((next()?, next()?))).collect::<Result<_>>()?),
+            }
+        }
+        other => return Err(Error::corrupt(format!("a reply has the unknown or too deep kind {other}"))),
+    })
 }
 
 /// Encodes everything except the value, which it returns.
@@ -380,12 +463,13 @@ pub(super) fn put_found<'a>(out: &mut Vec<u8>, found: Option<&'a FoundValue>) ->
 }
 
 pub(super) fn read_found(reader: &mut Reader) -> Result<Option<FoundValue>> {
-    if !reader.bool()? {
-        return Ok(None);
-    }
-    Ok(Some(FoundValue {
+    reader.bool()?.then(|| read_value(reader)).transpose()
+}
+
+fn read_value(reader: &mut Reader) -> Result<FoundValue> {
+    Ok(FoundValue {
         version: reader.time()?,
         expires: Some(reader.u64()?).filter(|at| *at != 0),
         value: reader.long_bytes(usize::MAX)?,
-    }))
+    })
 }

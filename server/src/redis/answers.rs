@@ -2,7 +2,7 @@
 
 use std::fmt::Write;
 
-use super::command::{self, COMMANDS, Command, Keys, wrong_number};
+use super::command::{self, COMMANDS, Command, Keys};
 use super::docs;
 use super::glob;
 use super::help::{self, other_subcommand};
@@ -25,7 +25,7 @@ const CONFIG: [(&str, &str); 8] = [
 pub(super) fn config(_: &mut Session, request: &Request) -> Reply {
     let subcommand = request.get(1).map(|name| name.to_ascii_lowercase()).unwrap_or_default();
     match (subcommand.as_slice(), request.get(2..).unwrap_or_default()) {
-        (b"get", []) => wrong_number("config|get"),
+        (b"get", []) => Reply::wrong_arity("config|get"),
         (b"get", patterns) => {
             // Limit all patterns together: they are matched synchronously, and this thread serves other
             // clients too.
@@ -87,7 +87,7 @@ pub(super) fn command(_: &mut Session, request: &Request) -> Reply {
         Some(b"info") => Reply::Array(chosen().map(|known| known.map_or(Reply::Null, described)).collect()),
         Some(b"docs") if names.is_empty() => Reply::Map(COMMANDS.iter().map(documented).collect()),
         Some(b"docs") => Reply::Map(chosen().flatten().map(documented).collect()),
-        Some(b"getkeys") if names.len() < 2 => wrong_number("command|getkeys"),
+        Some(b"getkeys") if names.len() < 2 => Reply::wrong_arity("command|getkeys"),
         Some(b"getkeys") => keys_of(names),
         _ => other_subcommand("COMMAND", help::COMMAND, request),
     }
@@ -127,7 +127,7 @@ fn described(command: &Command) -> Reply {
     Reply::Array(vec![
         Reply::bulk(command.name),
         Reply::Integer(command.arity),
-        Reply::Set(flags.split_whitespace().map(Reply::Simple).collect()),
+        Reply::Set(flags.split_whitespace().map(Reply::simple).collect()),
         Reply::Integer(first),
         Reply::Integer(last),
         Reply::Integer(step),

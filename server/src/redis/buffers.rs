@@ -15,7 +15,9 @@ use tokio::io::{AsyncReadExt, AsyncWrite};
 use tokio::net::TcpStream;
 use tokio_util::either::Either;
 
-use super::reply::{Reply, Version, head};
+use ringkeep_commands::FoundValue;
+
+use super::reply::{Reply, Version, head, write};
 
 /// Initial size of the input buffer.
 pub(super) const INPUT_BYTES: usize = 16 << 10;
@@ -125,7 +127,7 @@ impl Output {
         self.charge.account().work(bytes);
         match reply {
             // A large value is sent in place.
-            Reply::Bulk(value) if value.len() >= IN_PLACE_BYTES => {
+            Reply::Bulk(value) | Reply::Value(FoundValue { value, .. }) if value.len() >= IN_PLACE_BYTES => {
                 self.write(|out| head(out, b'$', value.len()));
                 self.close();
                 self.length += value.len();
@@ -141,7 +143,7 @@ impl Output {
                     // Reserve once, because growing step by step would copy the buffer each time.
                     out.reserve(bytes);
                 }
-                reply.write(out, version);
+                write(reply, out, version);
             }),
         }
     }
@@ -206,9 +208,8 @@ impl Output {
 
 fn has_large_value(reply: &Reply) -> bool {
     match reply {
-        Reply::Bulk(value) => value.len() >= IN_PLACE_BYTES,
         Reply::Array(replies) => replies.iter().any(has_large_value),
-        _ => false,
+        reply => reply.bytes().is_some_and(|value| value.len() >= IN_PLACE_BYTES),
     }
 }
 

@@ -8,7 +8,6 @@ use ringkeep_base::settings::{is_loopback, parse_address};
 use ringkeep_node::Gateway;
 use ringkeep_ring::hash::tag;
 
-use super::command::wrong_number;
 use super::help::{self, other_subcommand};
 use super::reply::Reply;
 use super::request::Request;
@@ -62,7 +61,7 @@ pub(super) fn run(session: &mut Session, request: &Request) -> Reply {
         (b"myid", []) => Reply::bulk(session.shared.id()),
         (b"keyslot", [key]) => Reply::count(slot(key)),
         (b"slots" | b"shards" | b"nodes" | b"info" | b"myid" | b"keyslot", _) => {
-            wrong_number(&format!("cluster|{}", String::from_utf8_lossy(&subcommand)))
+            Reply::wrong_arity(&format!("cluster|{}", String::from_utf8_lossy(&subcommand)))
         }
         _ => other_subcommand("CLUSTER", help::CLUSTER, request),
     }

@@ -3,19 +3,21 @@
 
 use std::future::Future;
 use std::pin::Pin;
+use std::sync::LazyLock;
 use std::task::{Context, Poll};
 
 use bytes::Bytes;
-use ringkeep::{Receipt, Result};
+use ringkeep::Result;
 use ringkeep_base::env::BoxFuture;
+pub use ringkeep_commands::Keys;
+use ringkeep_commands::{Call, Rights, Spec, takes};
 use smallvec::SmallVec;
 
-use super::draft::Edit;
 use super::keyspace::Keyspace;
 use super::reply::Reply;
 use super::request::Request;
 use super::session::Session;
-use super::{answers, atomic, cluster, edits, expiry, keys, scan, siblings, strings, transaction};
+use super::{answers, cluster, keys, scan, siblings, transaction};
 
 /// A command.
 #[derive(Debug)]
@@ -32,21 +34,6 @@ pub struct Command {
     pub run: Run,
 }
 
-/// Which arguments of a command are keys.
-#[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub enum Keys {
-    /// No argument.
-    None,
-    /// The first argument.
-    First,
-    /// All arguments.
-    All,
-    /// Every second argument; the others are values.
-    Pairs,
-    /// No argument, but the command reads or writes all keys.
-    Everything,
-}
-
 /// Implementation of a command.
 #[derive(Clone, Copy, Debug)]
 pub enum Run {
@@ -54,8 +41,8 @@ pub enum Run {
     Now(fn(&mut Session, &Request) -> Reply),
     /// Asynchronous; uses the store.
     Store(fn(&Keyspace, &Request) -> Running),
-    /// Like `Store`, for a command that can be part of a transaction, where the second function runs it.
-    Keys(fn(&Keyspace, &Request) -> Running, Edit),
+    /// A command on keys, which can be part of a transaction or a batch.
+    Keys(ringkeep_commands::Command),
     /// Asynchronous; uses the store and the session. Other commands of the connection wait for it.
     Alone(Alone),
 }
@@ -63,16 +50,11 @@ pub enum Run {
 /// See `Run::Alone`.
 pub type Alone = for<'a> fn(&'a mut Session, &'a Keyspace, &'a Request) -> BoxFuture<'a, Reply>;
 
-/// A running command. Single-key reads and writes hold the store's future directly, which avoids another
-/// allocation.
+/// A running command.
 pub enum Running {
     /// Completed immediately.
     Ended(Option<Reply>),
-    /// A read that returns its value.
-    Value(BoxFuture<'static, Result<Option<Bytes>>>),
-    /// A write that returns `OK`.
-    Stored(BoxFuture<'static, Result<Receipt>>),
-    /// Any other command.
+    /// Not completed yet.
     Reply(BoxFuture<'static, Reply>),
 }
 
@@ -95,12 +77,6 @@ impl Future for Running {
     fn poll(self: Pin<&mut Self>, context: &mut Context<'_>) -> Poll<Reply> {
         match self.get_mut() {
             Self::Ended(reply) => Poll::Ready(reply.take().unwrap_or(Reply::Null)),
-            Self::Value(value) => {
-                value.as_mut().poll(context).map(|value| value.map_or_else(Reply::from, Reply::value))
-            }
-            Self::Stored(stored) => {
-                stored.as_mut().poll(context).map(|stored| stored.map_or_else(Reply::from, |_| Reply::Ok))
-            }
             Self::Reply(reply) => reply.as_mut().poll(context),
         }
     }
@@ -109,28 +85,6 @@ impl Future for Running {
 /// A command on the session.
 const fn now(name: &'static str, arity: i64, run: fn(&mut Session, &Request) -> Reply) -> Command {
     Command { name, arity, keys: Keys::None, writes: false, run: Run::Now(run) }
-}
-
-/// A command that reads keys.
-const fn reads(
-    name: &'static str,
-    arity: i64,
-    keys: Keys,
-    run: fn(&Keyspace, &Request) -> Running,
-    edit: Edit,
-) -> Command {
-    Command { name, arity, keys, writes: false, run: Run::Keys(run, edit) }
-}
-
-/// A command that writes keys.
-const fn writes(
-    name: &'static str,
-    arity: i64,
-    keys: Keys,
-    run: fn(&Keyspace, &Request) -> Running,
-    edit: Edit,
-) -> Command {
-    Command { name, arity, keys, writes: true, run: Run::Keys(run, edit) }
 }
 
 /// A command that cannot be part of a transaction.
@@ -150,46 +104,34 @@ const fn alone(name: &'static str, arity: i64, keys: Keys, run: Alone) -> Comman
 }
 
 /// All commands, sorted by name.
-pub static COMMANDS: [Command; 60] = [
-    writes("append", 3, Keys::First, strings::append, edits::append),
+pub static COMMANDS: LazyLock<Vec<Command>> = LazyLock::new(|| {
+    let offered = ringkeep_commands::Command::ALL.iter().filter(|command| !command.spec().group.is_empty());
+    let on_keys = offered.map(|command| {
+        let Spec { name, arity, keys, rights, .. } = *command.spec();
+        Command { name, arity, keys, writes: rights == Rights::Write, run: Run::Keys(*command) }
+    });
+    let mut all: Vec<_> = OWN.into_iter().chain(on_keys).collect();
+    all.sort_by_key(|command| command.name);
+    all
+});
+
+/// The commands that the gateway runs itself.
+const OWN: [Command; 26] = [
     now("auth", -2, Session::auth),
     now("client", -2, Session::client),
     now("cluster", -2, cluster::run),
     now("command", -1, answers::command),
     now("config", -2, answers::config),
     apart("dbsize", 1, Keys::Everything, false, keys::dbsize),
-    writes("decr", 2, Keys::First, strings::incr, edits::incr),
-    writes("decrby", 3, Keys::First, strings::incr, edits::incr),
-    writes("del", -2, Keys::All, keys::del, edits::del),
     now("discard", 1, transaction::discard),
     now("echo", 2, Session::echo),
     alone("exec", 1, Keys::None, transaction::exec),
-    reads("exists", -2, Keys::All, keys::exists, edits::exists),
-    writes("expire", -3, Keys::First, strings::expire, expiry::expire),
-    writes("expireat", -3, Keys::First, strings::expire, expiry::expire),
-    reads("expiretime", 2, Keys::First, atomic::run, expiry::expiretime),
     apart("flushall", -1, Keys::Everything, true, keys::flush),
     apart("flushdb", -1, Keys::Everything, true, keys::flush),
-    reads("get", 2, Keys::First, strings::get, edits::get),
-    writes("getdel", 2, Keys::First, strings::getdel, edits::getdel),
-    writes("getex", -2, Keys::First, strings::getex, expiry::getex),
-    reads("getrange", 4, Keys::First, atomic::run, edits::getrange),
-    writes("getset", 3, Keys::First, strings::getset, edits::getset),
     now("hello", -1, Session::hello),
-    writes("incr", 2, Keys::First, strings::incr, edits::incr),
-    writes("incrby", 3, Keys::First, strings::incr, edits::incr),
-    writes("incrbyfloat", 3, Keys::First, atomic::run, edits::incrbyfloat),
     now("info", -1, answers::info),
-    reads("mget", -2, Keys::All, strings::mget, edits::mget),
-    writes("mset", -3, Keys::Pairs, strings::mset, edits::mset),
     alone("multi", 1, Keys::None, transaction::multi),
-    writes("persist", 2, Keys::First, atomic::run, expiry::persist),
-    writes("pexpire", -3, Keys::First, strings::expire, expiry::expire),
-    writes("pexpireat", -3, Keys::First, strings::expire, expiry::expire),
-    reads("pexpiretime", 2, Keys::First, atomic::run, expiry::pexpiretime),
     now("ping", -1, Session::ping),
-    writes("psetex", 4, Keys::First, strings::setex, edits::setex),
-    reads("pttl", 2, Keys::First, atomic::run, expiry::pttl),
     now("quit", -1, Session::quit),
     now("readonly", 1, Session::nothing),
     now("readwrite", 1, Session::nothing),
@@ -198,17 +140,7 @@ pub static COMMANDS: [Command; 60] = [
     apart("ringkeep.resolve", 4, Keys::First, true, siblings::resolve),
     apart("scan", -2, Keys::Everything, false, scan::scan),
     now("select", 2, Session::select),
-    writes("set", -3, Keys::First, strings::set, edits::set),
-    writes("setex", 4, Keys::First, strings::setex, edits::setex),
-    writes("setnx", 3, Keys::First, strings::setnx, edits::setnx),
-    writes("setrange", 4, Keys::First, atomic::run, edits::setrange),
-    reads("strlen", 2, Keys::First, atomic::run, edits::strlen),
-    reads("substr", 4, Keys::First, atomic::run, edits::getrange),
-    reads("time", 1, Keys::None, keys::time, edits::time),
-    reads("touch", -2, Keys::All, keys::exists, edits::exists),
-    reads("ttl", 2, Keys::First, atomic::run, expiry::ttl),
-    reads("type", 2, Keys::First, keys::type_of, edits::type_of),
-    writes("unlink", -2, Keys::All, keys::del, edits::del),
+    now("time", 1, Session::time),
     now("unwatch", 1, transaction::unwatch),
     alone("watch", -2, Keys::All, transaction::watch),
 ];
@@ -225,8 +157,7 @@ impl Command {
     /// Whether the command accepts this number of arguments, including the name.
     #[must_use]
     pub fn takes(&self, arguments: usize) -> bool {
-        let arguments = i64::try_from(arguments).unwrap_or(i64::MAX);
-        if self.arity < 0 { arguments >= -self.arity } else { arguments == self.arity }
+        takes(self.arity, arguments)
     }
 
     /// Whether the command does more than reply: it writes keys, or later commands depend on it.
@@ -239,20 +170,18 @@ impl Command {
 
     /// Returns the keys of a request.
     pub fn keys_of<'a>(&self, request: &'a Request) -> impl Iterator<Item = &'a Bytes> + use<'a> {
-        let (most, step) = match self.keys {
-            Keys::None | Keys::Everything => (0, 1),
-            Keys::First => (1, 1),
-            Keys::All => (usize::MAX, 1),
-            Keys::Pairs => (usize::MAX, 2),
-        };
-        request.iter().skip(1).step_by(step).take(most)
+        self.keys.among(request.get(1..).unwrap_or_default())
     }
 }
 
-/// The error for a wrong number of arguments.
-#[must_use]
-pub fn wrong_number(name: &str) -> Reply {
-    Reply::error(format!("wrong number of arguments for '{name}' command"))
+/// Converts the request for a command on keys.
+pub(super) fn call_of(command: ringkeep_commands::Command, request: Request) -> Call {
+    command.call(request.into_iter().skip(1))
+}
+
+/// Returns an argument. The command table guarantees that it exists.
+pub(super) fn argument(request: &Request, index: usize) -> Bytes {
+    request.get(index).cloned().unwrap_or_default()
 }
 
 /// The error for an unknown command. It quotes the request like Redis.
@@ -281,7 +210,7 @@ mod tests {
     #[test]
     fn the_table_is_in_order_and_names_are_found_in_any_case() {
         assert!(COMMANDS.is_sorted_by_key(|command| command.name));
-        for command in &COMMANDS {
+        for command in COMMANDS.iter() {
             let found = find(command.name.to_uppercase().as_bytes()).unwrap();
             assert!(std::ptr::eq(found, command), "{}", command.name);
         }

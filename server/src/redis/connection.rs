@@ -1,7 +1,7 @@
-//! Runs the commands of one client. Each command is started in order and polled once on this task, so that
-//! local commands complete without a context switch. A pending command runs concurrently with later ones,
-//! unless they share a key and one of them writes. Replies are sent in the order of the commands and batched
-//! into few writes.
+//! Runs the commands of one client. Pipelined commands on a strong bucket travel together, as a batch. Any other
+//! command is started in order and polled once on this task, so that local commands complete without a context
+//! switch. A pending command runs concurrently with later ones, unless they share a key and one of them writes.
+//! Replies are sent in the order of the commands and batched into few writes.
 
 use std::collections::VecDeque;
 use std::future::poll_fn;
@@ -14,19 +14,21 @@ use std::time::Duration;
 use bytes::Bytes;
 use futures_util::StreamExt;
 use futures_util::stream::FuturesOrdered;
-use ringkeep::Env;
+use ringkeep::{Env, Kind};
 use ringkeep_base::account::{Charge, ITEM_BYTES, REQUEST_BYTES, REQUEST_WORK, Scope};
 use ringkeep_base::env::{Deadline, poll_once};
+use ringkeep_commands::Call;
 use ringkeep_wire::{ConnectionPermit, VALUE_BYTES_MAX};
 use smallvec::SmallVec;
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio_util::sync::CancellationToken;
 
 use super::buffers::{INPUT_BYTES, Input, OUTPUT_BYTES, Output, Stream, exchange};
-use super::command::{Command, Keys, Run, Running};
+use super::command::{self, Command, Keys, Run, Running, call_of};
+use super::keys;
 use super::keyspace::Keyspace;
 use super::reply::Reply;
-use super::request::{Parser, Request, RequestLimits};
+use super::request::{Malformed, Parser, Request, RequestLimits};
 use super::session::Session;
 
 /// Maximum number of concurrent commands. Enough to use a round trip to another node, few enough to compare
@@ -35,6 +37,8 @@ const IN_FLIGHT_MAX: usize = 64;
 /// Number of commands after which other clients get a turn. Smaller than the budget of a Tokio task, after which
 /// operations of the store would do the same one by one.
 const COMMANDS_PER_TURN: u64 = 100;
+/// The most commands in a batch, and the bytes after which it ends.
+const BATCH: (usize, usize) = (256, 256 << 10);
 /// Maximum number of keys to compare. A command with more counts as touching all keys.
 const KEYS_COMPARED_MAX: usize = 16;
 /// Minimum read rate of a client in bytes per second while its account is more than half full.
@@ -73,6 +77,14 @@ impl Touched {
     }
 }
 
+/// Input that is parsed, but not answered yet.
+enum Queued {
+    /// The command has run in a batch.
+    Reply(Reply),
+    Request(Request),
+    Malformed(Malformed),
+}
+
 /// Why a connection stops to serve commands.
 enum Stop {
     /// The client has authenticated, or ended its authentication.
@@ -100,6 +112,9 @@ pub(super) struct Connection {
     gone: bool,
     under_way: FuturesOrdered<Running>,
     touched: VecDeque<Touched>,
+    /// The rest of a batch, which comes before further input.
+    queue: VecDeque<Queued>,
+    queue_charge: Option<Charge>,
 }
 
 impl Connection {
@@ -122,6 +137,8 @@ impl Connection {
             parser: Parser::default(),
             under_way: FuturesOrdered::new(),
             touched: VecDeque::new(),
+            queue: VecDeque::new(),
+            queue_charge: None,
         }
     }
 
@@ -296,17 +313,24 @@ impl Connection {
             if self.session.ends || self.has_other_account() {
                 break false;
             }
-            if self.output.is_full() || account.is_overdrawn() && !self.input.bytes.is_empty() {
+            let is_overdrawn =
+                self.queue.is_empty() && account.is_overdrawn() && !self.input.bytes.is_empty();
+            if self.output.is_full() || is_overdrawn {
                 break true;
             }
-            match self.parser.next(&mut self.input.bytes) {
-                Ok(None) => break false,
-                Ok(Some(request)) => self.begin(request).await,
-                Err(malformed) => {
+            match self.queue.pop_front() {
+                Some(Queued::Request(request)) => self.begin(request).await,
+                Some(Queued::Reply(reply)) => {
+                    self.settle().await;
+                    self.say(&reply);
+                }
+                Some(Queued::Malformed(malformed)) => {
                     self.settle().await;
                     self.say(&Reply::error(malformed.to_string()));
                     self.session.ends = true;
                 }
+                None if self.fill_queue().await => continue,
+                None => break false,
             }
             commands += 1;
             if commands.is_multiple_of(COMMANDS_PER_TURN) {
@@ -316,6 +340,83 @@ impl Connection {
         };
         self.session.shared.commands.fetch_add(commands, Ordering::Relaxed);
         waits
+    }
+
+    /// Parses the next requests. Runs those that can travel together, and queues their replies. Returns whether
+    /// there was a complete request.
+    async fn fill_queue(&mut self) -> bool {
+        let (mut calls, mut bytes, mut is_strong) = (Vec::new(), 0, None);
+        self.queue_charge = None;
+        // An idle connection keeps little memory.
+        self.queue.shrink_to(if self.input.bytes.is_empty() { 16 } else { BATCH.0 + 1 });
+        let last = loop {
+            let request = match self.parser.next(&mut self.input.bytes) {
+                Ok(Some(request)) => request,
+                Ok(None) => break None,
+                Err(malformed) => break Some(Queued::Malformed(malformed)),
+            };
+            bytes += request.iter().map(|argument| ITEM_BYTES + argument.len()).sum::<usize>();
+            let has_company = !calls.is_empty() || !self.input.bytes.is_empty();
+            match has_company.then(|| self.batchable(&request, &mut is_strong)).flatten() {
+                Some(command) => calls.push(call_of(command, request)),
+                None => break Some(Queued::Request(request)),
+            }
+            if calls.len() == BATCH.0 || bytes > BATCH.1 {
+                break None;
+            }
+        };
+        if !calls.is_empty() {
+            // The requests take the place of the input from which they were copied.
+            let charge = self.queue_charge.insert(self.keyspace.account.input());
+            charge.force(REQUEST_BYTES + bytes + calls.len() * REQUEST_BYTES / 8);
+            charge.account().work(calls.len() * REQUEST_WORK + bytes);
+            self.run_batch(calls).await;
+        }
+        self.queue.extend(last);
+        !self.queue.is_empty() || !self.input.bytes.is_empty() && self.queue_charge.is_some()
+    }
+
+    /// The command of a request, if it can be part of a batch. `is_strong` remembers the kind of the bucket.
+    fn batchable(
+        &mut self,
+        request: &Request,
+        is_strong: &mut Option<bool>,
+    ) -> Option<ringkeep_commands::Command> {
+        let command = command::find(request.first()?).filter(|command| command.takes(request.len()))?;
+        let Run::Keys(on_keys) = command.run else { return None };
+        let has_one_key = command.keys == Keys::First || command.keys == Keys::All && request.len() == 2;
+        let kind = || self.keyspace.known_rules().is_some_and(|(kind, _)| kind == Kind::Strong);
+        let is_plain = has_one_key && !self.gone && !self.session.transaction.has_begun();
+        (is_plain && *is_strong.get_or_insert_with(kind) && self.session.allows(command)).then_some(on_keys)
+    }
+
+    /// Runs commands together. Queues their replies, and the commands that must run by themselves.
+    async fn run_batch(&mut self, calls: Vec<Call>) {
+        self.settle().await;
+        let (keyspace, writes) = (self.keyspace.clone(), calls.iter().any(Call::writes));
+        let results = {
+            let mut running = std::pin::pin!(keyspace.run_together(&calls));
+            loop {
+                if self.gone && !writes {
+                    return;
+                }
+                // The batch may need the memory that sending frees.
+                let reads = self.says_more && self.input.has_space();
+                tokio::select! {
+                    biased;
+                    results = &mut running => break results,
+                    moved = exchange(&mut self.stream, &mut self.input, &mut self.output, 0, reads) => self.note(&moved),
+                    () = keyspace.env().sleep(LINGER_TIMEOUT), if !writes && !self.says_more => self.fail(),
+                }
+            }
+        };
+        self.queue.extend(calls.into_iter().zip(results).map(|(call, result)| match result {
+            Some(result) => Queued::Reply(result.map_or_else(Reply::from, |(reply, _)| reply)),
+            None => {
+                let name = Bytes::from_static(call.command.spec().name.as_bytes());
+                Queued::Request([name].into_iter().chain(call.arguments).collect())
+            }
+        }));
     }
 
     async fn begin(&mut self, request: Request) {
@@ -338,7 +439,7 @@ impl Connection {
         if self.gone && !command.has_effect() {
             return;
         }
-        let run = match command.run {
+        match command.run {
             // These may change the session, which affects all later replies.
             Run::Now(run) => {
                 self.settle().await;
@@ -350,8 +451,8 @@ impl Connection {
                 let reply = run(&mut self.session, &self.keyspace, &request).await;
                 return self.say(&reply);
             }
-            Run::Store(run) | Run::Keys(run, _) => run,
-        };
+            Run::Store(_) | Run::Keys(_) => {}
+        }
         if request.len() > 2 && command.keys == Keys::All && !command.writes {
             // The reply may be large, so do not buffer it beside others.
             self.settle().await;
@@ -361,7 +462,11 @@ impl Connection {
         if self.gone && !command.writes {
             return;
         }
-        let mut running = run(&self.keyspace, &request);
+        let mut running = match command.run {
+            Run::Keys(command) => keys::start(&self.keyspace, call_of(command, request)),
+            Run::Store(run) => run(&self.keyspace, &request),
+            Run::Now(_) | Run::Alone(_) => return,
+        };
         match poll_once(Pin::new(&mut running)).await {
             Some(reply) if self.under_way.is_empty() => return self.say(&reply),
             Some(reply) => self.under_way.push_back(Running::ended(reply)),

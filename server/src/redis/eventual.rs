@@ -1,66 +1,144 @@
-//! Runs commands that read a key and then write it on an eventual bucket, which has no atomic updates. If
-//! another client writes in between, its value is restored on top. If another client deletes the key, the
+//! Runs commands on an eventual bucket, which has no leader and no atomic updates. If another client writes
+//! between the read and the write of a command, its value is restored on top. If another client deletes the key, the
 //! delete is repeated. So acknowledged writes stay visible, or the command fails.
 
 use std::time::Duration;
 
 use bytes::Bytes;
 use ringkeep::{Bucket, Entry, Error, ErrorKind, Result, Ttl, WriteOptions};
+use ringkeep_base::ids::Time;
+use ringkeep_commands::{Call, Command, Expiry, FoundValue, Outcome, View, execute};
 use ringkeep_store::Value;
 
-use super::atomic::Call;
-use super::command::Run;
-use super::draft::{Draft, Rules, Stop, Values, found};
-use super::edits::key_of;
 use super::keyspace::Keyspace;
 use super::reply::Reply;
 
 /// How often a change of expiry is repeated because of concurrent writes.
 const TRIES: usize = 8;
-/// Commands that would lose concurrent updates.
-const REFUSED: [&str; 8] = ["append", "decr", "decrby", "incr", "incrby", "incrbyfloat", "setnx", "setrange"];
 
-/// Runs a command on one key.
+/// The one key of a command.
+struct KeyView {
+    now_ms: u64,
+    /// The bucket's default time to live.
+    ttl_ms: Option<u64>,
+    value_bytes_max: usize,
+    /// The value, once the key has been read.
+    before: Option<Option<FoundValue>>,
+    /// The new value, if the command has changed the key.
+    after: Option<Option<FoundValue>>,
+}
+
+impl View for KeyView {
+    fn now_ms(&self) -> u64 {
+        self.now_ms
+    }
+
+    fn value_bytes_max(&self) -> usize {
+        self.value_bytes_max
+    }
+
+    fn get(&mut self, _: &Bytes) -> Result<Option<FoundValue>> {
+        // The caller then reads the key, and runs the command again.
+        self.before.clone().ok_or_else(|| Error::new(ErrorKind::Canceled, ""))
+    }
+
+    fn put(&mut self, key: &Bytes, value: Bytes, expiry: Expiry) -> Result<()> {
+        let now_ms = self.now_ms;
+        let after = |ttl_ms: u64| now_ms.saturating_add(ttl_ms);
+        let expires = match expiry {
+            Expiry::Keep => self.get(key)?.map_or(self.ttl_ms.map(after), |before| before.expires),
+            Expiry::Bucket => self.ttl_ms.map(after),
+            Expiry::Never => None,
+            Expiry::AfterMs(ttl_ms) | Expiry::ElapsedMs(ttl_ms) => Some(after(ttl_ms)),
+            Expiry::AtMs(at_ms) => Some(at_ms),
+        };
+        self.after = Some(Some(FoundValue { version: Time(0), expires, value }));
+        Ok(())
+    }
+
+    fn delete(&mut self, key: &Bytes) -> Result<()> {
+        // A delete needs the context of a read.
+        self.get(key).map(|_| self.after = Some(None))
+    }
+}
+
+/// Refuses commands that would lose concurrent updates.
+fn check(bucket: &Keyspace, call: &Call) -> Result<()> {
+    use Command::{Append, Decr, DecrBy, Incr, IncrBy, IncrByFloat, Set, SetNx, SetRange};
+    let is_condition =
+        |option: &Bytes| option.eq_ignore_ascii_case(b"NX") || option.eq_ignore_ascii_case(b"XX");
+    match call.command {
+        Set if call.arguments.iter().skip(2).any(is_condition) => {
+            Err(bucket.needs_strong("SET with NX or XX"))
+        }
+        Append | Decr | DecrBy | Incr | IncrBy | IncrByFloat | SetNx | SetRange => {
+            Err(bucket.needs_strong(&call.command.spec().name.to_uppercase()))
+        }
+        _ => Ok(()),
+    }
+}
+
+/// The value that a command sees.
+///
+/// # Errors
+/// `Conflict` if the key has several siblings, unless any of them will do.
+fn value_for(command: Command, entry: &Entry) -> Result<Option<FoundValue>> {
+    let value = match command {
+        Command::Del | Command::Unlink | Command::Exists | Command::Touch | Command::Type => {
+            entry.siblings().first()
+        }
+        _ => entry.value()?,
+    };
+    Ok(value.map(|value| FoundValue { version: Time(0), expires: value.expires, value: value.bytes.clone() }))
+}
+
+/// Runs a command on one key. `ttl_ms` is the bucket's default.
 ///
 /// # Errors
 /// `InvalidArgument` if the command needs a strong bucket, `Timeout` if other clients keep writing the key,
 /// otherwise as for a read or write.
-pub(super) async fn run(bucket: &Keyspace, call: &Call) -> Result<Reply> {
-    let Call { command, request } = call;
-    let Run::Keys(_, edit) = command.run else { return Ok(Reply::Null) };
-    if REFUSED.contains(&command.name) {
-        return Err(bucket.needs_strong(&command.name.to_uppercase()));
+pub(super) async fn run(bucket: &Keyspace, call: &Call, ttl_ms: Option<u64>) -> Result<Reply> {
+    let (key, value_bytes_max) = (call.key(), bucket.settings().limits.value_bytes as usize);
+    if call.command == Command::Get {
+        return Ok(Reply::value(bucket.get(key.clone()).await?));
     }
-    let key = key_of(request);
-    let ttl_ms = bucket.bucket_settings().await?.ttl_ms;
+    let mut entry: Option<Entry> = None;
     loop {
-        let entry = bucket.read(key.clone()).await?;
-        let values = Values::from([(key.clone(), found(&entry)?)]);
-        let value_bytes_max = bucket.settings().limits.value_bytes as usize;
-        let mut draft = Draft::new(&values, Rules { now: bucket.unix_ms(), ttl_ms, value_bytes_max });
-        let reply = match edit(&mut draft, request) {
-            Ok(reply) | Err(Stop::Refused(reply)) => reply,
-            Err(Stop::Unread) => return Err(Error::new(ErrorKind::Internal, "the command has several keys")),
+        let before = entry.as_ref().map(|entry| value_for(call.command, entry)).transpose()?;
+        let mut view = KeyView { now_ms: bucket.unix_ms(), ttl_ms, value_bytes_max, before, after: None };
+        let Ok(Outcome::Done { mut replies, .. }) =
+            execute(std::slice::from_ref(call), &mut view, |_| Ok(()))
+        else {
+            check(bucket, call)?;
+            entry = Some(bucket.read(key.clone()).await?);
+            continue;
         };
-        let Some(change) = draft.into_changes().remove(key) else { return Ok(reply) };
-        let before = values.get(key).and_then(Option::as_ref);
-        match change.found {
-            None => {
-                bucket.delete(key.clone()).context(entry.context()).await?;
+        let keeps_value =
+            |new: &FoundValue| matches!(&view.before, Some(Some(before)) if before.value == new.value);
+        match (view.after.take(), entry.take()) {
+            (None, _) => {}
+            (Some(None), seen) => {
+                let context = seen.map(|seen| seen.context().clone());
+                bucket
+                    .delete(key.clone())
+                    .options(WriteOptions { context, ..WriteOptions::default() })
+                    .await?;
             }
-            Some(new) if before.is_some_and(|before| before.value == new.value) => {
-                if !change_expiry(bucket, key.clone(), entry, new.expires, TRIES).await? {
+            (Some(Some(new)), Some(seen)) if keeps_value(&new) => {
+                if !change_expiry(bucket, key.clone(), seen, new.expires, TRIES).await? {
                     // Another client has deleted the key. The command runs again without a value.
                     continue;
                 }
             }
-            Some(new) => {
-                let ttl = Some(time_left(new.expires, bucket.unix_ms()));
-                let options = WriteOptions { ttl, ..WriteOptions::default() };
-                bucket.put(key.clone(), new.value).options(options).await?;
+            (Some(Some(new)), _) => {
+                let ttl = Some(time_left(new.expires, view.now_ms));
+                bucket
+                    .put(key.clone(), new.value)
+                    .options(WriteOptions { ttl, ..WriteOptions::default() })
+                    .await?;
             }
         }
-        return Ok(reply);
+        return Ok(replies.pop().unwrap_or(Reply::Null));
     }
 }
 

@@ -24,7 +24,7 @@ use tokio_util::sync::CancellationToken;
 use super::answers::server_lines;
 use super::connection::Connection;
 use super::keyspace::Keyspace;
-use super::reply::Version;
+use super::reply::{self, Version};
 use super::session::Session;
 
 /// Pause after a failed `accept`. The process is short of file descriptors, which other connections will
@@ -113,6 +113,10 @@ impl Shared {
         self.node.id()
     }
 
+    pub(super) fn unix_ms(&self) -> u64 {
+        self.node.env().unix_ms()
+    }
+
     pub(super) fn accounts(&self) -> &Accounts {
         self.node.accounts()
     }
@@ -125,7 +129,7 @@ impl Shared {
     pub(super) fn sections(&self) -> Vec<(&'static str, Vec<(&'static str, String)>)> {
         let count = |counter: &AtomicU64| counter.load(Ordering::Relaxed).to_string();
         let port = self.address.rsplit(':').next().unwrap_or_default().to_owned();
-        let up = self.node.env().unix_ms().saturating_sub(self.began_ms) / 1_000;
+        let up = self.unix_ms().saturating_sub(self.began_ms) / 1_000;
         let mut server = server_lines();
         server.extend([("tcp_port", port), ("uptime_in_seconds", up.to_string())]);
         vec![
@@ -301,7 +305,7 @@ async fn serve(
         Ok(session) => session,
         Err(refusal) => {
             let mut text = bytes::BytesMut::new();
-            refusal.write(&mut text, Version::Resp2);
+            reply::write(&refusal, &mut text, Version::Resp2);
             let _told = env.deadline(shared.handshake).limit(stream.write_all(&text)).await;
             return;
         }

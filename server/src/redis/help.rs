@@ -1,7 +1,6 @@
 //! The `HELP` texts of `CLIENT`, `CLUSTER`, `COMMAND` and `CONFIG`, mostly taken from Redis, and the error
 //! for unknown subcommands.
 
-use super::command::wrong_number;
 use super::reply::Reply;
 use super::request::Request;
 
@@ -65,8 +64,8 @@ pub(super) fn other_subcommand(command: &str, known: &[&'static str], request: &
         return Reply::error(format!("unknown subcommand '{name}'. Try {command} HELP."));
     }
     if request.len() > 2 {
-        return wrong_number(&format!("{}|help", command.to_ascii_lowercase()));
+        return Reply::wrong_arity(&format!("{}|help", command.to_ascii_lowercase()));
     }
     let last = ["HELP", "    Prints this help."];
-    Reply::Array(known.iter().copied().chain(last).map(Reply::Simple).collect())
+    Reply::Array(known.iter().copied().chain(last).map(Reply::simple).collect())
 }

@@ -1,67 +1,106 @@
-//! Commands for keys, independent of their values.
+//! Runs commands on keys, and those on all keys of the bucket.
 
 use bytes::Bytes;
-use ringkeep::{Bucket, ErrorKind, Kind, Result, ScanOptions};
+use futures_util::{StreamExt, stream};
+use ringkeep::{Error, Kind, Result, ScanOptions};
+use ringkeep_commands::{Call, Command};
 
 use super::command::Running;
+use super::eventual;
 use super::keyspace::Keyspace;
 use super::reply::Reply;
 use super::request::Request;
-use super::strings::argument;
 
-/// Deletes the current value of a key. Returns whether there was one. In an eventual bucket, concurrent writes
-/// survive.
-async fn remove(bucket: &Keyspace, key: Bytes) -> Result<bool> {
-    if bucket.bucket_settings().await?.kind == Kind::Strong {
-        return match bucket.delete(key).if_present().await {
-            Ok(_) => Ok(true),
-            Err(error) if error.kind() == ErrorKind::ConditionFailed => Ok(false),
-            Err(error) => Err(error),
-        };
-    }
-    let entry = bucket.read(key.clone()).await?;
-    if entry.siblings().is_empty() {
-        return Ok(false);
-    }
-    bucket.delete(key).context(entry.context()).await?;
-    Ok(true)
+/// The most keys of a command that are sent together.
+const CHUNK_KEYS: usize = 1_024;
+/// Number of concurrent writes of an `MSET` that do not travel together.
+const WRITE_CONCURRENCY: usize = 64;
+/// The same for reads. Each value can have 8 MiB.
+const READ_CONCURRENCY: usize = 8;
+
+/// Starts a command outside a transaction.
+pub(super) fn start(bucket: &Keyspace, call: Call) -> Running {
+    let bucket = bucket.clone();
+    Running::work(async move {
+        match call.command {
+            Command::MSet if call.arguments.len() % 2 == 1 => Ok(Reply::wrong_arity("mset")),
+            Command::MGet => Box::pin(bucket.read_together(|| run_for_each_key(&bucket, &call))).await,
+            command if command == Command::MSet || call.keys().nth(1).is_some() => {
+                Box::pin(run_for_each_key(&bucket, &call)).await
+            }
+            _ => run(&bucket, call).await,
+        }
+    })
 }
 
-pub(super) fn del(bucket: &Keyspace, request: &Request) -> Running {
-    let (bucket, request) = (bucket.clone(), request.clone());
-    Running::work(async move {
-        let mut deleted = 0;
-        for key in request.iter().skip(1) {
-            match remove(&bucket, key.clone()).await {
-                Ok(was_there) => deleted += i64::from(was_there),
-                Err(error) if deleted > 0 => return Err(error.maybe_applied_if(true)),
-                Err(error) => return Err(error),
+/// Runs a command on one key.
+async fn run(bucket: &Keyspace, call: Call) -> Result<Reply> {
+    match bucket.rules().await? {
+        (Kind::Strong, _) => Ok(bucket.run([call].into()).await?.pop().unwrap_or(Reply::Null)),
+        (Kind::Eventual, ttl_ms) => Box::pin(eventual::run(bucket, &call, ttl_ms)).await,
+    }
+}
+
+/// Runs a command on keys that may lie on different nodes, for each by itself. Combines the replies.
+async fn run_for_each_key(bucket: &Keyspace, call: &Call) -> Result<Reply> {
+    let (mut all, is_strong) = (call.for_each_key(), bucket.rules().await?.0 == Kind::Strong);
+    let (mut values, mut bytes, mut count, mut changed) = (Vec::new(), 0, 0, false);
+    loop {
+        let mut calls: Vec<_> = all.by_ref().take(CHUNK_KEYS).collect();
+        let concurrency = match call.command {
+            _ if calls.is_empty() => break,
+            Command::MSet => {
+                // If a key occurs twice, the last value wins.
+                calls.reverse();
+                calls.sort_by(|one, other| one.key().cmp(other.key()));
+                calls.dedup_by(|later, first| later.key() == first.key());
+                WRITE_CONCURRENCY
+            }
+            _ if call.writes() => 1,
+            _ => READ_CONCURRENCY,
+        };
+        let done = if is_strong { bucket.run_together(&calls).await } else { vec![None; calls.len()] };
+        let has_effect = |done: &Result<Reply>| {
+            done.as_ref().map_or_else(Error::maybe_applied, |reply| *reply != Reply::Integer(0))
+        };
+        let done: Vec<_> =
+            done.into_iter().map(|done| done.map(|done| done.map(|(reply, _)| reply))).collect();
+        changed |= done.iter().flatten().any(has_effect);
+        let finish = |(call, done): (Call, Option<Result<Reply>>)| async move {
+            match done {
+                Some(done) => done,
+                None => run(bucket, call).await,
+            }
+        };
+        let (mut replies, mut failure) =
+            (stream::iter(calls.into_iter().zip(done)).map(finish).buffered(concurrency), None);
+        while let Some(reply) = replies.next().await {
+            changed |= has_effect(&reply);
+            match reply {
+                Ok(Reply::Integer(one)) => count += one,
+                Ok(value) if call.command == Command::MGet => {
+                    bytes += value.bytes().map_or(0, Bytes::len);
+                    values.push(value);
+                }
+                Ok(_) => {}
+                // Writes that have begun run to their end, so that the error tells the truth.
+                Err(error) if call.command == Command::MSet => failure = failure.or(Some(error)),
+                Err(error) => return Err(error.maybe_applied_if(changed && call.writes())),
+            }
+            if bytes > bucket.reply_bytes_max() {
+                return Ok(Reply::error(format!(
+                    "the values have more than {} bytes together",
+                    bucket.reply_bytes_max()
+                )));
             }
         }
-        Ok(Reply::Integer(deleted))
+        failure.map_or(Ok(()), |error| Err(error.maybe_applied_if(changed)))?;
+    }
+    Ok(match call.command {
+        Command::MGet => Reply::Array(values),
+        Command::MSet => Reply::Ok,
+        _ => Reply::Integer(count),
     })
-}
-
-async fn is_there(bucket: &Bucket, key: Bytes) -> Result<bool> {
-    Ok(!bucket.read(key).await?.siblings().is_empty())
-}
-
-pub(super) fn exists(bucket: &Keyspace, request: &Request) -> Running {
-    let (bucket, request) = (bucket.clone(), request.clone());
-    Running::work(async move {
-        let mut found = 0;
-        for key in request.iter().skip(1) {
-            found += i64::from(is_there(&bucket, key.clone()).await?);
-        }
-        Ok(Reply::Integer(found))
-    })
-}
-
-pub(super) fn type_of(bucket: &Keyspace, request: &Request) -> Running {
-    let (bucket, key) = (bucket.clone(), argument(request, 1));
-    Running::work(
-        async move { Ok(Reply::Simple(if is_there(&bucket, key).await? { "string" } else { "none" })) },
-    )
 }
 
 pub(super) fn dbsize(bucket: &Keyspace, _: &Request) -> Running {
@@ -81,13 +120,4 @@ pub(super) fn flush(bucket: &Keyspace, request: &Request) -> Running {
         cleared.await?;
         Ok(Reply::Ok)
     })
-}
-
-pub(super) fn time(bucket: &Keyspace, _: &Request) -> Running {
-    Running::ended(seconds_and_micros(bucket.unix_ms()))
-}
-
-/// Returns the Unix time in seconds, and the remaining microseconds.
-pub(super) fn seconds_and_micros(now: u64) -> Reply {
-    Reply::Array([now / 1_000, now % 1_000 * 1_000].map(|part| Reply::bulk(part.to_string())).into())
 }

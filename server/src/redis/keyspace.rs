@@ -3,10 +3,8 @@
 use std::ops::Deref;
 use std::sync::Arc;
 
-use ringkeep::{Bucket, BucketSettings, Error, ErrorKind, Result, Settings, Store};
+use ringkeep::{Bucket, Error, ErrorKind, Kind, Result, Settings, Store};
 use ringkeep_base::account::{self, Account};
-use ringkeep_peers::TransactRequest;
-use ringkeep_wire::strong::{Outcome, STEPS_MAX, Step};
 
 use super::cursors::Cursors;
 
@@ -54,65 +52,28 @@ impl Keyspace {
         self.store.backend().settings()
     }
 
-    /// Returns the settings of the bucket. Waits until this node knows it.
+    /// The kind of the bucket and its ttl in milliseconds, if this node knows the bucket.
+    pub(super) fn known_rules(&self) -> Option<(Kind, Option<u64>)> {
+        self.store.topology()?.bucket_named(self.name()).map(|bucket| (bucket.kind, bucket.ttl_ms))
+    }
+
+    /// Like `known_rules`, but waits until this node knows the bucket.
     ///
     /// # Errors
     /// The same as for a read.
-    pub(super) async fn bucket_settings(&self) -> Result<BucketSettings> {
-        let known = || self.store.topology()?.bucket_named(self.name()).cloned();
-        if let Some(bucket_settings) = known() {
-            return Ok(bucket_settings);
+    pub(super) async fn rules(&self) -> Result<(Kind, Option<u64>)> {
+        if let Some(rules) = self.known_rules() {
+            return Ok(rules);
         }
         // A read waits for the bucket, or says why there is none.
         self.read("?").await?;
-        known().ok_or_else(|| Error::new(ErrorKind::NoSuchBucket, "the bucket does not exist"))
+        self.known_rules().ok_or_else(|| Error::new(ErrorKind::NoSuchBucket, "the bucket does not exist"))
     }
 
     /// The error for a command that eventual buckets do not have.
     pub(super) fn needs_strong(&self, what: &str) -> Error {
         Error::invalid(format!("{what} needs a strong bucket; the bucket {:?} is eventual", self.name()))
     }
-
-    /// Carries out steps on keys with one tag at one moment. The bucket must be strong. The outcome is `Done` or
-    /// `Refused`.
-    ///
-    /// # Errors
-    /// `InvalidArgument` if the steps exceed a limit, otherwise as for a write.
-    pub(super) async fn transact(&self, steps: Vec<Step>) -> Result<Outcome> {
-        check(&steps, self.settings())?;
-        let bucket = self.bucket_settings().await?.id;
-        let (env, timeout) = (self.env(), self.settings().timeout());
-        let request = TransactRequest::new(bucket, steps, env.deadline(timeout), env.trace());
-        match Arc::clone(self.store.backend()).transact(request).await?.outcome {
-            outcome @ (Outcome::Done { .. } | Outcome::Refused { .. }) => Ok(outcome),
-            Outcome::Forgotten { .. } | Outcome::Unknown => {
-                let text = "the result of the request is no longer known";
-                Err(Error::new(ErrorKind::Timeout, text).maybe_applied_if(true))
-            }
-        }
-    }
-}
-
-/// Checks the limits of the store.
-fn check(steps: &[Step], settings: &Settings) -> Result<()> {
-    if steps.len() > STEPS_MAX {
-        let count = steps.len();
-        return Err(Error::invalid(format!("the transaction needs {count} steps, more than {STEPS_MAX}")));
-    }
-    for step in steps {
-        let (key, value) = (step.key().len(), step.value().len());
-        if key == 0 {
-            return Err(Error::invalid("the key is empty"));
-        }
-        for (name, bytes, most) in
-            [("key", key, settings.limits.key_bytes), ("value", value, settings.limits.value_bytes)]
-        {
-            if bytes > most as usize {
-                return Err(Error::invalid(format!("the {name} has {bytes} bytes, more than {most}")));
-            }
-        }
-    }
-    Ok(())
 }
 
 impl Deref for Keyspace {

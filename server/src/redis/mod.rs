@@ -4,23 +4,18 @@
 //! `request` and `reply` implement the protocol without I/O. `command` is the table of commands, and the
 //! modules beside it implement them. `connection` runs the commands of one client; `gateway` accepts clients.
 //!
-//! A command that reads and then writes is an edit of a `draft`, without I/O. `atomic` runs edits in strong
-//! buckets, one or those of a `transaction`, and `eventual` runs single ones in eventual buckets.
+//! Commands on keys come from the crate `commands`. `keys` sends them to the leaders of a strong bucket, and
+//! `eventual` runs them here for an eventual one.
 
 mod access;
 mod answers;
-mod atomic;
 mod buffers;
 mod cluster;
 pub mod command;
 mod connection;
 mod cursors;
-mod decimal;
 mod docs;
-pub mod draft;
-mod edits;
 mod eventual;
-mod expiry;
 mod gateway;
 pub mod glob;
 mod help;
@@ -31,7 +26,6 @@ pub mod request;
 mod scan;
 pub mod session;
 mod siblings;
-mod strings;
 mod transaction;
 
 pub use gateway::{Gateway, GatewaySettings};

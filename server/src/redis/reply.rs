@@ -1,7 +1,8 @@
 //! Replies of the Redis protocol, encoded as RESP2, or as RESP3 after `HELLO 3`.
 
-use bytes::{BufMut, Bytes, BytesMut};
-use ringkeep::{Error, ErrorKind};
+use bytes::{BufMut, BytesMut};
+use ringkeep_commands::FoundValue;
+pub use ringkeep_commands::Reply;
 
 /// Protocol version of a connection.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
@@ -13,123 +14,36 @@ pub enum Version {
     Resp3,
 }
 
-/// A reply to one command.
-#[derive(Clone, PartialEq, Debug)]
-pub enum Reply {
-    /// `+OK`.
-    Ok,
-    /// A simple string.
-    Simple(&'static str),
-    /// An error. The first word is its code.
-    Error(String),
-    /// An integer.
-    Integer(i64),
-    /// A bulk string.
-    Bulk(Bytes),
-    /// Human-readable text: a verbatim string in RESP3.
-    Text(String),
-    /// Null.
-    Null,
-    /// Null in place of an array, which RESP2 distinguishes.
-    NullArray,
-    /// An array.
-    Array(Vec<Reply>),
-    /// An unordered set without duplicates; an array in RESP2.
-    Set(Vec<Reply>),
-    /// A map; a flat array of names and values in RESP2.
-    Map(Vec<(Reply, Reply)>),
-}
-
-impl Reply {
-    /// Creates an error with the code `ERR`.
-    #[must_use]
-    pub fn error(what: impl AsRef<str>) -> Self {
-        Self::Error(format!("ERR {}", what.as_ref()))
-    }
-
-    /// Creates a bulk string from text.
-    #[must_use]
-    pub fn bulk(text: impl Into<String>) -> Self {
-        Self::Bulk(Bytes::from(text.into()))
-    }
-
-    /// Creates an integer, limited to the largest one of the protocol.
-    #[must_use]
-    pub fn count(count: impl TryInto<i64>) -> Self {
-        Self::Integer(count.try_into().unwrap_or(i64::MAX))
-    }
-
-    /// Creates a bulk string, or null for `None`.
-    #[must_use]
-    pub fn value(value: Option<Bytes>) -> Self {
-        value.map_or(Self::Null, Self::Bulk)
-    }
-
-    /// Creates a map with text keys.
-    #[must_use]
-    pub fn map<const N: usize>(entries: [(&'static str, Self); N]) -> Self {
-        Self::Map(entries.into_iter().map(|(name, value)| (Self::bulk(name), value)).collect())
-    }
-
-    /// The size of the reply in memory, in bytes. Its encoding is never longer.
-    #[must_use]
-    pub fn byte_len(&self) -> usize {
-        size_of::<Self>()
-            + match self {
-                Self::Bulk(bytes) => bytes.len(),
-                Self::Simple(text) => text.len(),
-                Self::Error(text) | Self::Text(text) => text.len(),
-                Self::Array(replies) | Self::Set(replies) => replies.iter().map(Self::byte_len).sum(),
-                Self::Map(entries) => {
-                    entries.iter().map(|(name, value)| name.byte_len() + value.byte_len()).sum()
-                }
-                Self::Ok | Self::Integer(_) | Self::Null | Self::NullArray => 0,
-            }
-    }
-
-    /// Appends the encoded reply.
-    pub fn write(&self, out: &mut BytesMut, version: Version) {
-        let resp3 = version == Version::Resp3;
-        match self {
-            Self::Ok => out.put_slice(b"+OK\r\n"),
-            Self::Simple(text) => line(out, b'+', text.as_bytes()),
-            // A line break would end the error early.
-            Self::Error(text) => line(out, b'-', text.replace(['\r', '\n'], " ").as_bytes()),
-            Self::Integer(number) => head(out, b':', *number),
-            Self::Bulk(bytes) => bulk(out, bytes),
-            Self::Text(text) if resp3 => {
-                head(out, b'=', text.len() + 4);
-                out.put_slice(b"txt:");
-                out.put_slice(text.as_bytes());
-                out.put_slice(b"\r\n");
-            }
-            Self::Text(text) => bulk(out, text.as_bytes()),
-            Self::Null | Self::NullArray if resp3 => out.put_slice(b"_\r\n"),
-            Self::Null => out.put_slice(b"$-1\r\n"),
-            Self::NullArray => out.put_slice(b"*-1\r\n"),
-            Self::Array(replies) => all(out, version, b'*', replies),
-            Self::Set(replies) => all(out, version, if resp3 { b'~' } else { b'*' }, replies),
-            Self::Map(entries) => {
-                let (kind, count) = if resp3 { (b'%', entries.len()) } else { (b'*', entries.len() * 2) };
-                head(out, kind, count);
-                for (name, value) in entries {
-                    name.write(out, version);
-                    value.write(out, version);
-                }
+/// Appends the encoded reply.
+pub fn write(reply: &Reply, out: &mut BytesMut, version: Version) {
+    let resp3 = version == Version::Resp3;
+    match reply {
+        Reply::Ok => out.put_slice(b"+OK\r\n"),
+        Reply::Simple(text) => line(out, b'+', text.as_bytes()),
+        // A line break would end the error early.
+        Reply::Error(text) => line(out, b'-', text.replace(['\r', '\n'], " ").as_bytes()),
+        Reply::Integer(number) => head(out, b':', *number),
+        Reply::Bulk(bytes) | Reply::Value(FoundValue { value: bytes, .. }) => bulk(out, bytes),
+        Reply::Text(text) if resp3 => {
+            head(out, b'=', text.len() + 4);
+            out.put_slice(b"txt:");
+            out.put_slice(text.as_bytes());
+            out.put_slice(b"\r\n");
+        }
+        Reply::Text(text) => bulk(out, text.as_bytes()),
+        Reply::Null | Reply::NullArray if resp3 => out.put_slice(b"_\r\n"),
+        Reply::Null => out.put_slice(b"$-1\r\n"),
+        Reply::NullArray => out.put_slice(b"*-1\r\n"),
+        Reply::Array(replies) => all(out, version, b'*', replies),
+        Reply::Set(replies) => all(out, version, if resp3 { b'~' } else { b'*' }, replies),
+        Reply::Map(entries) => {
+            let (kind, count) = if resp3 { (b'%', entries.len()) } else { (b'*', entries.len() * 2) };
+            head(out, kind, count);
+            for (name, value) in entries {
+                write(name, out, version);
+                write(value, out, version);
             }
         }
-    }
-}
-
-/// Errors of the store keep their code, as in every language. Only `InvalidArgument` becomes `ERR`.
-impl From<Error> for Reply {
-    fn from(error: Error) -> Self {
-        let code = match error.kind() {
-            ErrorKind::InvalidArgument => "ERR",
-            kind => kind.code(),
-        };
-        let maybe = if error.maybe_applied() { " (it may have been applied)" } else { "" };
-        Self::Error(format!("{code} {}{maybe}", error.message()))
     }
 }
 
@@ -155,17 +69,19 @@ fn bulk(out: &mut BytesMut, bytes: &[u8]) {
 fn all(out: &mut BytesMut, version: Version, kind: u8, replies: &[Reply]) {
     head(out, kind, replies.len());
     for reply in replies {
-        reply.write(out, version);
+        write(reply, out, version);
     }
 }
 
 #[cfg(test)]
 mod tests {
+    use ringkeep::{Error, ErrorKind};
+
     use super::*;
 
     fn written(reply: &Reply, version: Version) -> String {
         let mut out = BytesMut::new();
-        reply.write(&mut out, version);
+        write(reply, &mut out, version);
         String::from_utf8(out.to_vec()).unwrap()
     }
 

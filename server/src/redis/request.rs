@@ -6,6 +6,7 @@ use std::fmt;
 
 use bytes::{Buf, Bytes, BytesMut};
 use ringkeep_base::account::Account;
+pub use ringkeep_commands::number;
 use smallvec::SmallVec;
 
 /// A command name and its arguments; never empty.
@@ -208,24 +209,6 @@ impl Parser {
         self.left = None;
         std::mem::take(&mut self.spans).into_iter().map(|(from, to)| whole.slice(from..to)).collect()
     }
-}
-
-/// Maximum length of an integer: a sign and 19 digits.
-const NUMBER_BYTES_MAX: usize = 20;
-
-/// Parses an integer by the strict rules of Redis: no plus sign, no leading zeros, no spaces.
-#[must_use]
-pub fn number(text: &[u8]) -> Option<i64> {
-    if text.len() > NUMBER_BYTES_MAX {
-        // Do not read a long value, because a transaction could do so many thousand times.
-        return None;
-    }
-    let digits = text.strip_prefix(b"-").unwrap_or(text);
-    let plain = digits.iter().all(u8::is_ascii_digit);
-    if !plain || (digits.first() == Some(&b'0') && text.len() > 1) {
-        return None;
-    }
-    std::str::from_utf8(text).ok()?.parse().ok()
 }
 
 /// Splits an inline command into words, with the quoting rules of Redis. `None` if a quote is not closed.

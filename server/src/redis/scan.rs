@@ -6,11 +6,12 @@ use ringkeep::ScanOptions;
 use ringkeep_base::account::{self, ITEM_BYTES};
 
 use super::command::Running;
+use super::command::argument;
 use super::glob;
 use super::keyspace::Keyspace;
 use super::reply::Reply;
 use super::request::{Request, number};
-use super::strings::{NO_INTEGER, argument};
+use ringkeep_commands::NOT_AN_INTEGER;
 
 /// Default number of keys to examine per page, as in Redis.
 const COUNT_DEFAULT: u64 = 10;
@@ -39,7 +40,7 @@ impl Wanted {
                 }
                 b"TYPE" => wanted.strings = value.eq_ignore_ascii_case(b"string"),
                 b"COUNT" => {
-                    let count = number(value).ok_or_else(|| Reply::error(NO_INTEGER))?;
+                    let count = number(value).ok_or_else(|| Reply::error(NOT_AN_INTEGER))?;
                     let count = u64::try_from(count).ok().filter(|count| *count > 0).ok_or_else(syntax)?;
                     wanted.count = count.min(COUNT_MAX);
                 }

@@ -8,13 +8,13 @@ use bytes::Bytes;
 use ringkeep_base::account::Account;
 
 use super::access::{Access, Certified};
-use super::command::{self, Command, Run, unknown, wrong_number};
+use super::command::{self, Command, Run, unknown};
 use super::gateway::Shared;
 use super::help::{self, other_subcommand};
 use super::reply::{Reply, Version};
 use super::request::{Request, number};
-use super::strings::NO_INTEGER;
 use super::transaction::Transaction;
+use ringkeep_commands::NOT_AN_INTEGER;
 
 /// The Redis version that the gateway emulates.
 pub const REDIS_VERSION: &str = "7.0.15";
@@ -94,7 +94,7 @@ impl Session {
     fn check(&mut self, command: &Command, request: &Request) -> Result<(), Reply> {
         let arguments = request.len();
         if !command.takes(arguments) {
-            return Err(wrong_number(command.name));
+            return Err(Reply::wrong_arity(command.name));
         }
         if let Some(refusal) = self.refusal(command) {
             return Err(refusal);
@@ -127,11 +127,22 @@ impl Session {
         self.access.refusal(command)
     }
 
+    /// Whether the client may run a command now. Unlike `refusal`, this has no consequences.
+    pub(super) fn allows(&mut self, command: &Command) -> bool {
+        self.access.renew(&self.shared).is_ok() && self.access.refusal(command).is_none()
+    }
+
+    /// Returns the Unix time in seconds, and the remaining microseconds.
+    pub(super) fn time(&mut self, _: &Request) -> Reply {
+        let now = self.shared.unix_ms();
+        Reply::Array([now / 1_000, now % 1_000 * 1_000].map(|part| Reply::bulk(part.to_string())).into())
+    }
+
     pub(super) fn ping(&mut self, request: &Request) -> Reply {
         match request.as_slice() {
-            [_] => Reply::Simple("PONG"),
+            [_] => Reply::simple("PONG"),
             [_, text] => Reply::Bulk(text.clone()),
-            _ => wrong_number("ping"),
+            _ => Reply::wrong_arity("ping"),
         }
     }
 
@@ -161,14 +172,14 @@ impl Session {
                 }
             }
         }
-        Reply::Simple("RESET")
+        Reply::simple("RESET")
     }
 
     pub(super) fn select(&mut self, request: &Request) -> Reply {
         match request.get(1).and_then(|index| number(index)) {
             Some(0) => Reply::Ok,
             Some(_) => Reply::error("DB index is out of range"),
-            None => Reply::error(NO_INTEGER),
+            None => Reply::error(NOT_AN_INTEGER),
         }
     }
 
@@ -257,7 +268,7 @@ impl Session {
                 Reply::Text(format!("id={} addr={} name={name} db=0 resp={version}\n", self.id, self.peer))
             }
             (b"id" | b"getname" | b"setname" | b"setinfo" | b"info", _) => {
-                wrong_number(&format!("client|{}", String::from_utf8_lossy(&subcommand)))
+                Reply::wrong_arity(&format!("client|{}", String::from_utf8_lossy(&subcommand)))
             }
             _ => other_subcommand("CLIENT", help::CLIENT, request),
         }

@@ -1,15 +1,13 @@
 //! Commands for siblings, which Redis does not have: `RINGKEEP.READ` returns the concurrent values of a key,
 //! `RINGKEEP.RESOLVE` merges them.
 
-use std::future::IntoFuture;
-
 use ringkeep::Context;
 
 use super::command::Running;
+use super::command::argument;
 use super::keyspace::Keyspace;
 use super::reply::Reply;
 use super::request::Request;
-use super::strings::argument;
 
 /// `RINGKEEP.READ key`: returns the context and all live values, oldest first. There are none if the key is
 /// absent.
@@ -26,5 +24,5 @@ pub(super) fn read(bucket: &Keyspace, request: &Request) -> Running {
 pub(super) fn resolve(bucket: &Keyspace, request: &Request) -> Running {
     let context = Context::from_bytes(argument(request, 2));
     let put = bucket.put(argument(request, 1), argument(request, 3)).context(&context);
-    Running::Stored(put.into_future())
+    Running::work(async move { put.await.map(|_| Reply::Ok) })
 }

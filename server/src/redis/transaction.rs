@@ -1,18 +1,18 @@
 //! `MULTI`, `EXEC`, `DISCARD`, `WATCH` and `UNWATCH`. A transaction is atomic because all its keys have one
 //! `{tag}`, so that one node orders their changes.
 
+use std::collections::BTreeMap;
 use std::mem::take;
 
 use bytes::Bytes;
-use ringkeep::{Kind, Result, Version};
+use ringkeep::{Error, ErrorKind, Kind, Result};
 use ringkeep_base::account::{self, Charge, ITEM_BYTES, REQUEST_WORK};
 use ringkeep_base::env::BoxFuture;
 use ringkeep_base::ids::Time;
+use ringkeep_commands::{Call, Calls, Expected, KEYS_MAX, Replies};
 use ringkeep_ring::hash::tag;
-use ringkeep_wire::strong::STEPS_MAX;
 
-use super::atomic::{self, Call, Versions};
-use super::command::{Command, Run};
+use super::command::{Command, Run, call_of};
 use super::keyspace::Keyspace;
 use super::reply::Reply;
 use super::request::Request;
@@ -29,7 +29,8 @@ const ABORTED: &str = "EXECABORT Transaction discarded because of previous error
 pub(super) struct Transaction {
     /// The commands since `MULTI`; none: no transaction has begun.
     queue: Option<Queue>,
-    watched: Versions,
+    /// The state that each watched key must still have.
+    watched: BTreeMap<Bytes, Expected>,
     /// For the watched keys.
     charges: Vec<Charge>,
 }
@@ -37,9 +38,27 @@ pub(super) struct Transaction {
 #[derive(Debug)]
 struct Queue {
     state: State,
-    calls: Vec<Call>,
+    calls: Vec<Queued>,
     bytes: usize,
     charge: Charge,
+}
+
+/// A command with its arguments.
+#[derive(Debug)]
+struct Queued {
+    command: &'static Command,
+    request: Request,
+}
+
+impl Queued {
+    /// The call for the leader. `None` for commands on the session.
+    fn on_keys(&self) -> Option<Call> {
+        if let Run::Keys(command) = self.command.run {
+            Some(call_of(command, self.request.clone()))
+        } else {
+            None
+        }
+    }
 }
 
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
@@ -77,22 +96,27 @@ impl Queue {
         if self.state == State::Failed {
             return Ok(());
         }
-        self.bytes += size_of::<Call>();
+        self.bytes += size_of::<Queued>();
         self.bytes += request.iter().map(|argument| size_of::<Bytes>() + argument.len()).sum::<usize>();
         if self.bytes > QUEUE_BYTES_MAX {
             let text = format!("the commands of a transaction have more than {QUEUE_BYTES_MAX} bytes");
             return Err(Reply::error(text));
         }
         // The list of calls grows by doubling.
-        self.charge.set(self.bytes + self.calls.len() * size_of::<Call>())?;
+        self.charge.set(self.bytes + self.calls.len() * size_of::<Queued>())?;
         // Copy the arguments, because they share their memory with other requests.
         let request = request.iter().map(|argument| Bytes::copy_from_slice(argument)).collect();
-        self.calls.push(Call { command, request });
+        self.calls.push(Queued { command, request });
         Ok(())
     }
 }
 
 impl Transaction {
+    /// Whether the client has sent `MULTI`.
+    pub(super) fn has_begun(&self) -> bool {
+        self.queue.is_some()
+    }
+
     /// Adds a command to the transaction and returns the reply. Returns `None` if the command runs now.
     pub(super) fn queue(&mut self, command: &'static Command, request: &Request) -> Option<Reply> {
         let queue = self.queue.as_mut()?;
@@ -102,7 +126,7 @@ impl Transaction {
             _ => {}
         }
         Some(match queue.add(command, request) {
-            Ok(()) => Reply::Simple("QUEUED"),
+            Ok(()) => Reply::simple("QUEUED"),
             Err(refusal) => {
                 queue.fail();
                 refusal
@@ -129,7 +153,7 @@ impl Transaction {
 
 /// Fails unless the bucket is strong.
 async fn check_kind(keyspace: &Keyspace, command: &str) -> Result<()> {
-    match keyspace.bucket_settings().await?.kind {
+    match keyspace.rules().await?.0 {
         Kind::Strong => Ok(()),
         Kind::Eventual => Err(keyspace.needs_strong(command)),
     }
@@ -174,7 +198,7 @@ pub(super) fn discard(session: &mut Session, _: &Request) -> Reply {
 }
 
 pub(super) fn unwatch(session: &mut Session, _: &Request) -> Reply {
-    (session.transaction.watched, session.transaction.charges) = (Versions::new(), Vec::new());
+    (session.transaction.watched, session.transaction.charges) = (BTreeMap::new(), Vec::new());
     Reply::Ok
 }
 
@@ -198,16 +222,18 @@ async fn watch_all(transaction: &mut Transaction, keyspace: &Keyspace, request: 
     if !have_one_tag(watched.keys().take(1).chain(keys)) {
         return Ok(cross_slot());
     }
-    if watched.len() + keys.len() > STEPS_MAX {
-        return Ok(Reply::error(format!("at most {STEPS_MAX} keys can be watched")));
+    if watched.len() + keys.len() > KEYS_MAX {
+        return Ok(Reply::error(format!("at most {KEYS_MAX} keys can be watched")));
     }
     for key in keys {
         if !watched.contains_key(key) {
             let mut charge = keyspace.account.input();
             charge.set(2 * ITEM_BYTES + key.len())?;
-            let version = keyspace.read(key.clone()).await?.version().map(Version::number);
+            let version = keyspace.read(key.clone()).await?.version();
+            let expected =
+                version.map_or(Expected::Absent, |version| Expected::Version(Time(version.number())));
             // Copy the key, because it shares its memory with other requests.
-            watched.insert(Bytes::copy_from_slice(key), version.map(Time));
+            watched.insert(Bytes::copy_from_slice(key), expected);
             charges.push(charge);
         }
     }
@@ -240,24 +266,32 @@ async fn run_queue(session: &mut Session, keyspace: &Keyspace) -> Result<Reply> 
         return Ok(cross_slot());
     }
     account::work(queue.bytes);
-    let mut charge = keyspace.account.results();
-    let Some(mut replies) = atomic::run_all(keyspace, &queue.calls, &watched, Some(&mut charge)).await?
-    else {
-        return Ok(Reply::NullArray);
+    let checks = watched.into_iter().map(|(key, expected)| Call::check(key, expected));
+    let (checked, on_keys) = (checks.len(), queue.calls.iter().filter_map(Queued::on_keys));
+    let calls: Calls = checks.chain(on_keys).collect();
+    let writes = calls.iter().any(Call::writes);
+    let mut done = match if calls.is_empty() { Ok(Replies::new()) } else { keyspace.run(calls).await } {
+        Err(error) if error.kind() == ErrorKind::ConditionFailed => return Ok(Reply::NullArray),
+        done => done?.into_iter().skip(checked),
     };
-    let writes = queue.calls.iter().any(|call| call.command.writes);
-    for (reply, call) in replies.iter_mut().zip(&queue.calls) {
-        let Run::Now(run) = call.command.run else { continue };
+    let (mut replies, mut charge) = (Vec::with_capacity(queue.calls.len()), keyspace.account.results());
+    for Queued { command, request } in &queue.calls {
+        let Run::Now(run) = command.run else {
+            replies.extend(done.next());
+            continue;
+        };
         account::turn().await;
-        *reply = run(session, &call.request);
+        let reply = run(session, request);
         account::work(REQUEST_WORK + reply.byte_len());
         let (bytes, most) = (charge.bytes() + reply.byte_len(), keyspace.reply_bytes_max());
-        match if bytes > most { Err(atomic::too_large(most)) } else { charge.set(bytes) } {
-            Ok(()) => {}
+        let too_large =
+            || Error::invalid(format!("the values of the transaction have more than {most} bytes together"));
+        replies.push(match if bytes > most { Err(too_large()) } else { charge.set(bytes) } {
+            Ok(()) => reply,
             // The client needs the replies of the writes, which have taken effect.
-            Err(_) if writes => *reply = Reply::error("reply too large"),
+            Err(_) if writes => Reply::error("reply too large"),
             Err(error) => return Err(error),
-        }
+        });
     }
     Ok(Reply::Array(replies))
 }

@@ -137,7 +137,7 @@ async fn greet(transport: &TcpTransport, address: &str) -> Option<Duplex> {
 /// Returns the subcommands of each Redis command, from its help.
 pub(crate) async fn subcommands(node: &NodeProcess) -> Vec<Vec<String>> {
     let mut all = Vec::new();
-    for command in &COMMANDS {
+    for command in COMMANDS.iter() {
         let (mut stream, mut help) = (connect(node.address(Port::Redis), Port::Redis).await, Vec::new());
         stream.write_all(format!("{} HELP\r\nQUIT\r\n", command.name).as_bytes()).await.unwrap();
         stream.read_to_end(&mut help).await.unwrap();

@@ -12,10 +12,11 @@ use ringkeep_base::env::SystemClock;
 use ringkeep_base::hex;
 use ringkeep_base::ids::{BucketId, TraceId};
 use ringkeep_base::versions::VersionRange;
+use ringkeep_commands::{Call, Command, Expected, KEYS_MAX, Rights};
 use ringkeep_ring::Topology;
 use ringkeep_server::redis::command::{COMMANDS, Keys};
 use ringkeep_wire::control::{self, proto};
-use ringkeep_wire::strong::{Expected, RequestId, STEPS_MAX, Step};
+use ringkeep_wire::strong::{Transact, Transaction};
 use ringkeep_wire::{FrameDecoder, Kind, Request, RequestedLevel, Route};
 
 use crate::attack::{Attack, Message};
@@ -162,31 +163,29 @@ impl Generator {
         Route { bucket, partition, epoch, sloppy: false, trace: TraceId(1) }
     }
 
-    fn transact(&self, steps: Vec<Step>, sloppy: bool) -> Request {
-        let (route, id) = (Route { sloppy, ..self.route("default") }, RequestId::default());
-        Request::Transact {
-            route,
-            id,
-            again: false,
-            forward: false,
-            seen: Default::default(),
-            timeout_ms: 60_000,
-            steps,
-        }
+    /// A batch in which this many commands share each transaction.
+    fn transact(&self, calls: impl Iterator<Item = Call>, length: usize, stale: bool) -> Request {
+        let Route { bucket, partition, epoch, trace, .. } = self.route("default");
+        let calls: Vec<_> = calls.collect();
+        let transactions = calls.chunks(length).map(|calls| Transaction::new(partition, calls)).collect();
+        Request::Transact(Transact { trace, stale, ..Transact::new(bucket, epoch, 60_000, transactions) })
     }
 
     /// Aims a request from the vectors at the stored values, with the largest numbers.
     fn aimed(&self, mut request: Request) -> Request {
         let (name, latest) = (self.pick(&["default", "eventual"]), self.topology.epoch);
         match &mut request {
-            Request::Transact { steps, .. } => {
-                let (step, count) = (self.pick(steps), self.pick(&[1, 1, 2, 4, STEPS_MAX]));
-                let steps = (0..count).map(|_| match (self.below(2), &step) {
-                    (0, _) => Step::Check { key: self.key(), expected: Expected::Present },
-                    (_, step) if step.writes() && name == "eventual" => step.clone(),
-                    _ => Step::Get { key: self.key() },
+            Request::Transact(_) => {
+                let (command, count) = (self.pick(Command::ALL), self.pick(&[1, 1, 2, 4, KEYS_MAX]));
+                let (arguments, length) = (self.pick(&[1, 1, 2, 3, 60]), self.pick(&[1, 2, KEYS_MAX]));
+                let calls = (0..count).map(|_| match self.below(2) {
+                    0 => Call::check(self.key(), Expected::Present),
+                    _ if command.spec().rights == Rights::Read || name == "eventual" => {
+                        command.call((0..arguments).map(|_| self.key()))
+                    }
+                    _ => Call::get(self.key()),
                 });
-                return self.transact(steps.collect(), self.below(4) == 0);
+                return self.transact(calls, length, self.below(4) == 0);
             }
             Request::Read { route, key, need, timeout_ms } => {
                 (*route, *key, *need, *timeout_ms) =
@@ -329,11 +328,9 @@ impl Generator {
     /// Attacks that have worked before, or that need a sequence which chance rarely finds.
     pub(crate) fn known_attacks(&self) -> Vec<Attack> {
         let key = |number: usize| Bytes::from(LARGE_KEYS[number % 3]);
-        let gets = |count| {
-            frame(&self.transact((0..count).map(|number| Step::Get { key: key(number) }).collect(), false))
-        };
-        let checks =
-            (0..STEPS_MAX).map(|number| Step::Check { key: key(number), expected: Expected::Present });
+        let gets =
+            |count| frame(&self.transact((0..count).map(|number| Call::get(key(number))), KEYS_MAX, false));
+        let checks = (0..KEYS_MAX).map(|number| Call::check(key(number), Expected::Present));
         let mut names = vec![command(&[&b"CLIENT"[..], b"SETNAME", &self.filler])];
         names.extend(transaction(repeated(command(&["CLIENT", "GETNAME"]), 20_000)));
         let mut watch = vec!["WATCH".to_owned()];
@@ -343,7 +340,7 @@ impl Generator {
         let attacks = [
             (Port::Wire, repeated(gets(1), 60)),
             (Port::Wire, repeated(gets(2), 60)),
-            (Port::Wire, repeated(frame(&self.transact(checks.collect(), false)), 10)),
+            (Port::Wire, repeated(frame(&self.transact(checks, KEYS_MAX, false)), 10)),
             (Port::Redis, names),
             (Port::Redis, vec![command(&watch)]),
             (Port::Redis, transaction(repeated(command(&["COMMAND", "DOCS"]), 20_000))),

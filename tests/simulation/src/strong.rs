@@ -13,9 +13,9 @@ use rand::{RngCore, SeedableRng};
 use ringkeep::{BucketSettings, Kind, Replicas, Result, Settings};
 use ringkeep_base::env::Env;
 use ringkeep_base::settings::Durability;
+use ringkeep_commands::{Call, Calls, Command, Expected, Expiry, Outcome, Reply, number};
 use ringkeep_peers::TransactRequest;
-use ringkeep_wire::Expiry;
-use ringkeep_wire::strong::{Expected, Outcome, Step as Sent};
+use ringkeep_wire::strong::Transaction;
 
 use crate::World;
 use crate::checkers::Violation;
@@ -151,7 +151,7 @@ async fn simulate(world: &World, faults: &[Timed], has_ballast: bool) -> Report 
             // This final read shows whether unanswered writes took effect.
             let steps = vec![Step::Get(0), Step::Get(1), Step::Get(2)];
             let answered = match &host {
-                Some(host) => act(cluster, &book, host, (CLIENTS, group), steps).await,
+                Some(host) => act(cluster, &book, host, CLIENTS, vec![(group, steps)]).await,
                 None => false,
             };
             if !answered {
@@ -218,11 +218,11 @@ async fn write_ballast(number: u64, group: u64, cluster: Cluster, env: Env) {
         let name = BALLAST.get(usize::try_from(random).unwrap_or(0) % BALLAST.len()).unwrap_or(&"");
         let (key, expires) = (Bytes::from(format!("{{g{group}}}{name}")), Expiry::Never);
         let step = match random {
-            0..6 => Sent::Put { key, expires, value: vec![0; 140_000].into() },
-            6..8 => Sent::Delete { key },
-            _ => Sent::Add { key: format!("{{g{group}}}count").into(), expires, by: 1 },
+            0..6 => Call::put(key, vec![0; 140_000], expires),
+            6..8 => Call::delete(key),
+            _ => Command::Incr.call([format!("{{g{group}}}count").into()]),
         };
-        let _ended = host.pause_switch.hold(transact(&host, vec![step])).await;
+        let _ended = host.pause_switch.hold(transact(&host, &[[step].into()])).await;
     }
 }
 
@@ -277,7 +277,9 @@ async fn work(seed: u64, number: u64, cluster: &Cluster, book: &Book, env: &Env,
     while began.elapsed_ms() < DURATION_MS {
         env.sleep(Duration::from_millis(random.next_u64() % 80)).await;
         let groups = u64::try_from(book.groups.lock().len()).unwrap_or(1);
-        let (group, steps) = (random.next_u64() % groups, draw(&mut random));
+        // One request in eight is a batch.
+        let count = if random.next_u64().is_multiple_of(8) { 3 } else { 1 };
+        let all = (0..count).map(|_| (random.next_u64() % groups, draw(&mut random))).collect();
         let host = if number + OUTSIDERS >= CLIENTS {
             if connected.is_none() {
                 connected = cluster.outside(u32::try_from(number).unwrap_or(0)).await.ok();
@@ -288,7 +290,7 @@ async fn work(seed: u64, number: u64, cluster: &Cluster, book: &Book, env: &Env,
         };
         if let Some(host) = host {
             // A paused process also pauses the clients inside it.
-            host.pause_switch.hold(act(cluster, book, &host, (number, group), steps)).await;
+            host.pause_switch.hold(act(cluster, book, &host, number, all)).await;
         }
     }
 }
@@ -309,68 +311,85 @@ fn draw(random: &mut SmallRng) -> Vec<Step> {
     }
 }
 
-/// Sends a transaction and records it. Returns whether it was answered.
+/// Sends transactions as one request, each with its group, and records them. Returns whether all were answered.
 async fn act(
     cluster: &Cluster,
     book: &Book,
     host: &ClientHost,
-    (client, group): (u64, u64),
-    steps: Vec<Step>,
+    client: u64,
+    all: Vec<(u64, Vec<Step>)>,
 ) -> bool {
-    let sent = steps.iter().map(|step| message(group, step)).collect();
-    let index = usize::try_from(group).unwrap_or(0);
-    book.recorder.note(&format!("c{client} m{} g{group} {steps:?}", host.machine));
-    let operation = book.begin(index, steps);
-    let seen = match transact(host, sent).await {
-        Ok(outcome) => seen(outcome),
-        Err(error) => {
-            book.recorder.note(&format!("c{client} {} {error}", error.kind().code()));
-            if !error.maybe_applied() && !cluster.has_ended(host) {
-                book.withdraw(index, operation);
-            }
-            return false;
-        }
+    let sent: Vec<Calls> =
+        all.iter().map(|(group, steps)| steps.iter().map(|step| call(*group, step)).collect()).collect();
+    let begin = |(group, steps): (u64, Vec<Step>)| {
+        let index = usize::try_from(group).unwrap_or(0);
+        book.recorder.note(&format!("c{client} m{} g{group} {steps:?}", host.machine));
+        (index, book.begin(index, steps))
     };
-    book.recorder.note(&format!("c{client} {seen:?}"));
-    // If the process has ended, its answer may have been lost with it.
-    if cluster.has_ended(host) {
-        return false;
+    let operations: Vec<_> = all.into_iter().map(begin).collect();
+    let results = transact(host, &sent).await.unwrap_or_else(|error| vec![Err(error); sent.len()]);
+    // If the process has ended, its answers may have been lost with it.
+    let (has_ended, mut answered) = (cluster.has_ended(host), 0);
+    for (((index, operation), result), calls) in operations.into_iter().zip(results).zip(&sent) {
+        match result.map(|outcome| seen(outcome, calls)) {
+            Ok(seen) => {
+                book.recorder.note(&format!("c{client} {seen:?}"));
+                if !has_ended {
+                    book.end(index, operation, seen);
+                    answered += 1;
+                }
+            }
+            Err(error) => {
+                book.recorder.note(&format!("c{client} {} {error}", error.kind().code()));
+                if !error.maybe_applied() && !has_ended {
+                    book.withdraw(index, operation);
+                }
+            }
+        }
     }
-    book.end(index, operation, seen);
-    true
+    answered == sent.len()
 }
 
-async fn transact(host: &ClientHost, steps: Vec<Sent>) -> Result<Outcome> {
+async fn transact(host: &ClientHost, all: &[Calls]) -> Result<Vec<Result<Outcome>>> {
     let backend = Arc::clone(host.store.backend());
     let topology = backend.topology().ok_or_else(ringkeep_peers::no_cluster)?;
     let bucket = topology.bucket_named(BUCKET).ok_or_else(ringkeep_peers::no_cluster)?.id;
+    let place = |calls: &Calls| {
+        let partition = calls.first().map(|call| topology.partition_of(bucket, call.key()));
+        Transaction::new(partition.unwrap_or_default(), Arc::clone(calls))
+    };
     let (deadline, trace) = (backend.env().deadline(TIMEOUT), backend.env().trace());
-    let request = TransactRequest::new(bucket, steps, deadline, trace);
-    Ok(backend.transact(request).await?.outcome)
+    let results = backend
+        .transact(TransactRequest::of(bucket, all.iter().map(place).collect(), deadline, trace))
+        .await?;
+    Ok(results.0.into_iter().map(|done| Ok(done?.outcome)).collect())
 }
 
-fn message(group: u64, step: &Step) -> Sent {
+fn call(group: u64, step: &Step) -> Call {
     let name = |key: &u8| Bytes::from(format!("{{g{group}}}{key}"));
-    let text = |value: &u64| Bytes::from(value.to_string());
     match step {
-        Step::Get(key) => Sent::Get { key: name(key) },
-        Step::Check(key, None) => Sent::Check { key: name(key), expected: Expected::Absent },
-        Step::Check(key, Some(_)) => Sent::Check { key: name(key), expected: Expected::Present },
-        Step::Put(key, value) => Sent::Put { key: name(key), expires: Expiry::Never, value: text(value) },
-        Step::Delete(key) => Sent::Delete { key: name(key) },
-        Step::Add(key) => Sent::Add { key: name(key), expires: Expiry::Never, by: 1 },
+        Step::Get(key) => Call::get(name(key)),
+        Step::Check(key, None) => Call::check(name(key), Expected::Absent),
+        Step::Check(key, Some(_)) => Call::check(name(key), Expected::Present),
+        Step::Put(key, value) => Call::put(name(key), value.to_string(), Expiry::Never),
+        Step::Delete(key) => Call::delete(name(key)),
+        Step::Add(key) => Command::Incr.call([name(key)]),
     }
 }
 
-fn seen(outcome: Outcome) -> Seen {
-    let number = |value: Bytes| std::str::from_utf8(&value).ok()?.parse().ok();
+fn seen(outcome: Outcome, calls: &[Call]) -> Seen {
+    let result = |(reply, call): (Reply, &Call)| {
+        let number = match (call.command, reply) {
+            (Command::Incr, Reply::Integer(sum)) => Some(sum),
+            (Command::Get, Reply::Value(found)) => number(&found.value),
+            (Command::Incr, _) => None,
+            _ => return None,
+        };
+        // Decode unreadable values as a value that no client wrote, which the checker reports.
+        Some(number.map_or(u64::MAX, i64::unsigned_abs))
+    };
     match outcome {
-        Outcome::Done { results, .. } => {
-            // Decode unreadable values as a value that no client wrote, which the checker reports.
-            Seen::Done(
-                results.into_iter().map(|found| Some(number(found?.value).unwrap_or(u64::MAX))).collect(),
-            )
-        }
+        Outcome::Done { replies, .. } => Seen::Done(replies.into_iter().zip(calls).map(result).collect()),
         Outcome::Refused { .. } => Seen::Refused,
         Outcome::Forgotten { .. } => Seen::Applied,
         Outcome::Unknown => Seen::Unknown,

@@ -5,22 +5,18 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use bytes::Bytes;
-use futures_util::future::join_all;
 
 use super::backup::{OnProgress, Restored};
 use crate::NodeCore;
 use ringkeep_base::error::Result;
 use ringkeep_base::ids::BucketId;
+use ringkeep_commands::{Call, Expiry, FoundValue};
 use ringkeep_peers::{TransactRequest, current};
 use ringkeep_ring::{Topology, majority};
 use ringkeep_storage::Engine;
-use ringkeep_store::group_steps;
+use ringkeep_store::rounds;
 use ringkeep_strong::StoredShard;
-use ringkeep_wire::Expiry;
-use ringkeep_wire::strong::{FoundValue, ShardId, Step};
-
-/// Number of transactions in flight.
-const CONCURRENCY: usize = 64;
+use ringkeep_wire::strong::{ShardId, Transactions};
 
 /// The latest replica of each shard, with its engine and the number of backups that have one.
 type Latest<'a> = BTreeMap<ShardId, (&'a dyn Engine, StoredShard, usize)>;
@@ -45,15 +41,14 @@ pub(super) async fn load_strong(
             let Some((last, _)) = page.last() else { break };
             behind = Some(last.clone());
             restored.records += page.len() as u64;
-            for writes in writes_of(core, *bucket, page)?.chunks(CONCURRENCY) {
-                let write = async |steps: &Vec<Step>| {
-                    let (deadline, trace) = (core.env.deadline(core.settings.timeout()), core.env.trace());
-                    core.transact_anywhere(&TransactRequest::new(*bucket, steps.clone(), deadline, trace))
-                        .await
-                };
-                for written in join_all(writes.iter().map(write)).await {
-                    written?;
-                }
+            for transactions in writes_of(core, *bucket, page)? {
+                let (deadline, trace) = (core.env.deadline(core.settings.timeout()), core.env.trace());
+                let request = TransactRequest::of(*bucket, transactions, deadline, trace);
+                core.transact_anywhere(&request)
+                    .await?
+                    .0
+                    .into_iter()
+                    .try_for_each(|written| written.map(drop))?;
             }
             on_progress(restored.records, 0);
         }
@@ -68,8 +63,12 @@ pub(super) async fn load_strong(
     Ok(())
 }
 
-/// Turns values into transactions. Leaves out expired values.
-fn writes_of(core: &NodeCore, bucket: BucketId, values: Vec<(Bytes, FoundValue)>) -> Result<Vec<Vec<Step>>> {
+/// Turns values into requests. Leaves out expired values.
+fn writes_of(
+    core: &NodeCore,
+    bucket: BucketId,
+    values: Vec<(Bytes, FoundValue)>,
+) -> Result<Vec<Transactions>> {
     let (topology, now) = (current(core.topology.as_ref())?, core.env.unix_ms());
     let put = |(key, FoundValue { expires, value, .. })| {
         let expires = match expires {
@@ -77,9 +76,10 @@ fn writes_of(core: &NodeCore, bucket: BucketId, values: Vec<(Bytes, FoundValue)>
             Some(at) if at > now => Expiry::AfterMs(at - now),
             Some(_) => return None,
         };
-        Some(Step::Put { key, expires, value })
+        Some(Call::put(key, value, expires))
     };
-    Ok(group_steps(&topology, bucket, values.into_iter().filter_map(put)))
+    let calls: Vec<_> = values.into_iter().filter_map(put).collect();
+    Ok(rounds(&topology, bucket, &calls).into_iter().map(|round| round.transactions).collect())
 }
 
 fn latest<'a>(engines: &[&'a dyn Engine]) -> Result<Latest<'a>> {

@@ -12,11 +12,12 @@ use ringkeep_base::env::{BoxFuture, Deadline, Env};
 use ringkeep_base::error::Result;
 use ringkeep_base::ids::Time;
 use ringkeep_base::settings::Settings;
+use ringkeep_commands::FoundValue;
 use ringkeep_peers::{
-    AdminOperation, EventsPage, EventsRequest, ExplainRequest, Explanation, JobId, JobWatch, ReadRequest,
-    ScanRequest, ScannedPage, TransactRequest, Transacted, WriteRequest, Written,
+    AdminOperation, Caller, EventsPage, EventsRequest, ExplainRequest, Explanation, JobId, JobWatch,
+    ReadRequest, ScanRequest, ScannedPage, TransactRequest, TransactResults, WriteRequest, Written,
 };
-use ringkeep_ring::Topology;
+use ringkeep_ring::{BucketSettings, Topology};
 use ringkeep_store::{Backend, Status};
 
 impl Incarnations {
@@ -74,7 +75,17 @@ impl Backend for Incarnations {
         self.forward(Some(request.deadline), ONCE, move |core| core.write(request.clone()))
     }
 
-    fn transact(self: Arc<Self>, request: TransactRequest) -> BoxFuture<'static, Result<Transacted>> {
+    fn read_now(
+        &self,
+        topology: &Topology,
+        bucket: &BucketSettings,
+        key: &[u8],
+        caller: Caller,
+    ) -> Option<Option<FoundValue>> {
+        self.current().read_here(topology, bucket, key, caller)
+    }
+
+    fn transact(self: Arc<Self>, request: TransactRequest) -> BoxFuture<'static, Result<TransactResults>> {
         self.forward(Some(request.deadline), ONCE, move |core| core.transact(request.clone()))
     }
 

@@ -109,7 +109,7 @@ impl Latencies {
         result
     }
 
-    fn note(&self, operation: Operation, took: Duration, well: bool) {
+    pub(crate) fn note(&self, operation: Operation, took: Duration, well: bool) {
         self.throttle.note_request();
         if let Some((done, failed)) = self.histograms.get(operation as usize) {
             if well { done.note(took) } else { failed.note(took) }

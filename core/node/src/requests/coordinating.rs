@@ -14,6 +14,7 @@ use ringkeep_base::env::{BoxFuture, Deadline};
 use ringkeep_base::error::{Error, ErrorKind, Result};
 use ringkeep_base::ids::{BucketId, NodeNumber, Time};
 use ringkeep_causality::{CausalContext, Record, encoding};
+use ringkeep_commands::Call;
 use ringkeep_engines::bucket_for;
 use ringkeep_eventual::Eventual;
 use ringkeep_eventual::replica::CopyRole;
@@ -21,10 +22,9 @@ use ringkeep_eventual::service::PAGE_ITEMS_MAX;
 use ringkeep_membership::chain::TopologyChange;
 use ringkeep_peers::{
     Caller, ReadRequest, ScanRequest, ScannedPage, TopologySource, TransactRequest, WriteRequest, Written,
-    level_of, record_of,
+    level_of,
 };
 use ringkeep_ring::Kind;
-use ringkeep_wire::strong::{Outcome, Step};
 use ringkeep_wire::{Connection, Request, Response, Role, Route};
 
 impl NodeCore {
@@ -332,13 +332,10 @@ impl NodeCore {
             let (record, _) = self.read_anywhere(&read, false).await?;
             return Ok(record.as_ref().map(encoding::decode).transpose()?.unwrap_or_default());
         }
-        let get = TransactRequest::new(bucket, vec![Step::Get { key }], deadline, trace);
-        match self.transact_anywhere(&get).await?.outcome {
-            Outcome::Done { mut results, .. } => {
-                Ok(results.pop().flatten().map(record_of).unwrap_or_default())
-            }
-            _ => Err(Error::new(ErrorKind::Internal, "a read was refused")),
-        }
+        let topology = ringkeep_peers::current(self.topology.as_ref())?;
+        let get = TransactRequest::on_keys(&topology, bucket, [Call::get(key)], deadline, trace);
+        let found = self.transact_anywhere(&get).await?.only()?.outcome.into_found();
+        Ok(found.map(super::strong::record_of).unwrap_or_default())
     }
 }
 

@@ -11,6 +11,7 @@ use ringkeep_base::error::{Error, ErrorKind, Result};
 use ringkeep_base::events::Event;
 use ringkeep_base::ids::{Actor, BucketId, CopyNumber, Dot, NodeNumber, TraceId};
 use ringkeep_causality::{Payload, Record, Sibling};
+use ringkeep_commands::{Call, FoundValue};
 use ringkeep_eventual::coordinator::explain::{KeyState, ReadOutcome, ReplicaReply, inspect_reply};
 use ringkeep_peers::{
     ClusterEvent, EVENTS_PAGE_MAX, EventsPage, EventsRequest, ExplainRequest, Explanation, HeldRecord,
@@ -18,7 +19,7 @@ use ringkeep_peers::{
 };
 use ringkeep_ring::majority;
 use ringkeep_wire::control::{self, Kind};
-use ringkeep_wire::strong::{FoundValue, Outcome, ShardId, Step};
+use ringkeep_wire::strong::ShardId;
 
 /// Maximum wait for an event in one request. Readers ask again, so the wait for a reader that has gone ends.
 const EVENTS_WAIT_MAX: Duration = Duration::from_secs(10);
@@ -100,17 +101,20 @@ impl NodeCore {
     async fn read_strong(self: &Arc<Self>, request: &ExplainRequest) -> (Option<NodeNumber>, ReadAnswer) {
         // The owners are asked in any case.
         let deadline = self.env.deadline(request.deadline.remaining() / 2);
-        let steps = vec![Step::Get { key: request.key.clone() }];
-        let get = TransactRequest::new(request.bucket, steps, deadline, TraceId::default());
         let topology = self.topology.current();
         let owners = topology.as_ref().and_then(|topology| {
             let settings = topology.buckets.get(&request.bucket)?;
             Some(topology.present(topology.partition_of(request.bucket, &request.key), settings).len())
         });
         let r = u32::try_from(majority(owners.unwrap_or_default())).unwrap_or(u32::MAX);
-        match self.transact_anywhere(&get).await {
+        let read = async {
+            let (topology, get) = (topology.ok_or_else(no_cluster)?, [Call::get(request.key.clone())]);
+            let get = TransactRequest::on_keys(&topology, request.bucket, get, deadline, TraceId::default());
+            self.transact_anywhere(&get).await?.only()
+        };
+        match read.await {
             Ok(read) => {
-                let found = matches!(&read.outcome, Outcome::Done { results, .. } if results.iter().any(Option::is_some));
+                let found = read.outcome.into_found().is_some();
                 (
                     Some(read.leader),
                     read_answer(r, if found { ReadOutcome::Value } else { ReadOutcome::Absent }),

@@ -41,13 +41,15 @@ impl Handler for Service {
         if let Request::Write { .. } = request {
             return core.take_write(request, &peer, span);
         }
-        if let Request::Transact { id, .. } = &mut request {
+        if let Request::Transact(mut batch) = request {
             let from_member = peer.hello().role != Role::Client;
             if !from_member {
-                *id = id.with_token(peer.token_name());
+                batch.transactions.iter_mut().for_each(|one| one.id = one.id.with_token(peer.token_name()));
             }
             let answer = async move {
-                core.answer_transaction(&request, from_member).await.unwrap_or_else(Response::Failed)
+                core.answer_batch(batch, from_member)
+                    .await
+                    .map_or_else(Response::Failed, Response::Transacted)
             };
             return boxed(answer, span);
         }

@@ -6,163 +6,200 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use futures_util::TryFutureExt;
-use futures_util::future::{join, join_all};
+use futures_util::future::join;
 
 use crate::NodeCore;
 use crate::health::{Operation, Served};
 use crate::lifecycle::Serving;
-use ringkeep_base::account;
+use ringkeep_base::account::{self, Scope};
 use ringkeep_base::env::{BoxFuture, Deadline};
 use ringkeep_base::error::{Error, ErrorKind, Result};
-use ringkeep_base::ids::{NodeNumber, PartitionId, Time};
+use ringkeep_base::ids::{Actor, Dot, Epoch, NodeNumber, PartitionId, Time};
 use ringkeep_base::settings::Durability;
-use ringkeep_causality::Record;
+use ringkeep_causality::{Payload, Record, Sibling};
+use ringkeep_commands::{Call, Command, FoundValue, Outcome, Replies};
 use ringkeep_engines::{bucket_for, check_kind};
 use ringkeep_eventual::coordinator::tally::Coverage;
 use ringkeep_membership::chain::TopologyChange;
 use ringkeep_peers::{
-    Caller, LocalReplica, Origin, ScanRequest, ScannedPage, TopologySource, TransactRequest, Transacted,
-    record_of,
+    Caller, LocalReplica, ScanRequest, ScannedPage, TopologySource, TransactRequest, TransactResults,
+    no_cluster,
 };
-use ringkeep_ring::{Kind, Topology, majority};
-use ringkeep_strong::{Answer, Strong, Transaction};
+use ringkeep_ring::{BucketSettings, Kind, Topology, majority};
+use ringkeep_strong::{Shards, Strong};
 use ringkeep_wire::listing::{Listed, Listing, share};
-use ringkeep_wire::strong::{FoundValue, Outcome, RequestId, ShardId, Step};
-use ringkeep_wire::{Connection, Request, Response, Role};
+use ringkeep_wire::strong::{Answer, Answers, ShardId, Transact, Transacted, Transaction};
+use ringkeep_wire::{Connection, Request, Response, Role, Route};
+
+/// This node as an owner, for the router.
+struct Owner<'a> {
+    core: &'a NodeCore,
+    strong: &'a Strong,
+    number: NodeNumber,
+}
+
+impl LocalReplica for Owner<'_> {
+    fn number(&self) -> NodeNumber {
+        self.number
+    }
+
+    fn now(&self) -> Time {
+        self.core.trusted_time()
+    }
+
+    fn leads(&self, shard: ShardId) -> bool {
+        self.strong.leads(shard)
+    }
+
+    fn answer(&self, batch: Transact) -> BoxFuture<'_, Result<Answers>> {
+        Box::pin(async move {
+            if self.core.topology.is_behind(batch.epoch) {
+                return Err(Error::new(
+                    ErrorKind::QuorumUnavailable,
+                    "this node cannot store the new topology",
+                ));
+            }
+            self.core.transact_here(&batch, self.core.limit(batch.timeout_ms)).await
+        })
+    }
+}
 
 impl NodeCore {
-    /// Runs a transaction at the leader of its shard, which may be this node.
-    pub(crate) async fn transact_anywhere(self: &Arc<Self>, request: &TransactRequest) -> Result<Transacted> {
-        request.check_steps()?;
-        let Serving { strong, eventual, .. } = self.serving()?;
-        let replica = &eventual.replica;
+    /// Runs transactions at the leaders of their shards, which may be this node.
+    pub(crate) async fn transact_anywhere(
+        self: &Arc<Self>,
+        request: &TransactRequest,
+    ) -> Result<TransactResults> {
+        let strong = &self.serving()?.strong;
         if request.caller == Caller::EventLoop && self.may_wait_for_disk(request, strong) {
             // Leave the event loop's thread. Another thread continues.
             tokio::task::yield_now().await;
         }
-        let number = replica.number();
-        if let Some(shard) = self.led_alone(request, strong) {
-            // It gets no request id, because its answer cannot get lost on the way.
-            let (id, again, seen) = (RequestId::default(), false, Time(0));
-            let (steps, deadline) = (&*request.steps, request.deadline);
-            let transaction = Transaction { shard, id, again, seen, steps, deadline };
-            // If another node has just got the keys, the router finds it.
-            if let Answer::Outcome(outcome, now) = strong.transact(&transaction).await? {
-                return Ok(Transacted { outcome, leader: number, now });
-            }
+        let topology = self.topology.current();
+        let unshared =
+            topology.as_deref().and_then(|topology| Some((topology, self.unshared(request, topology)?)));
+        // The other cases are boxed, so that the future of a local operation stays small.
+        let Some(bucket) = unshared else { return Box::pin(self.route(request)).await };
+        request.check_size()?;
+        let batch = request.batch(request.transactions.clone(), Epoch::default(), 0);
+        let answers = strong.transact(&batch, bucket, Shards::Unshared, request.deadline).await;
+        let is_left = |answer: &Answer| matches!(answer, Answer::NotLeader(_));
+        let mut routed = Vec::new();
+        if answers.iter().any(is_left) {
+            let left = batch.transactions.into_iter().zip(&answers).filter(|(_, answer)| is_left(answer));
+            let left =
+                TransactRequest { transactions: left.map(|(one, _)| one).collect(), ..request.clone() };
+            routed = match Box::pin(self.route(&left)).await {
+                Ok(results) => results.0.into_vec(),
+                Err(error) => vec![Err(error); left.transactions.len()],
+            };
         }
+        let mut routed = routed.into_iter();
+        let result = |answer| match answer {
+            Answer::Transacted(done) => Some(Ok(done)),
+            Answer::Failed(error) => Some(Err(error)),
+            Answer::NotLeader(_) | Answer::Moved(_) => routed.next(),
+        };
+        TransactResults(answers.into_iter().filter_map(result).collect()).lift()
+    }
+
+    /// Lets the router find the leaders of some transactions.
+    async fn route(self: &Arc<Self>, request: &TransactRequest) -> Result<TransactResults> {
+        let &Serving { ref strong, number, .. } = self.serving()?;
         if !request.stale && !self.topology.sealed() {
             // Before there is data, seal the topology. From then on, partitions change owners only
             // by moves.
             Box::pin(self.agreement.propose(&TopologyChange::Seal, request.deadline)).await?;
         }
-        let answer = |message: Request| -> BoxFuture<'_, Result<Response>> {
-            Box::pin(async move {
-                let deadline = self.deadline_of(&message)?;
-                Ok(self.transact_here(&message, &deadline).await.unwrap_or_else(Response::Failed))
-            })
-        };
-        let now = self.clock.trusted(replica.now());
-        // Boxed, so that the future of a local operation stays small.
-        Box::pin(self.router.transact(request, Some(&LocalReplica { number, now, answer: &answer }))).await
+        self.router.transact(request, Some(&Owner { core: self, strong, number })).await
     }
 
-    /// The shard of a transaction, if only this node owns it. `None` for writes that wait for the disk: they
-    /// may time out, and the caller then needs a request id to repeat them.
-    fn led_alone(&self, request: &TransactRequest, strong: &Strong) -> Option<ShardId> {
-        let topology = self.topology.current()?;
-        let partition = topology.partition_of(request.bucket, request.steps.first()?.key());
-        let apart = |step: &Step| topology.partition_of(request.bucket, step.key()) != partition;
-        let shard = ShardId { partition, bucket: request.bucket };
-        let waits = self.engine.durability() == Durability::Sync && request.steps.iter().any(Step::writes);
-        let needs_router = request.origin.is_some()
-            || request.retry.is_some()
-            || request.partition.is_some_and(|given| given != partition)
-            || waits
-            || !strong.leads_alone(shard, &topology)
-            || request.steps.len() > 1 && request.steps.iter().any(apart);
-        (!needs_router).then_some(shard)
+    /// The bucket of a request, if its keys have only one owner and it needs no id. Writes that wait for the disk
+    /// do: they may time out, and the caller then needs the id to repeat them.
+    fn unshared<'a>(&self, request: &TransactRequest, topology: &'a Topology) -> Option<&'a BucketSettings> {
+        let bucket =
+            topology.buckets.get(&request.bucket).filter(|bucket| has_one_owner(topology, bucket))?;
+        let waits = self.engine.durability() == Durability::Sync && request.calls().any(Call::writes);
+        let is_plain = !request.is_forwarded && request.retry.is_none() && !request.stale;
+        (bucket.kind == Kind::Strong && is_plain && !waits && request.calls().next().is_some())
+            .then_some(bucket)
     }
 
-    /// Whether a transaction may have to wait for the disk: for a key that is not in memory, or
+    /// Reads a key of a strong bucket at once, if that needs no other node.
+    pub(crate) fn read_here(
+        &self,
+        topology: &Topology,
+        bucket: &BucketSettings,
+        key: &[u8],
+        caller: Caller,
+    ) -> Option<Option<FoundValue>> {
+        // The reads of clients are charged to their accounts.
+        if !has_one_owner(topology, bucket) || Scope::current().is_some() {
+            return None;
+        }
+        let (_guard, began) = (self.gate.enter().ok()?, self.env.now());
+        let shard = ShardId { partition: topology.partition_of(bucket.id, key), bucket: bucket.id };
+        let epoch = topology.changed_for(shard.partition, bucket);
+        let found = self.serving().ok()?.strong.read_now(shard, epoch, key, caller)?;
+        self.latencies.note(Operation::Read, self.env.now().saturating_duration_since(began), true);
+        Some(found)
+    }
+
+    /// Whether a request may have to wait for the disk: for a key that is not in memory, or
     /// because the disk does not keep up with the writes.
     fn may_wait_for_disk(&self, request: &TransactRequest, strong: &Strong) -> bool {
-        let Some(topology) = self.topology.current() else { return true };
-        let is_in_memory = |step: &Step| {
-            let known = request.partition;
-            let partition = known.unwrap_or_else(|| topology.partition_of(request.bucket, step.key()));
-            strong.is_in_memory(ShardId { partition, bucket: request.bucket }, step.key())
+        let may_read_disk = |transaction: &Transaction| {
+            let shard = ShardId { partition: transaction.partition, bucket: request.bucket };
+            let mut keys = transaction.calls.iter().filter(|call| call.reads()).flat_map(Call::keys);
+            keys.any(|key| strong.may_read_disk(shard, key, request.stale))
         };
         // An engine without tables has all of its data in memory.
-        self.engine.is_behind() || !request.steps.iter().all(is_in_memory) && self.engine.stats().tables > 0
+        self.engine.is_behind()
+            || request.transactions.iter().any(may_read_disk) && self.engine.stats().tables > 0
     }
 
-    /// The deadline of a transaction that the router passes to this node now.
-    ///
-    /// # Errors
-    /// `QuorumUnavailable` if the router used a topology that this node could not store.
-    fn deadline_of(&self, request: &Request) -> Result<Deadline> {
-        match request {
-            Request::Transact { route, .. } if self.topology.is_behind(route.epoch) => {
-                Err(Error::new(ErrorKind::QuorumUnavailable, "this node cannot store the new topology"))
+    /// This node's clock, or 0 if that is wrong.
+    fn trusted_time(&self) -> Time {
+        self.serving().map_or(Time(0), |serving| self.clock.trusted(serving.eventual.replica.now()))
+    }
+
+    /// Runs a batch as an owner of its keys.
+    async fn transact_here(&self, batch: &Transact, deadline: Deadline) -> Result<Answers> {
+        let Transact { bucket, epoch, trace, .. } = *batch;
+        let partition = batch.transactions.iter().map(|one| one.partition).max().unwrap_or_default();
+        let route = Route { bucket, partition, epoch, sloppy: false, trace };
+        let refuse = |response| match response {
+            Response::StaleEpoch { epoch } | Response::NotOwner { epoch } => {
+                Ok(vec![Answer::Moved(epoch); batch.transactions.len()])
             }
-            Request::Transact { timeout_ms, .. } => Ok(self.limit(*timeout_ms)),
-            _ => Err(Error::invalid("not a transaction")),
-        }
-    }
-
-    /// Runs a transaction as an owner of its keys.
-    async fn transact_here(&self, request: &Request, deadline: &Deadline) -> Result<Response> {
-        let Request::Transact { route, id, again, seen, steps, .. } = request else {
-            return Err(Error::invalid("not a transaction"));
+            other => Response::into_result(other).map(|_| Answers::new()),
         };
-        let (id, again, seen) = (*id, *again, *seen);
-        let topology = match self.checks.accept(*route) {
+        let topology = match self.checks.accept(route) {
             Ok(topology) => topology,
-            Err(response) => return Ok(response),
+            Err(response) => return refuse(response),
         };
-        let bucket = match bucket_for(&topology, *route, Kind::Strong) {
+        let bucket = match bucket_for(&topology, route, Kind::Strong) {
             Ok(bucket) => bucket,
-            Err(response) => return Ok(response),
+            Err(response) => return refuse(response),
         };
-        for step in steps.iter().filter(|step| !matches!(step, Step::Cancel | Step::Snapshot { .. })) {
-            self.checks.key(step.key())?;
-            self.checks.value(step.value())?;
-            if topology.partition_of(route.bucket, step.key()) != route.partition {
-                return Err(Error::invalid(
-                    "the keys of the transaction are in different partitions: give them the same {tag}",
-                ));
+        let mut answers =
+            self.serving()?.strong.transact(batch, (&topology, bucket), Shards::Owned, deadline).await;
+        let now = self.trusted_time();
+        for (answer, one) in answers.iter_mut().zip(&batch.transactions) {
+            match answer {
+                Answer::Transacted(done) if done.outcome != Outcome::Unknown => done.now = now,
+                // A client with an old topology may not know the leader's address.
+                Answer::NotLeader(_) => {
+                    if let Some(Response::StaleEpoch { epoch }) =
+                        self.checks.stale(epoch, Some(one.partition))
+                    {
+                        *answer = Answer::Moved(epoch);
+                    }
+                }
+                _ => {}
             }
         }
-        let serving = self.serving()?;
-        if !topology.leaders(route.partition, bucket).contains(&serving.number) {
-            return Ok(Response::NotOwner { epoch: topology.epoch });
-        }
-        let shard = ShardId { partition: route.partition, bucket: route.bucket };
-        if route.sloppy
-            && let Some(results) = serving.strong.read_stale(shard, steps)?
-        {
-            let outcome = Outcome::Done { version: None, results };
-            let (leader, now) = (serving.number, self.clock.trusted(serving.eventual.replica.now()));
-            return Ok(Response::Transacted { outcome, leader, now });
-        }
-        let transaction = Transaction { shard, id, again, seen, steps, deadline: *deadline };
-        Ok(match serving.strong.transact(&transaction).await? {
-            Answer::Outcome(outcome, latest) => {
-                // `latest` is later than all versions in the shard. Some may come from a leader with
-                // a wrong clock, so only a client that has to repeat its request gets it.
-                let now = match outcome {
-                    Outcome::Unknown => latest,
-                    _ => self.clock.trusted(serving.eventual.replica.now()),
-                };
-                Response::Transacted { outcome, leader: serving.number, now }
-            }
-            // A client with an old topology may not know the leader's address.
-            Answer::Leader(leader) => self
-                .checks
-                .stale(route.epoch, Some(route.partition))
-                .unwrap_or(Response::NotLeader { leader }),
-        })
+        Ok(answers)
     }
 
     /// Answers requests of other owners of a strong bucket: replication, ballots and listings.
@@ -200,113 +237,76 @@ impl NodeCore {
         }
     }
 
-    /// Answers a transaction. A member has chosen this node as an owner. A client may ask any node,
-    /// which then finds the leader.
-    pub(crate) async fn answer_transaction(
+    /// Answers a batch. A member has chosen this node as an owner. A client may ask any node, which then finds the
+    /// leaders.
+    pub(crate) async fn answer_batch(
         self: &Arc<Self>,
-        request: &Request,
+        batch: Transact,
         from_member: bool,
-    ) -> Result<Response> {
+    ) -> Result<Answers> {
         let _guard = self.gate.enter()?;
-        let Request::Transact { route, forward, timeout_ms, steps, .. } = request else {
-            return Err(Error::invalid("not a transaction"));
-        };
-        let deadline = self.limit(*timeout_ms);
+        let deadline = self.limit(batch.timeout_ms);
         // The bucket may have been created a moment ago.
-        self.topology.catch_up_or_refuse(route.epoch).await?;
-        if route.sloppy && steps.is_empty() {
+        self.topology.catch_up_or_refuse(batch.epoch).await?;
+        let (is_empty, count) = (batch.calls().next().is_none(), batch.transactions.len());
+        if batch.stale && is_empty {
             // A client asks for the time.
-            let replica = &self.serving()?.eventual.replica;
-            let (outcome, now) = (Outcome::Done { version: None, results: Vec::new() }, replica.now());
-            return Ok(Response::Transacted {
-                outcome,
-                leader: replica.number(),
-                now: self.clock.trusted(now),
-            });
+            let outcome = Outcome::Done { version: None, replies: Replies::new() };
+            let leader = self.serving()?.number;
+            return Ok(vec![
+                Answer::Transacted(Transacted { outcome, leader, now: self.trusted_time() });
+                count
+            ]);
         }
-        if from_member && !forward {
-            return account::attempt(deadline, || self.transact_here(request, &deadline)).await;
+        if from_member && !batch.forward {
+            return account::attempt(deadline, || self.transact_here(&batch, deadline)).await;
         }
-        let shard = ShardId { partition: route.partition, bucket: route.bucket };
-        let ended = account::attempt(deadline, || self.lead_or_forward(request, shard, deadline)).await;
-        if steps.is_empty() || from_member {
-            // An empty transaction only finds the leader, and a member measures its own requests.
-            return ended;
-        }
-        let served =
-            Served { operation: operation(steps), bucket: route.bucket, trace: route.trace, from_member };
-        self.latencies.served(&served, deadline, ended)
-    }
-
-    /// Runs a client's transaction here if this node leads its shard, and otherwise at the leader.
-    async fn lead_or_forward(
-        self: &Arc<Self>,
-        request: &Request,
-        shard: ShardId,
-        deadline: Deadline,
-    ) -> Result<Response> {
-        let leads = self.topology.sealed() && self.serving()?.strong.leads(shard);
-        let here = if leads { Some(self.transact_here(request, &deadline).await) } else { None };
-        // If this node fails, another owner may be able to lead the shard, for example if this disk is full.
-        let tried = match &here {
-            Some(Ok(Response::Transacted { .. } | Response::Failed(_))) => None,
-            Some(Err(error))
-                if matches!(error.kind(), ErrorKind::InvalidArgument | ErrorKind::Overloaded) =>
-            {
-                None
-            }
-            Some(Err(error)) => Some(error.maybe_applied()),
-            _ => Some(false),
-        };
-        match (tried, here) {
-            (None, Some(ended)) => ended,
-            (tried, _) => Box::pin(self.forward(request, deadline, tried == Some(true))).await,
-        }
-    }
-
-    /// Runs a client's transaction at the leader of its shard. `tried` says whether this node may have executed
-    /// it already.
-    async fn forward(
-        self: &Arc<Self>,
-        request: &Request,
-        deadline: Deadline,
-        tried: bool,
-    ) -> Result<Response> {
-        let Request::Transact { route, id, again, seen, steps, .. } = request else {
-            return Err(Error::invalid("not a transaction"));
-        };
-        if let Some(Some(bucket)) =
-            self.topology.current().as_ref().map(|known| known.buckets.get(&route.bucket))
+        let Transact { bucket, trace, stale, reply_bytes_max, transactions, .. } = batch;
+        if let Some(known) =
+            self.topology.current().as_ref().and_then(|topology| topology.buckets.get(&bucket))
         {
-            check_kind(bucket, Kind::Strong)?;
+            check_kind(known, Kind::Strong)?;
         }
-        let request = TransactRequest {
-            partition: Some(route.partition),
-            origin: Some(Origin { id: *id, again: *again || tried, seen: *seen }),
-            stale: route.sloppy,
-            ..TransactRequest::new(route.bucket, steps.clone(), deadline, route.trace)
-        };
-        let Transacted { outcome, leader, now } = self.transact_anywhere(&request).await?;
-        Ok(Response::Transacted { outcome, leader, now })
+        let new = TransactRequest::of(bucket, transactions, deadline, trace);
+        let request = TransactRequest { is_forwarded: true, stale, reply_bytes_max, ..new };
+        let mut ended = account::attempt(deadline, || self.route(&request)).await;
+        // An empty transaction only finds the leader, and a member measures its own requests.
+        if !is_empty && !from_member {
+            let served = Served { operation: operation(request.calls()), bucket, trace, from_member };
+            ended = self.latencies.served(&served, deadline, ended);
+        }
+        Ok(ended?
+            .0
+            .into_iter()
+            .map(|result| result.map_or_else(Answer::Failed, Answer::Transacted))
+            .collect())
     }
 }
 
-/// The kind of operation under which a transaction is measured. One that stores and deletes counts as a put.
-pub(crate) fn operation(steps: &[Step]) -> Operation {
-    let deletes = |step: &Step| matches!(step, Step::Delete { .. });
-    if steps.iter().any(|step| step.writes() && !deletes(step)) {
-        Operation::Put
-    } else if steps.iter().any(deletes) {
-        Operation::Delete
-    } else {
-        Operation::Read
+fn has_one_owner(topology: &Topology, bucket: &BucketSettings) -> bool {
+    topology.members.len() == 1 || bucket.n.total() == 1
+}
+
+/// The kind of operation under which commands are measured. Those that store and delete count as a put.
+pub(crate) fn operation<'a>(calls: impl Iterator<Item = &'a Call>) -> Operation {
+    let mut operation = Operation::Read;
+    for call in calls.filter(|call| call.writes()) {
+        if !matches!(call.command, Command::Del | Command::Unlink | Command::GetDel) {
+            return Operation::Put;
+        }
+        operation = Operation::Delete;
     }
+    operation
+}
+
+/// Converts a value to the record in which a page of a scan carries it.
+pub(super) fn record_of(FoundValue { version, expires, value }: FoundValue) -> Record {
+    let dot = Dot { time: version, actor: Actor::default() };
+    Record::first(Sibling { dot, payload: Payload::Value(value), expires })
 }
 
 /// Maximum size of one member's page, in bytes.
 const PAGE_BYTES_MAX: u32 = 4 << 20;
-/// Number of shards for which leaders are elected concurrently.
-const CONCURRENCY: usize = 32;
 
 impl NodeCore {
     /// Lists a page of a strong bucket. Every member lists the shards that it leads, and this node
@@ -321,7 +321,7 @@ impl NodeCore {
             Box::pin(self.agreement.propose(&TopologyChange::Seal, request.deadline)).await?;
         }
         loop {
-            let topology = self.topology.current().ok_or_else(ringkeep_peers::no_cluster)?;
+            let topology = self.topology.current().ok_or_else(no_cluster)?;
             let lists = self.ask_lists(request, &topology).await?;
             let missing = unlisted(&lists, request, &topology);
             if missing.is_empty() {
@@ -329,19 +329,9 @@ impl NodeCore {
             }
             account::check_room()?;
             // Run an empty transaction on each missing shard, which elects a leader.
-            for some in missing.chunks(CONCURRENCY) {
-                let lead = some.iter().map(|partition| {
-                    let (bucket, deadline, trace) = (request.bucket, request.deadline, request.trace);
-                    TransactRequest {
-                        partition: Some(*partition),
-                        ..TransactRequest::new(bucket, Vec::new(), deadline, trace)
-                    }
-                });
-                let lead: Vec<_> = lead.collect();
-                for led in join_all(lead.iter().map(|request| self.transact_anywhere(request))).await {
-                    led?;
-                }
-            }
+            let empty = missing.into_iter().map(|partition| Transaction::new(partition, [])).collect();
+            let lead = TransactRequest::of(request.bucket, empty, request.deadline, request.trace);
+            self.route(&lead).await?.0.into_iter().try_for_each(|led| led.map(drop))?;
             if request.deadline.passed() {
                 return Err(Error::new(ErrorKind::Timeout, "the deadline passed"));
             }
@@ -443,23 +433,19 @@ fn merged(lists: Vec<Listed>, items_max: usize) -> ScannedPage {
 
 #[cfg(test)]
 mod tests {
-    use bytes::Bytes;
-    use ringkeep_wire::Expiry;
+    use ringkeep_commands::Expiry;
 
     use super::*;
 
     #[test]
     fn a_transaction_counts_as_what_it_does() {
-        let key = Bytes::from("k");
-        let get = Step::Get { key: key.clone() };
-        let put = Step::Put { key: key.clone(), expires: Expiry::Never, value: Bytes::new() };
-        let delete = Step::Delete { key };
-        for (steps, expected) in [
-            (vec![get.clone()], Operation::Read),
-            (vec![get, delete.clone()], Operation::Delete),
-            (vec![delete, put], Operation::Put),
+        let (get, put, delete) = (Call::get("k"), Call::put("k", "", Expiry::Never), Call::delete("k"));
+        for (calls, expected) in [
+            (vec![&get], Operation::Read),
+            (vec![&get, &delete], Operation::Delete),
+            (vec![&delete, &put], Operation::Put),
         ] {
-            assert_eq!(operation(&steps), expected, "{steps:?}");
+            assert_eq!(operation(calls.iter().copied()), expected, "{calls:?}");
         }
     }
 }

@@ -257,7 +257,13 @@ async fn the_futures_of_frequent_operations_are_small() {
     let env = Env::system(tokio::runtime::Handle::current()).unwrap();
     let node = Node::open(Settings::default(), env.clone()).await.unwrap();
     let (bucket, deadline) = (node.default_bucket(), env.deadline(Duration::from_secs(1)));
-    let request = ringkeep_peers::TransactRequest::new(BucketId(0), Vec::new(), deadline, env.trace());
+    let request = ringkeep_peers::TransactRequest::on_keys(
+        &node.topology().unwrap(),
+        BucketId(0),
+        [],
+        deadline,
+        env.trace(),
+    );
     let sizes = [
         size_of_val(&*bucket.get("k").into_future()),
         size_of_val(&*bucket.put("k", "v").into_future()),

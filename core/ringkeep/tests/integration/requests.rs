@@ -5,9 +5,10 @@ use std::sync::Arc;
 
 use ringkeep::{ErrorKind, Node, ScanOptions};
 use ringkeep_base::ids::{Time, TraceId};
+use ringkeep_commands::Call;
 use ringkeep_ring::{BucketSettings, Replicas};
 use ringkeep_testing::{Cluster, ClusterOptions, stranger};
-use ringkeep_wire::strong::{RequestId, Step};
+use ringkeep_wire::strong::{Transact, Transaction};
 use ringkeep_wire::{
     Connection, Expiry, Hello, Limits, Mutation, Request, RequestedLevel, Role, Route, TcpTransport,
 };
@@ -28,9 +29,9 @@ fn route(node: &Node, bucket: &str) -> Route {
     Route { bucket, partition, epoch: topology.epoch, sloppy: false, trace: TraceId(1) }
 }
 
-fn transact(route: Route, step: Step) -> Request {
-    let (id, steps) = (RequestId::default(), vec![step]);
-    Request::Transact { route, id, again: false, forward: false, seen: Time(0), timeout_ms: 600_000, steps }
+fn transact(route: Route, call: Call) -> Request {
+    let transactions = [Transaction::new(route.partition, [call])].into();
+    Request::Transact(Transact::new(route.bucket, route.epoch, 600_000, transactions))
 }
 
 #[tokio::test]
@@ -43,7 +44,7 @@ async fn a_request_for_the_other_kind_of_bucket_is_refused() {
     let (change, floor, record) =
         (Mutation::Value(value.clone()), Time(0), stranger::record(1, value.clone()));
     let captured = Time::from_unix_ms(node.env().unix_ms());
-    let put = transact(route(&node, "carts"), Step::Put { key: key.clone(), expires, value });
+    let put = transact(route(&node, "carts"), Call::put(key.clone(), value, expires));
     let write = Request::Write {
         route: strong,
         key: key.clone(),
@@ -78,7 +79,7 @@ async fn a_request_above_a_limit_of_the_node_fails_with_this_limit() {
     let cluster = Cluster::start(options).await.unwrap();
     let node = cluster.node(0).unwrap();
     let connection = dial(&node, Role::Client).await;
-    let put = Step::Put { key: "k".into(), expires: Expiry::Never, value: vec![0; 2 << 20].into() };
+    let put = Call::put("k", vec![0; 2 << 20], Expiry::Never);
     let answer = connection.call(&transact(route(&node, "default"), put), node.env().deadline(TIMEOUT)).await;
     let error = answer.unwrap().into_result().unwrap_err();
     assert!(error.kind() == ErrorKind::InvalidArgument && error.message().contains("frame_bytes"), "{error}");

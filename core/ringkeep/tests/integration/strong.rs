@@ -199,7 +199,7 @@ async fn a_transaction_ends_with_its_commit() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_transaction_with_too_many_steps_is_refused() {
+async fn a_transaction_with_too_many_keys_is_refused() {
     let cluster = Cluster::start(ClusterOptions { size: 1, n: 1, ..crate::strong_cluster() }).await.unwrap();
     let client = cluster.client().await.unwrap();
     for bucket in [cluster.node(0).unwrap().default_bucket(), client.default_bucket()] {
@@ -212,7 +212,7 @@ async fn a_transaction_with_too_many_steps_is_refused() {
                 Ok(committed) => assert!(committed && fits),
                 Err(error) => {
                     assert_eq!((error.kind(), fits), (ErrorKind::InvalidArgument, false), "{error}");
-                    assert!(error.message().contains("1025 steps; the limit is 1024"), "{error}");
+                    assert!(error.message().contains("changes more than 1024 keys"), "{error}");
                 }
             }
         }

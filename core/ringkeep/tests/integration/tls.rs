@@ -342,8 +342,9 @@ async fn a_token_replaces_a_certificate_and_can_be_limited_to_buckets() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_token_cannot_use_the_request_ids_of_another() {
-    use ringkeep_peers::{Origin, TransactRequest};
-    use ringkeep_wire::strong::{RequestId, Step};
+    use ringkeep_commands::Command;
+    use ringkeep_peers::TransactRequest;
+    use ringkeep_wire::strong::RequestId;
     let authority = Authority::new();
     let tokens = authority.directory.path().join("tokens.toml");
     fs::write(&tokens, entry("shop", "writer", "") + &entry("other", "writer", "")).unwrap();
@@ -356,10 +357,11 @@ async fn a_token_cannot_use_the_request_ids_of_another() {
         let client = connect(&node, open, Some(token)).await.unwrap();
         // The client claims the token of the other one, too.
         let id = RequestId { token: 0, client: 77, slot: 0, number }.with_token(Some("shop"));
-        let origin = Some(Origin { id, again, seen: ringkeep_base::ids::Time(0) });
-        let steps = vec![Step::Add { key: "n".into(), expires: ringkeep_wire::Expiry::Never, by: 1 }];
-        let new = TransactRequest::new(bucket, steps, env().deadline(TIMEOUT), env().trace());
-        Arc::clone(client.store().backend()).transact(TransactRequest { origin, ..new }).await
+        let (topology, add) = (client.topology().unwrap(), [Command::Incr.call(["n".into()])]);
+        let mut request =
+            TransactRequest::on_keys(&topology, bucket, add, env().deadline(TIMEOUT), env().trace());
+        (request.is_forwarded, request.transactions[0].id, request.transactions[0].again) = (true, id, again);
+        Arc::clone(client.store().backend()).transact(request).await?.only()
     };
     add("shop", 1, false).await.unwrap();
     let refused = add("other", 1, true).await.unwrap_err();

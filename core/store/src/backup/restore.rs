@@ -13,16 +13,16 @@ use futures_util::future::try_join_all;
 
 use super::file::{Contents, Reader};
 use super::{STANDARD_STREAM, aside, deadline, majority, retry, share, topology_and_time};
+use crate::batches::Many;
 use crate::entry::Value;
 use crate::job::{Progress, closed};
+use crate::many::CONCURRENCY;
 use crate::options::expiry;
-use crate::{
-    AdminOperation, Bucket, CONCURRENCY, ScanOptions, Store, Ttl, WriteOptions, group_steps, strong,
-};
+use crate::{AdminOperation, Bucket, ScanOptions, Store, TimeLimit, Ttl, WriteOptions};
 use ringkeep_base::error::{Error, Result};
-use ringkeep_peers::{TransactRequest, no_cluster};
+use ringkeep_commands::Call;
+use ringkeep_peers::Caller;
 use ringkeep_ring::{BucketChanges, BucketSettings, Kind, Resolver, Topology};
-use ringkeep_wire::strong::Step;
 
 /// Bytes of the file that are loaded at a time.
 const CHUNK_BYTES: u64 = 2 << 20;
@@ -225,21 +225,18 @@ async fn load(store: &Store, settings: &BucketSettings, items: &[Item]) -> Resul
         return Ok(());
     }
     let resolved = &retry(store, || bucket.resolve_or_wait(deadline(store))).await?;
-    let topology = store.topology().ok_or_else(no_cluster)?;
-    let mut steps = Vec::new();
-    for Item { key, values, .. } in items {
-        for value in values {
-            let expires = expiry(Some(ttl_of(value)));
-            steps.push(Step::Put { key: key.clone(), expires, value: value.bytes.clone() });
-        }
-    }
-    let write = |steps: &Vec<Step>| {
-        let request = TransactRequest::new(resolved.id, steps.clone(), deadline(store), store.env().trace());
-        strong::transact(bucket, resolved, request)
+    let puts = |Item { key, values, .. }: &Item| {
+        Vec::from_iter(
+            values
+                .iter()
+                .map(|value| Call::put(key.clone(), value.bytes.clone(), expiry(Some(ttl_of(value))))),
+        )
     };
-    for groups in group_steps(&topology, resolved.id, steps.into_iter()).chunks(CONCURRENCY) {
-        try_join_all(groups.iter().map(|steps| retry(store, || write(steps)))).await?;
-    }
+    let calls: Vec<_> = items.iter().flat_map(puts).collect();
+    let many = Many { limit: TimeLimit(None), caller: Caller::Thread, stale: false };
+    let write =
+        async || bucket.run_each(resolved, &calls, many).await.into_iter().try_for_each(|put| put.map(drop));
+    retry(store, write).await?;
     Ok(())
 }
 

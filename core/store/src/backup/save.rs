@@ -14,13 +14,15 @@ use super::{Retries, STANDARD_STREAM, aside, deadline, majority, retry, share, t
 use crate::entry::Value;
 use crate::export::exported;
 use crate::job::Progress;
-use crate::{CONCURRENCY, Replacement, ScanOptions, Store};
+use crate::many::CONCURRENCY;
+use crate::{Replacement, ScanOptions, Store};
 use ringkeep_base::error::{Error, ErrorKind, Result};
 use ringkeep_base::ids::Time;
+use ringkeep_commands::{Call, Command, Outcome};
 use ringkeep_peers::TransactRequest;
 use ringkeep_ring::{BucketSettings, Kind};
 use ringkeep_wire::listing::Listed;
-use ringkeep_wire::strong::{Outcome, ShardId, Step};
+use ringkeep_wire::strong::ShardId;
 
 /// Bytes that are written at a time.
 const CHUNK_BYTES: usize = 256 << 10;
@@ -87,14 +89,17 @@ fn create(path: &Path, unique: u64) -> io::Result<(File, Option<Replacement>)> {
     Ok((replacement.file()?, Some(replacement)))
 }
 
-/// Runs steps at the leader of a shard.
-async fn transact(store: &Store, shard: ShardId, steps: &[Step]) -> Result<Outcome> {
+/// Runs commands at the leader of a shard.
+async fn transact(store: &Store, shard: ShardId, calls: &[Call]) -> Result<Outcome> {
     let send = || {
-        let request =
-            TransactRequest::new(shard.bucket, steps.to_vec(), deadline(store), store.env().trace());
-        Arc::clone(store.backend()).transact(TransactRequest { partition: Some(shard.partition), ..request })
+        Arc::clone(store.backend()).transact(TransactRequest::new(
+            shard,
+            calls,
+            deadline(store),
+            store.env().trace(),
+        ))
     };
-    Ok(retry(store, send).await?.outcome)
+    Ok(retry(store, send).await?.only()?.outcome)
 }
 
 impl Backup {
@@ -120,10 +125,10 @@ impl Backup {
     async fn snapshot(&mut self, shard: ShardId) -> Result<bool> {
         let mut cursor = Time(0);
         loop {
-            let outcome = transact(&self.store, shard, &[Step::Snapshot { cursor }]).await?;
-            let Outcome::Done { results, .. } = outcome else { return Ok(false) };
-            let found = results.into_iter().flatten().next();
-            let found = found.ok_or_else(|| Error::corrupt("the leader has sent no page of its snapshot"))?;
+            let next = Command::Snapshot.call([cursor.0.to_string().into()]);
+            let Some(found) = transact(&self.store, shard, &[next]).await?.into_found() else {
+                return Ok(false);
+            };
             let page = Listed::decode(found.value)?;
             for (key, found) in page.items {
                 self.key(&key, &[Value { bytes: found.value, expires: found.expires }]).await?;

@@ -23,9 +23,8 @@ use super::version::Version;
 use life::{Life, Next, Reply, Request, Status};
 use ringkeep_base::env::{BoxFuture, Deadline, Env};
 use ringkeep_base::error::{Detail, Error, ErrorKind, Result};
-use ringkeep_peers::{Caller, TransactRequest, no_cluster};
-use ringkeep_wire::Expiry;
-use ringkeep_wire::strong::{Expected, Step};
+use ringkeep_commands::{Call, Expected, Expiry};
+use ringkeep_peers::{Caller, TransactRequest};
 
 /// Default TTL.
 const TTL: Duration = Duration::from_secs(10);
@@ -317,25 +316,22 @@ impl Holder {
 
     async fn call(&self, request: &Request, deadline: Deadline) -> Result<Option<Version>> {
         let resolved = self.bucket.resolve_or_wait(deadline).await?;
-        let topology = self.bucket.store.backend.topology().ok_or_else(no_cluster)?;
         let (key, trace) = (|| self.key.clone(), self.env().trace());
-        let expires = Expiry::ElapsedMs(milliseconds(self.ttl));
-        let put = || Step::Put { key: key(), expires, value: self.value.clone() };
-        let checked = |expected, step| {
-            let steps = vec![Step::Check { key: key(), expected }, step];
-            // Only a request with a partition can be canceled.
-            let partition = Some(topology.partition_of(resolved.id, &self.key));
-            TransactRequest { partition, ..TransactRequest::new(resolved.id, steps, deadline, trace) }
+        let put = || Call::put(key(), self.value.clone(), Expiry::ElapsedMs(milliseconds(self.ttl)));
+        let checked = |expected, call| {
+            let calls = [Call::check(key(), expected), call];
+            let new = TransactRequest::on_keys(&resolved.topology, resolved.id, calls, deadline, trace);
+            TransactRequest { is_replaceable: true, ..new }
         };
         let request = match request {
             Request::Take => checked(Expected::Absent, put()),
             Request::Renew(own) => checked(Expected::Version(own.time()), put()),
-            Request::Delete(own) => checked(Expected::Version(own.time()), Step::Delete { key: key() }),
+            Request::Delete(own) => checked(Expected::Version(own.time()), Call::delete(key())),
             Request::Cancel(name) => TransactRequest::cancel(resolved.id, name.clone(), deadline, trace),
         };
         // The caller may be an event loop's thread, which must not wait for the disk.
         let request = TransactRequest { caller: Caller::EventLoop, ..request };
-        Ok(transact(&self.bucket, &resolved, request).await?.0)
+        Ok(transact(&self.bucket, &resolved, request).await?.version)
     }
 
     fn reply(&self, result: &Result<Option<Version>>) -> Reply {

@@ -19,8 +19,8 @@ use ringkeep_base::ids::{Epoch, Time};
 use ringkeep_base::settings::Settings;
 use ringkeep_peers::{
     AdminOperation, EventsPage, EventsRequest, ExplainRequest, Explanation, Introduce, JobId, JobWatch,
-    Peers, Pool, ReadRequest, Router, ScanRequest, ScannedPage, TopologySource, TransactRequest, Transacted,
-    WriteRequest, Written, cancel_job, find_job, follow,
+    Peers, Pool, ReadRequest, Router, ScanRequest, ScannedPage, TopologySource, TransactRequest,
+    TransactResults, WriteRequest, Written, cancel_job, find_job, follow,
 };
 use ringkeep_ring::bucket::BUCKET_DEFAULT;
 use ringkeep_ring::{Kind, Location, Topology};
@@ -281,7 +281,7 @@ impl Backend for ClientCore {
         })
     }
 
-    fn transact(self: Arc<Self>, request: TransactRequest) -> BoxFuture<'static, Result<Transacted>> {
+    fn transact(self: Arc<Self>, request: TransactRequest) -> BoxFuture<'static, Result<TransactResults>> {
         Box::pin(async move {
             self.open()?;
             self.router.transact(&request, None).await

@@ -9,7 +9,7 @@ use crate::frame::{Frame, Kind};
 use crate::hello::Role;
 use crate::request::Request;
 use crate::response::Response;
-use crate::strong::Step;
+use crate::transaction::{Answer, Transaction};
 use crate::transport::Admission;
 use ringkeep_base::account::{Charge, ITEM_BYTES, Principal, REQUEST_BYTES, REQUEST_WORK, Scope};
 use ringkeep_base::error::{Error, ErrorKind, Result};
@@ -34,11 +34,13 @@ pub(super) struct Admitted {
 }
 
 impl Admitted {
-    /// Adds the steps of a decoded request and their results, which are much larger than in the frame.
-    pub(super) fn add_steps(&mut self, request: &Request) {
-        if let Request::Transact { steps, .. } = request {
-            self.charge.force(self.charge.bytes() + steps.len() * 2 * ITEM_BYTES);
-            self.scope.account().work(steps.len() * REQUEST_WORK);
+    /// Adds the commands of a decoded request and their replies, which are much larger than in the frame.
+    pub(super) fn add_calls(&mut self, request: &Request) {
+        if let Request::Transact(batch) = request {
+            let calls = batch.calls().map(|call| call.arguments.len().max(2)).sum::<usize>();
+            let items = calls + 4 * (batch.transactions.len() - 1);
+            self.charge.force(self.charge.bytes() + items * ITEM_BYTES);
+            self.scope.account().work(items * REQUEST_WORK / 2);
         }
     }
 }
@@ -94,7 +96,7 @@ pub(super) fn charging(scope: Scope, request: &Request, done: Done) -> Done {
         done(result.map(|response| match &response {
             // The write may have taken effect, so its caller needs the result.
             _ if writes => response,
-            Response::Failed(error) if error.kind() == ErrorKind::Overloaded => {
+            _ if is_overloaded(&response) => {
                 scope.note_lack(1);
                 response
             }
@@ -103,10 +105,22 @@ pub(super) fn charging(scope: Scope, request: &Request, done: Done) -> Done {
     })
 }
 
+/// Whether a response has no result, because the other member lacked room.
+fn is_overloaded(response: &Response) -> bool {
+    let lacks_room = |error: &Error| error.kind() == ErrorKind::Overloaded;
+    match response {
+        Response::Failed(error) => lacks_room(error),
+        Response::Transacted(answers) => {
+            answers.iter().all(|answer| matches!(answer, Answer::Failed(error) if lacks_room(error)))
+        }
+        _ => false,
+    }
+}
+
 /// Whether a request may change something. Other requests end when their client has gone.
 pub(super) fn writes(request: &Request) -> bool {
     match request {
-        Request::Transact { steps, .. } => steps.iter().any(Step::writes),
+        Request::Transact(batch) => batch.transactions.iter().any(Transaction::writes),
         Request::Read { .. } | Request::Scan { .. } => false,
         Request::Fetch { .. } | Request::Page { .. } | Request::List(_) => false,
         _ => true,

@@ -9,11 +9,12 @@ use crate::ingest::Ingest;
 use crate::listing::Listing;
 use crate::merkle::MerkleRequest;
 use crate::message::{
-    EMPTY, Expiry, KEY_BYTES_MAX, Mutation, POSITION_BYTES_MAX, RequestedLevel, Route, SettledItem,
+    EMPTY, KEY_BYTES_MAX, Mutation, POSITION_BYTES_MAX, RequestedLevel, Route, SettledItem, put_expiry,
+    read_expiry,
 };
 use crate::shipment::Shipment;
 use crate::strong::{Ballot, put_updates, read_updates};
-use crate::transaction::{RequestId, put_steps, read_steps};
+use crate::transaction::Transact;
 use ringkeep_base::error::{Error, Result};
 
 const FLAG_INCLUSIVE: u8 = 1;
@@ -23,8 +24,6 @@ const FLAG_BUCKET: u8 = 8;
 const FLAG_SLOPPY: u8 = 16;
 const FLAG_CONFIRMED: u8 = 1;
 const FLAG_ORDER: u8 = 2;
-const FLAG_AGAIN: u8 = 1;
-const FLAG_FORWARD: u8 = 4;
 const FLAG_COUNTS: u8 = 32;
 
 impl Request {
@@ -59,14 +58,7 @@ impl Request {
             }
             Self::Ingest(ingest) => ingest.put(version, head),
             Self::Control(bytes) => return bytes,
-            Self::Transact { route, id, again, forward, seen, timeout_ms, steps } => {
-                route.put(version, head);
-                id.put(head);
-                id.put_token(flag(*again, FLAG_AGAIN) | flag(*forward, FLAG_FORWARD), head);
-                head.put_u64_le(seen.0);
-                head.put_u32_le(*timeout_ms);
-                return put_steps(head, steps);
-            }
+            Self::Transact(batch) => return batch.put(version, head),
             Self::Replicate { epoch, updates } => {
                 put_epoch(head, *epoch);
                 return put_updates(head, updates);
@@ -85,7 +77,7 @@ impl Request {
         need.put(head);
         head.put_u64_le(floor.0);
         head.put_u32_le(*timeout_ms);
-        expires.put(head);
+        put_expiry(head, *expires);
         put_short_bytes(head, key);
         head.put_u8(u8::from(context.is_some()));
         if let Some(context) = context {
@@ -213,7 +205,7 @@ impl Request {
             Kind::Ship => Self::Ship(Shipment { raw_bytes: reader.u32()?, packed: reader.rest(usize::MAX)? }),
             Kind::Ingest => Self::Ingest(Ingest::read(version, &mut reader)?),
             Kind::ControlRequest => Self::Control(reader.rest(usize::MAX)?),
-            Kind::Transact => read_transact(version, &mut reader)?,
+            Kind::Transact => Self::Transact(Transact::read(version, &mut reader)?),
             Kind::Replicate => {
                 Self::Replicate { epoch: reader.epoch()?, updates: read_updates(&mut reader)? }
             }
@@ -231,7 +223,7 @@ impl Request {
             need: RequestedLevel::read(reader)?,
             floor: reader.time()?,
             timeout_ms: reader.u32()?,
-            expires: Expiry::read(reader)?,
+            expires: read_expiry(reader)?,
             key: reader.short_bytes(KEY_BYTES_MAX)?,
             context: if reader.bool()? { Some(reader.short_bytes(usize::MAX)?) } else { None },
             change: if reader.bool()? {
@@ -295,18 +287,4 @@ impl Request {
             prefix: reader.short_bytes(KEY_BYTES_MAX)?,
         })
     }
-}
-
-fn read_transact(version: u8, reader: &mut Reader) -> Result<Request> {
-    let (route, id) = (Route::read(version, reader)?, RequestId::read(reader)?);
-    let (flags, token) = RequestId::read_token(reader, FLAG_AGAIN | FLAG_FORWARD)?;
-    Ok(Request::Transact {
-        route,
-        id: RequestId { token, ..id },
-        again: flags & FLAG_AGAIN != 0,
-        forward: flags & FLAG_FORWARD != 0,
-        seen: reader.time()?,
-        timeout_ms: reader.u32()?,
-        steps: read_steps(reader)?,
-    })
 }

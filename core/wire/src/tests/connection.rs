@@ -7,7 +7,6 @@ use bytes::Bytes;
 
 use super::{CLUSTER, Echo, control, dial, echo, env, hello, samples, serve_echo, soon};
 use crate::origin::{principal_at, principal_id};
-use crate::strong::Step;
 use crate::{
     Connection, Handler, Hello, Kind, Limits, LinkQuality, MemoryNetwork, Response, Role, TcpTransport,
     Transport, serve,
@@ -16,6 +15,7 @@ use ringkeep_base::account::Principal;
 use ringkeep_base::error::ErrorKind;
 use ringkeep_base::ids::{ClusterId, TraceId};
 use ringkeep_base::versions::VersionRange;
+use ringkeep_commands::Call;
 
 #[tokio::test]
 async fn requests_of_every_size_are_answered_over_tcp() {
@@ -311,14 +311,14 @@ async fn reads_end_when_their_client_has_gone_and_writes_continue() {
     serve(&env, network.transport("n1").listen("n1:7400").await.unwrap(), Arc::clone(&echo) as _, limits);
     let sample =
         |kind| samples::requests(TraceId(7)).into_iter().find(|(_, one)| one.kind() == kind).unwrap().1;
-    let transaction = |step| {
+    let transaction = |call| {
         let mut request = sample(Kind::Transact);
-        if let crate::Request::Transact { steps, .. } = &mut request {
-            *steps = vec![step];
+        if let crate::Request::Transact(batch) = &mut request {
+            batch.transactions = [crate::strong::Transaction::new(Default::default(), [call])].into();
         }
         request
     };
-    let (get, delete) = (Step::Get { key: "k".into() }, Step::Delete { key: "k".into() });
+    let (get, delete) = (Call::get("k"), Call::delete("k"));
     for (request, ends) in
         [(sample(Kind::Scan), true), (transaction(get), true), (transaction(delete), false)]
     {

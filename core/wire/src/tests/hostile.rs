@@ -131,8 +131,9 @@ fn keys_values_and_times_over_their_limits_are_refused() {
                 regions.indexes = vec![0; REGIONS_MAX + 1];
                 true
             }
-            Request::Transact { steps, .. } => {
-                *steps = vec![steps[0].clone(); crate::strong::STEPS_MAX + 1];
+            Request::Transact(batch) => {
+                let first = &mut batch.transactions[0];
+                first.calls = vec![first.calls[0].clone(); ringkeep_commands::CALLS_MAX + 1].into();
                 true
             }
             Request::List(listing) => {

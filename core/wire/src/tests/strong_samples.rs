@@ -6,11 +6,13 @@ use rand::{Rng, SeedableRng};
 
 use crate::listing::{Listed, Listing};
 use crate::strong::{
-    Ballot, BatchInfo, Digest, Expected, FoundValue, Outcome, Page, Position, Progress, ReplicaState,
-    RequestId, Section, ShardId, Step, Term, Update, Updated, Vote,
+    Answer, Ballot, BatchInfo, Digest, FoundValue, Page, Position, Progress, ReplicaState, RequestId,
+    Section, ShardId, Term, Transact, Transacted, Transaction, Transactions, Update, Updated, Vote,
 };
 use crate::{Expiry, Request, Response, Route};
+use ringkeep_base::error::Error;
 use ringkeep_base::ids::{BucketId, Epoch, NodeNumber, PartitionId, Time};
+use ringkeep_commands::{Call, Calls, Command, Expected, Outcome, Reply};
 
 const SHARD: ShardId = ShardId { partition: PartitionId(258), bucket: BucketId(7) };
 const TERM: Term = Term { epoch: Epoch { era: 1, number: 515 }, round: 3, leader: NodeNumber(2) };
@@ -24,20 +26,23 @@ fn at(version: u64) -> Position {
     Position { term: TERM, version: Time(version) }
 }
 
-fn steps() -> Vec<Step> {
-    let (key, expires) = (bytes("user:1"), Expiry::AfterMs(60_000));
-    vec![
-        Step::Get { key: key.clone() },
-        Step::Check { key: key.clone(), expected: Expected::Absent },
-        Step::Check { key: key.clone(), expected: Expected::Present },
-        Step::Check { key: key.clone(), expected: Expected::Version(Time(77)) },
-        Step::Put { key: key.clone(), expires, value: bytes("value") },
-        Step::Delete { key: key.clone() },
-        Step::Expire { key: key.clone(), expires: Expiry::Keep },
-        Step::Add { key: key.clone(), expires: Expiry::Bucket, by: -3 },
-        Step::Cancel,
-        Step::Append { key, expires: Expiry::Never, value: bytes("more") },
-    ]
+fn transactions() -> Transactions {
+    let key = || bytes("user:1");
+    let calls = [
+        Call::get(key()),
+        Call::check(key(), Expected::Absent),
+        Call::check(key(), Expected::Present),
+        Call::check(key(), Expected::Version(Time(77))),
+        Call::put(key(), "value", Expiry::AfterMs(60_000)),
+        Call::delete(key()),
+        Command::Cancel.call([]),
+        Command::IncrBy.call([key(), bytes("-3")]),
+    ];
+    let first =
+        Transaction { id: ID, again: true, seen: Time(77), ..Transaction::new(SHARD.partition, calls) };
+    [first, Transaction::new(PartitionId(3), [Command::Append.call([key(), bytes("more")])])]
+        .into_iter()
+        .collect()
 }
 
 fn batch(version: u64) -> BatchInfo {
@@ -60,16 +65,20 @@ fn update(since: Position, page: Option<Page>) -> Update {
         page,
         batches,
         records,
+        large_outcomes: if latest { vec![(11, bytes("outcome"))] } else { Vec::new() },
     }
 }
 
 /// Returns one request of every kind.
 pub(super) fn requests(route: Route) -> Vec<(&'static str, Request)> {
-    let (again, forward, seen) = (true, true, Time(77));
-    let transact =
-        Request::Transact { route, id: ID, again, forward, seen, timeout_ms: 5_000, steps: steps() };
-    let steps = vec![Step::Snapshot { cursor: Time(5) }];
-    let snapshot = Request::Transact { route, id: ID, again, forward, seen, timeout_ms: 5_000, steps };
+    let transact = |transactions| {
+        let batch = Transact::new(route.bucket, route.epoch, 5_000, transactions);
+        Request::Transact(Transact { trace: route.trace, forward: true, reply_bytes_max: 1 << 20, ..batch })
+    };
+    // This fixes the code of each command.
+    let named = |command: &Command| command.call([bytes(command.spec().name)]);
+    let commands =
+        Transaction::new(SHARD.partition, Command::ALL.iter().take(39).map(named).collect::<Calls>());
     let copy = Some(Page { token: 3, to: Some(bytes("user:9")), compare: true, ..Page::default() });
     let last = Some(Page { token: 4, urgent: true, outcomes: vec![batch(70)], ..Page::default() });
     let updates = vec![update(at(77), None), update(Position::default(), copy), update(at(77), last)];
@@ -86,8 +95,8 @@ pub(super) fn requests(route: Route) -> Vec<(&'static str, Request)> {
     };
     let ballot = Ballot { epoch: route.epoch, shard: SHARD, term: TERM, position: at(77), trial: true };
     vec![
-        ("transact", transact),
-        ("snapshot", snapshot),
+        ("transact", transact(transactions())),
+        ("commands", transact([commands].into())),
         ("replicate", Request::Replicate { epoch: route.epoch, updates }),
         ("ballot", Request::Ballot(ballot)),
         ("list", Request::List(listing)),
@@ -106,8 +115,14 @@ pub(super) fn responses() -> Vec<(&'static str, Response)> {
         more: true,
         now,
     };
-    let transacted = |outcome| Response::Transacted { outcome, leader, now };
-    let done = Outcome::Done { version: Some(Time(78)), results: vec![None, found.clone()] };
+    let ended = |outcome| Answer::Transacted(Transacted { outcome, leader, now });
+    let transacted = |outcome| Response::Transacted(vec![ended(outcome)]);
+    let lists = [Reply::Array(vec![Reply::Ok, Reply::NullArray]), Reply::Set(vec![Reply::Integer(-3)])];
+    let texts =
+        Reply::map([("a", Reply::simple("b")), ("c", Reply::error("d")), ("e", Reply::Text("f".to_owned()))]);
+    let replies = lists.into_iter().chain([texts, Reply::Null, Reply::found(found.clone())]).collect();
+    let done = Outcome::Done { version: Some(Time(78)), replies };
+    let others = [Answer::NotLeader(leader), Answer::Moved(TERM.epoch), Answer::Failed(Error::invalid("no"))];
     let answers = vec![
         Updated::Done,
         Updated::Refused { current_term: TERM },
@@ -136,10 +151,10 @@ pub(super) fn responses() -> Vec<(&'static str, Response)> {
     };
     vec![
         ("transacted", transacted(done)),
-        ("refused transaction", transacted(Outcome::Refused { step: 1, found })),
+        ("refused transaction", transacted(Outcome::Refused { index: 1, found })),
         ("forgotten transaction", transacted(Outcome::Forgotten { version: Time(78) })),
         ("unknown transaction", transacted(Outcome::Unknown)),
-        ("not leader", Response::NotLeader { leader }),
+        ("other answers", Response::Transacted(others.into())),
         ("replicated", Response::Replicated(answers)),
         ("vote", Response::Vote(vote)),
         ("listed", Response::Listed(listed)),
@@ -152,13 +167,16 @@ pub(super) fn any_request(route: Route, seed: u64) -> Request {
     let mut requests: Vec<_> = requests(route).into_iter().map(|(_, request)| request).collect();
     let mut request = requests.swap_remove(random.random_range(0..requests.len()));
     match &mut request {
-        Request::Transact { steps, id, again, forward, .. } => {
-            (*again, *forward, id.token) = (random.random(), random.random(), random.random_range(0..2));
-            shuffle(steps, &mut random);
-            for step in steps.iter_mut() {
-                if let Step::Put { value, .. } | Step::Append { value, .. } = step {
-                    *value = vec![random.random(); random.random_range(0..300)].into();
+        Request::Transact(batch) => {
+            (batch.stale, batch.forward) = (random.random(), random.random());
+            for one in &mut batch.transactions {
+                (one.again, one.id.token) = (random.random(), random.random_range(0..2));
+                let mut calls = one.calls.to_vec();
+                shuffle(&mut calls, &mut random);
+                for argument in calls.iter_mut().filter_map(|call| call.arguments.get_mut(1)) {
+                    *argument = vec![random.random(); random.random_range(0..300)].into();
                 }
+                one.calls = calls.into();
             }
         }
         Request::Replicate { updates, .. } => {
@@ -180,7 +198,7 @@ pub(super) fn any_response(seed: u64) -> Response {
     let mut responses: Vec<_> = responses().into_iter().map(|(_, response)| response).collect();
     let mut response = responses.swap_remove(random.random_range(0..responses.len()));
     match &mut response {
-        Response::Transacted { outcome: Outcome::Done { results, .. }, .. } => shuffle(results, &mut random),
+        Response::Transacted(answers) => shuffle(answers, &mut random),
         Response::Replicated(answers) => shuffle(answers, &mut random),
         _ => {}
     }

@@ -129,7 +129,7 @@ async fn a_transaction_that_is_too_large_changes_nothing() {
     let mut talk = Talk::to(&gateway).await;
     let sets: String = (0..1_025).map(|number| format!("SET {{t}}{number} v\r\n")).collect();
     let queued = "+QUEUED\r\n".repeat(1_025);
-    let refused = "-ERR the transaction needs 1025 steps, more than 1024\r\n";
+    let refused = "-ERR the transaction changes more than 1024 keys: split it\r\n";
     talk.ask(&format!("MULTI\r\n{sets}EXEC\r\nDBSIZE\r\n"), &format!("+OK\r\n{queued}{refused}:0\r\n")).await;
     // The number of commands does not matter.
     talk.send(&format!("MULTI\r\n{}EXEC\r\n", "INCR {t}n\r\n".repeat(1_100))).await;

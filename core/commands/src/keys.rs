@@ -1,0 +1,57 @@
+//! The commands on keys of any type, and those that only Ringkeep itself sends.
+
+use super::call::{Call, number};
+use super::reply::{Done, Reply, Stop};
+use super::view::View;
+use ringkeep_base::error::Error;
+
+pub(crate) fn del(view: &mut dyn View, call: &Call) -> Done {
+    let mut deleted = 0;
+    for key in call.keys() {
+        // Deleting an absent key writes nothing.
+        if view.get(key)?.is_some() {
+            view.delete(key)?;
+            deleted += 1;
+        }
+    }
+    Ok(Reply::Integer(deleted))
+}
+
+pub(crate) fn exists(view: &mut dyn View, call: &Call) -> Done {
+    let mut found = 0;
+    for key in call.keys() {
+        found += i64::from(view.get(key)?.is_some());
+    }
+    Ok(Reply::Integer(found))
+}
+
+pub(crate) fn type_of(view: &mut dyn View, call: &Call) -> Done {
+    Ok(Reply::simple(if view.get(call.key())?.is_some() { "string" } else { "none" }))
+}
+
+pub(crate) fn check(view: &mut dyn View, call: &Call) -> Done {
+    let found = view.get(call.key())?;
+    let holds = match (&found, &call.argument(1)[..]) {
+        (None, state) => state.is_empty(),
+        (Some(_), b"*") => true,
+        (Some(found), version) => {
+            number(version).and_then(|one| u64::try_from(one).ok()) == Some(found.version.0)
+        }
+    };
+    if holds { Ok(Reply::Ok) } else { Err(Stop::Refused(found)) }
+}
+
+pub(crate) fn checkpoint(view: &mut dyn View, call: &Call) -> Done {
+    view.checkpoint(call.key())?;
+    Ok(Reply::Ok)
+}
+
+/// The leader stores the cancellation with the id of the request.
+pub(crate) fn cancel(_: &mut dyn View, _: &Call) -> Done {
+    Ok(Reply::Ok)
+}
+
+/// The leader takes a snapshot itself if that is the only command.
+pub(crate) fn snapshot(_: &mut dyn View, _: &Call) -> Done {
+    Err(Error::invalid("a snapshot must be the only command of its transaction").into())
+}

@@ -1,0 +1,50 @@
+//! Commands on the keys of one shard. A command is a pure function from its arguments and a [`View`] to a
+//! [`Reply`]. The leader of the shard runs it. The API of all languages and the Redis port send the same commands,
+//! which have the names, arguments and replies of Redis.
+//!
+//! To add one, write its function and add a row to `table`.
+
+mod call;
+mod decimal;
+mod expiry;
+mod keys;
+mod reply;
+mod strings;
+mod table;
+mod view;
+
+pub use call::{
+    ARGUMENTS_MAX, Arguments, CALLS_MAX, Call, Calls, Expected, check_key, check_value, number, rights,
+};
+pub use reply::{NOT_AN_INTEGER, OVERFLOW, Outcome, Replies, Reply, TOO_LONG};
+pub use table::{Command, Keys, Rights, Spec, takes};
+pub use view::{Expiry, FoundValue, KEYS_MAX, View};
+
+use reply::Stop;
+use ringkeep_base::error::Result;
+
+/// Runs commands in their order, as one transaction. A command that replies with an error has changed nothing, and
+/// the others still run. The caller discards the changes unless the outcome is `Done`. `reserve` sees each reply.
+///
+/// # Errors
+/// The errors of `view` and `reserve`.
+pub fn execute(
+    calls: &[Call],
+    view: &mut dyn View,
+    mut reserve: impl FnMut(&Reply) -> Result<()>,
+) -> Result<Outcome> {
+    let mut replies = Replies::with_capacity(calls.len());
+    for (call, index) in calls.iter().zip(0..) {
+        let reply = match (call.command.spec().run)(view, call) {
+            Ok(reply) | Err(Stop::Error(reply)) => reply,
+            Err(Stop::Failed(error)) => return Err(error),
+            Err(Stop::Refused(found)) => {
+                reserve(&Reply::found(found.clone()))?;
+                return Ok(Outcome::Refused { index, found });
+            }
+        };
+        reserve(&reply)?;
+        replies.push(reply);
+    }
+    Ok(Outcome::Done { version: None, replies })
+}

@@ -1,0 +1,194 @@
+//! The table of all commands.
+
+use bytes::Bytes;
+
+use super::call::Call;
+use super::reply::Done;
+use super::view::View;
+use super::{expiry, keys, strings};
+
+/// The properties of a command.
+#[derive(Debug)]
+pub struct Spec {
+    /// The name in lower case.
+    pub name: &'static str,
+    /// The number of arguments, including the name. Negative: at least that many.
+    pub arity: i64,
+    /// The arguments that are keys.
+    pub keys: Keys,
+    /// The rights that a client needs.
+    pub rights: Rights,
+    pub(crate) run: fn(&mut dyn View, &Call) -> Done,
+    /// The group in Redis. Empty if the Redis port does not offer the command.
+    pub group: &'static str,
+    /// The flags in Redis, separated by spaces.
+    pub flags: &'static str,
+    /// A description for people.
+    pub summary: &'static str,
+}
+
+/// The arguments of a command that are keys.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub enum Keys {
+    /// No argument.
+    None,
+    /// The first argument.
+    First,
+    /// All arguments.
+    All,
+    /// Every second argument; the others are values.
+    Pairs,
+    /// No argument, but the command reads or writes all keys.
+    Everything,
+}
+
+/// The rights that a command needs. Each includes the ones before.
+#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
+pub enum Rights {
+    /// It only reads.
+    Read,
+    /// It may change keys.
+    Write,
+    /// It only reads, but keeps memory and files beyond its request.
+    Admin,
+}
+
+/// Whether a command of this arity accepts this number of arguments, including its name.
+#[must_use]
+pub fn takes(arity: i64, arguments: usize) -> bool {
+    let arguments = i64::try_from(arguments).unwrap_or(i64::MAX);
+    if arity < 0 { arguments >= -arity } else { arguments == arity }
+}
+
+impl Keys {
+    /// Selects the keys among the arguments of a command, which do not include its name.
+    pub fn among(self, arguments: &[Bytes]) -> impl Iterator<Item = &Bytes> {
+        let (most, step) = match self {
+            Self::None | Self::Everything => (0, 1),
+            Self::First => (1, 1),
+            Self::All => (usize::MAX, 1),
+            Self::Pairs => (usize::MAX, 2),
+        };
+        arguments.iter().step_by(step).take(most)
+    }
+}
+
+macro_rules! table {
+    ($($(#[doc = $doc:literal])+
+       $command:ident($name:literal, $arity:literal, $keys:ident, $rights:ident, $run:path, $group:literal, $flags:literal),)+
+    ) => {
+        /// A command.
+        #[derive(Clone, Copy, PartialEq, Eq, Hash, Debug)]
+        pub enum Command {
+            $($(#[doc = $doc])+ $command,)+
+        }
+
+        impl Command {
+            /// All commands. The index of each is its code in messages.
+            pub const ALL: &[Self] = &[$(Self::$command),+];
+
+            /// Returns the properties.
+            #[must_use]
+            pub fn spec(self) -> &'static Spec {
+                match self {
+                    $(Self::$command => &const { Spec {
+                        name: $name,
+                        arity: $arity,
+                        keys: Keys::$keys,
+                        rights: Rights::$rights,
+                        run: $run,
+                        group: $group,
+                        flags: $flags,
+                        summary: concat!($($doc),+).trim_ascii(),
+                    } },)+
+                }
+            }
+        }
+    };
+}
+
+// Name, arity, keys, rights, function, and group and flags in Redis. New rows go to the end.
+table! {
+    /// Refuses the transaction unless a key is in a state. See `Call::check`.
+    Check("check", 3, First, Read, keys::check, "", ""),
+    /// Gives a value the expiry of the call. Returns 1 if there is a value, otherwise 0.
+    Refresh("refresh", 2, First, Write, expiry::refresh, "", ""),
+    /// Stores the remaining time of a lock, from which the next leader counts.
+    Checkpoint("checkpoint", 2, First, Write, keys::checkpoint, "", ""),
+    /// Cancels an earlier attempt of the same request, unless it was executed. The only command of its transaction.
+    /// The outcome has a version if the attempt was canceled. From then on, the id stands for the new commands of a
+    /// client that has seen this version.
+    Cancel("cancel", 1, None, Write, keys::cancel, "", ""),
+    /// Reads the next page of a snapshot of the shard. The only command of its transaction. The argument is the
+    /// cursor, or 0 for a new snapshot. The reply is a value with an encoded `Listed`, whose version is the next
+    /// cursor. Refused if this leader does not have the snapshot.
+    Snapshot("snapshot", 2, None, Admin, keys::snapshot, "", ""),
+    /// Returns the value of a key.
+    Get("get", 2, First, Read, strings::get, "string", "readonly fast"),
+    /// Sets the value of a key.
+    Set("set", -3, First, Write, strings::set, "string", "write denyoom"),
+    /// Deletes keys.
+    Del("del", -2, All, Write, keys::del, "generic", "write"),
+    /// Appends to a value and returns its new length.
+    Append("append", 3, First, Write, strings::append, "string", "write denyoom fast"),
+    /// Subtracts one from an integer.
+    Decr("decr", 2, First, Write, strings::incr, "string", "write denyoom fast"),
+    /// Subtracts a number from an integer.
+    DecrBy("decrby", 3, First, Write, strings::incr, "string", "write denyoom fast"),
+    /// Counts how many of the keys exist.
+    Exists("exists", -2, All, Read, keys::exists, "generic", "readonly fast"),
+    /// Sets the time to live of a key in seconds.
+    Expire("expire", -3, First, Write, expiry::expire, "generic", "write fast"),
+    /// Sets the expiry time of a key in Unix seconds.
+    ExpireAt("expireat", -3, First, Write, expiry::expire, "generic", "write fast"),
+    /// Returns the expiry time of a key in Unix seconds.
+    ExpireTime("expiretime", 2, First, Read, expiry::expiretime, "generic", "readonly fast"),
+    /// Returns the value of a key and deletes the key.
+    GetDel("getdel", 2, First, Write, strings::getdel, "string", "write fast"),
+    /// Returns the value of a key and changes its expiry.
+    GetEx("getex", -2, First, Write, expiry::getex, "string", "write fast"),
+    /// Returns a part of a value.
+    GetRange("getrange", 4, First, Read, strings::getrange, "string", "readonly"),
+    /// Sets the value of a key and returns the old one.
+    GetSet("getset", 3, First, Write, strings::getset, "string", "write denyoom fast"),
+    /// Adds one to an integer.
+    Incr("incr", 2, First, Write, strings::incr, "string", "write denyoom fast"),
+    /// Adds a number to an integer.
+    IncrBy("incrby", 3, First, Write, strings::incr, "string", "write denyoom fast"),
+    /// Adds a decimal number to a value.
+    IncrByFloat("incrbyfloat", 3, First, Write, strings::incrbyfloat, "string", "write denyoom fast"),
+    /// Returns the values of several keys.
+    MGet("mget", -2, All, Read, strings::mget, "string", "readonly fast"),
+    /// Sets the values of several keys.
+    MSet("mset", -3, Pairs, Write, strings::mset, "string", "write denyoom"),
+    /// Removes the expiry of a key.
+    Persist("persist", 2, First, Write, expiry::persist, "generic", "write fast"),
+    /// Sets the time to live of a key in milliseconds.
+    PExpire("pexpire", -3, First, Write, expiry::expire, "generic", "write fast"),
+    /// Sets the expiry time of a key in Unix milliseconds.
+    PExpireAt("pexpireat", -3, First, Write, expiry::expire, "generic", "write fast"),
+    /// Returns the expiry time of a key in Unix milliseconds.
+    PExpireTime("pexpiretime", 2, First, Read, expiry::pexpiretime, "generic", "readonly fast"),
+    /// Sets a value with a time to live in milliseconds.
+    PSetEx("psetex", 4, First, Write, strings::setex, "string", "write denyoom"),
+    /// Returns the time to live of a key in milliseconds.
+    PTtl("pttl", 2, First, Read, expiry::pttl, "generic", "readonly fast"),
+    /// Sets a value with a time to live in seconds.
+    SetEx("setex", 4, First, Write, strings::setex, "string", "write denyoom"),
+    /// Sets the value of a key that does not exist.
+    SetNx("setnx", 3, First, Write, strings::setnx, "string", "write denyoom fast"),
+    /// Overwrites a part of a value.
+    SetRange("setrange", 4, First, Write, strings::setrange, "string", "write denyoom"),
+    /// Returns the length of a value.
+    StrLen("strlen", 2, First, Read, strings::strlen, "string", "readonly fast"),
+    /// Returns a part of a value.
+    Substr("substr", 4, First, Read, strings::getrange, "string", "readonly"),
+    /// Counts how many of the keys exist.
+    Touch("touch", -2, All, Read, keys::exists, "generic", "readonly fast"),
+    /// Returns the time to live of a key in seconds.
+    Ttl("ttl", 2, First, Read, expiry::ttl, "generic", "readonly fast"),
+    /// Returns the type of a value, which is always string.
+    Type("type", 2, First, Read, keys::type_of, "generic", "readonly fast"),
+    /// Deletes keys.
+    Unlink("unlink", -2, All, Write, keys::del, "generic", "write fast"),
+}

@@ -1,0 +1,94 @@
+//! Reads that need no other node.
+
+use bytes::Bytes;
+
+use super::Strong;
+use super::execute::{Rules, execute};
+use super::keys;
+use super::record::{ExpiryPolicy, Record};
+use ringkeep_base::error::{Error, Result};
+use ringkeep_base::ids::Epoch;
+use ringkeep_commands::{Call, Command, FoundValue, Outcome};
+use ringkeep_peers::Caller;
+use ringkeep_storage::engine::Cached;
+use ringkeep_wire::strong::{Position, ShardId};
+
+impl Strong {
+    /// Reads a key at once, if this node is its only owner. `epoch` is the last change of the owners. `None` if the
+    /// read needs a transaction: to wait, to delete an expired value or to report an error.
+    #[must_use]
+    pub fn read_now(
+        &self,
+        id: ShardId,
+        epoch: Epoch,
+        key: &[u8],
+        caller: Caller,
+    ) -> Option<Option<FoundValue>> {
+        let shard = self.shards.read().get(&id).cloned()?;
+        let state = shard.state.lock();
+        let leading = state.leading.as_ref().filter(|leading| leading.is_only_owner(epoch))?;
+        if leading.is_paused || !leading.is_settled(state.backlog.position().version) {
+            return None;
+        }
+        let key = keys::lookup(id, state.hard_state.generation, key);
+        let stored = match caller {
+            Caller::Thread => self.engine().get(&key).ok()?,
+            Caller::EventLoop => match self.engine().get_cached(&key) {
+                Cached::Hit(stored) => stored,
+                Cached::Unknown => return None,
+            },
+        };
+        let record = stored.as_ref().map(Record::decode).transpose().ok()?;
+        let has_expired = |record: &Record| {
+            record.expiry.is_some() && self.expiry_policy(leading.elected_ms).has_expired(record)
+        };
+        (!record.as_ref().is_some_and(has_expired)).then(|| record.map(Record::into_found))
+    }
+
+    /// Whether this node may read the disk if it gets a command on this key. Followers only run `stale` reads.
+    #[must_use]
+    pub fn may_read_disk(&self, id: ShardId, key: &Bytes, stale: bool) -> bool {
+        let Some(shard) = self.shards.read().get(&id).cloned() else { return true };
+        let state = shard.state.lock();
+        (stale || state.leading.is_some())
+            && self.engine().get_cached(&keys::lookup(id, state.hard_state.generation, key))
+                == Cached::Unknown
+    }
+
+    /// Reads keys from this node's replica, which may lack the latest writes. Returns `None` if the
+    /// replica is empty or incomplete, or cannot tell whether its values are committed. The leader answers then.
+    ///
+    /// # Errors
+    /// `InvalidArgument` for commands other than `GET` and for replies that are too large, and errors from the
+    /// storage engine.
+    pub(crate) fn read_stale(
+        &self,
+        id: ShardId,
+        calls: &[Call],
+        rules: Rules,
+        room: &mut usize,
+    ) -> Result<Option<Outcome>> {
+        if calls.iter().any(|call| call.command != Command::Get) {
+            return Err(Error::invalid("only reads can be answered by any replica"));
+        }
+        let shard = self.shard(id)?;
+        let state = shard.state.lock();
+        if !state.is_consistent() || state.backlog.position() == Position::default() {
+            return Ok(None);
+        }
+        // The leader deletes expired values, but this replica may not have received that yet. Only the leader knows
+        // when a lock ends, so no time elapses here.
+        let policy =
+            ExpiryPolicy { now_ms: self.deps.env.unix_ms(), timer: self.timer, uptime_ms: 0, elected_ms: 0 };
+        let mut left = *room;
+        let (outcome, _) =
+            execute(calls, &|| policy, rules, &mut left, &mut |key| state.read(id, key, self.engine()))
+                .inspect_err(|_| *room = left)?;
+        let Outcome::Done { replies, .. } = &outcome else { return Ok(None) };
+        if !state.is_committed(calls, replies) {
+            return Ok(None);
+        }
+        *room = left;
+        Ok(Some(outcome))
+    }
+}
