@@ -1,7 +1,9 @@
 //! Actions of candidates and leaders: win elections, execute requests, write batches and answer.
 
 use super::history::{Op, Pair, Progress};
-use super::state::{Changes, Data, Leader, NODES, Set, State, Waiting, count, has, number, numbered};
+use super::state::{
+    Changes, Data, Leader, NODES, Set, State, Waiting, count, has, number, numbered, numbered_node,
+};
 use super::world::{Stage, World};
 use super::{Attempt, Flaw};
 use ringkeep_ring::majority;
@@ -26,15 +28,18 @@ impl World {
 
     /// Whether these nodes suffice to commit a batch of this leader, or to confirm that it still
     /// leads.
-    fn suffices(&self, leader: &Leader, nodes: Set) -> bool {
+    pub(super) fn suffices(&self, leader: &Leader, nodes: Set) -> bool {
         let Stage { present, next, removed, learning, .. } = *self.stage(leader.stage);
         let agrees = |set: Set| count(nodes & set & !removed) >= majority(count(set & !removed));
         agrees(present) && (next == 0 || learning || self.flaw == Flaw::OneSetCommits || agrees(next))
     }
 
-    fn is_committed(&self, state: &State, leader: &Leader, batch: u8) -> bool {
+    pub(super) fn is_committed(&self, state: &State, leader: &Leader, batch: u8) -> bool {
         let reached = |node: &usize| state.position(leader.acknowledged[*node]) >= state.position(batch);
-        self.suffices(leader, (0..NODES).filter(reached).map(|node| 1 << node).sum())
+        let lacks = |holder: usize| state.leaders[holder].term != leader.term && !reached(&holder);
+        let waits = leader.awaits_holder && lacks(usize::from(state.lease.holder) - 1);
+        leader.committed != 0 && state.position(leader.committed) >= state.position(batch)
+            || !waits && self.suffices(leader, (0..NODES).filter(reached).map(|node| 1 << node).sum())
     }
 
     /// Whether this leader has committed a batch of its own.
@@ -69,13 +74,14 @@ impl World {
                 progress != Progress::Returned && !waits && writes && state.repeats < self.repeats
             }
             Attempt::Late => has(state.late, op),
+            Attempt::FromOwner => state.sent[op].sender != 0 && !state.sent[op].is_executed,
         }
     }
 
     /// A leader executes a request.
     pub(super) fn execute(&self, state: &mut State, node: usize, op: usize, attempt: Attempt) {
         match attempt {
-            Attempt::First => {}
+            Attempt::First | Attempt::FromOwner => {}
             Attempt::Again => {
                 state.repeats += 1;
                 state.late |= u8::from(state.history.0[op].progress == Progress::New) << op;
@@ -88,6 +94,9 @@ impl World {
             state.history.begin(op);
             state.waiting[op] = answer;
         }
+        if attempt == Attempt::FromOwner {
+            self.count_sender(state, node, op);
+        }
     }
 
     fn carry_out(&self, state: &mut State, node: usize, op: usize, attempt: Attempt) -> Waiting {
@@ -95,7 +104,7 @@ impl World {
         let Data { last, values, .. } = state.replicas[node].data;
         let earlier = state.between(0, last).find(|batch| state.batch(*batch).request == request);
         let earlier = earlier.filter(|_| self.flaw != Flaw::ForgetsRepeats);
-        let leader = u8::try_from(node).unwrap() + 1;
+        let leader = numbered_node(node);
         let mut waiting = Waiting { leader, found: values, ..Waiting::default() };
         let next = self.ops[op].apply(request, values);
         if let Some(earlier) = earlier {
@@ -131,11 +140,18 @@ impl World {
                 || self.flaw == Flaw::ReadsUnconfirmed
                 || self.suffices(&leader, waiting.confirmed);
             if committed && confirmed {
-                state.history.end(op, waiting.found);
-                state.waiting[op] = Waiting::default();
-                state.wrong |= !state.history.is_linearizable(self.ops);
+                (state.waiting[op], state.sent[op]) = Default::default();
+                self.finish(state, op, waiting.found);
+            } else {
+                self.answer_early(state, op);
             }
         }
+    }
+
+    /// A client gets its answer.
+    pub(super) fn finish(&self, state: &mut State, op: usize, found: Pair) {
+        state.history.end(op, found);
+        state.wrong |= !state.history.is_linearizable(self.ops);
     }
 
     /// Whether a candidate can still win, or a leader can still commit or be confirmed.

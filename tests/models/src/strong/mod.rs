@@ -1,13 +1,15 @@
 //! Model check of strong buckets: two keys of one shard, whose leader orders all changes. Any owner
 //! may start an election at any time. Messages are late, duplicated or lost, disks fail, machines
 //! lose power, and the owners change. All answers must be linearizable. Planted flaws prove that
-//! the check can fail. The model follows the rules of `ringkeep-strong`, without time and expiry.
+//! the check can fail. The model follows the rules of `ringkeep-strong`, without clocks and expiry.
 
 mod history;
 mod leaders;
+mod leases;
 mod moves;
 mod reduction;
 mod replicas;
+mod senders;
 mod state;
 mod tests;
 mod world;
@@ -94,6 +96,44 @@ pub(crate) enum Flaw {
     FollowsRemoved,
     /// A replica votes for a candidate without learning which owners were removed.
     VotesUnaware,
+    /// A leader commits without the holder of a lease that it has granted.
+    CommitsWithoutHolder,
+    /// A new leader does not learn from the votes who holds a lease.
+    VotesNameNoHolders,
+    /// The votes of a node that has just restarted name no holders.
+    RestartForgetsLeases,
+    /// An owner grants a lease although it has promised a later term.
+    GrantsInLaterTerms,
+    /// A replica without batches grants a lease.
+    UnusedReplicasGrant,
+    /// A lease needs no majority.
+    LeaderAloneGrants,
+    /// A lease needs no grant of the leader.
+    LeaseWithoutLeader,
+    /// A holder reads before it has the batches that the leader had at its grant.
+    HolderLacksBatches,
+    /// A holder reads although it has promised a later term.
+    LeaseOutlivesTerm,
+    /// A holder reads keys whose last change may not be committed.
+    HolderReadsUncommitted,
+    /// A holder reads between two pages of a catch-up.
+    PartialHolderReads,
+    /// A lease ends at its grantors first, because the holder's clock is too slow.
+    HolderOutlastsGrantors,
+    /// Leases are granted while the next owners may take over at any time.
+    LeasesOfJointTerms,
+    /// The sender of a read confirms a leader whose term it does not follow.
+    SenderOfAnyTerm,
+    /// The sender of a request also confirms reads that began later.
+    SenderConfirmsOthers,
+    /// A leader answers a write early, before its own copy is on disk.
+    AnswersEarlyUnsynced,
+    /// A leader answers a write early, although a third owner holds a lease.
+    AnswersEarlyDespiteLease,
+    /// A sender passes an early answer on without having stored the batch.
+    SenderLacksBatch,
+    /// A sender passes an early answer on after it has promised a later term.
+    SenderIgnoresLaterTerms,
 }
 
 /// How a request reaches the leader.
@@ -104,6 +144,8 @@ pub(crate) enum Attempt {
     Again,
     /// The late first attempt arrives.
     Late,
+    /// An owner has sent the request, with the term that it followed.
+    FromOwner,
 }
 
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
@@ -153,6 +195,18 @@ pub(crate) enum Action {
         node: usize,
         stage: u8,
     },
+    AskForLease(usize),
+    Grant(usize),
+    Expire,
+    /// The holder of the lease answers this operation.
+    ReadLocally(usize),
+    /// An operation begins at an owner.
+    Send {
+        node: usize,
+        op: usize,
+    },
+    /// The sender of this operation passes on the leader's early answer.
+    PassOn(usize),
 }
 
 impl Model for World {
@@ -185,9 +239,18 @@ impl Model for World {
             Action::Agree => self.agree(&mut state),
             Action::Advance => self.advance(&mut state),
             Action::Drop { node, stage } => self.drop_replica(&mut state, node, stage),
+            Action::AskForLease(node) => self.ask_for_lease(&mut state, node),
+            Action::Grant(node) => self.grant(&mut state, node),
+            Action::Expire => self.expire(&mut state),
+            Action::ReadLocally(op) => self.read_locally(&mut state, op),
+            Action::Send { node, op } => self.send(&mut state, node, op),
+            Action::PassOn(op) => self.pass_on(&mut state, op),
         }
         if state == *last {
             return None;
+        }
+        if self.leases > 0 {
+            self.note_commits(&mut state);
         }
         self.answer(&mut state);
         if state.committed == 0 && self.stages.iter().any(|stage| stage.learning) {
@@ -205,6 +268,9 @@ impl Model for World {
             Property::sometimes("all operations return", |world: &Self, state: &State| {
                 let mut calls = state.history.0.iter().take(world.ops.len());
                 calls.all(|call| call.progress == Progress::Returned)
+            }),
+            Property::sometimes("a holder or a sender answers", |world: &Self, state: &State| {
+                state.has_shortcut || world.leases == 0 && world.senders == 0
             }),
             Property::sometimes("the last owners commit", |world: &Self, state: &State| {
                 let is_last = |stage: u8| usize::from(stage) + 1 == world.stages.len();

@@ -2,7 +2,9 @@
 //! equivalent nodes.
 
 use super::Flaw;
-use super::state::{Changes, Data, Leader, NODES, Replica, ReplicaState, Set, State, has, number};
+use super::state::{
+    Changes, Data, Leader, NODES, Replica, ReplicaState, Set, State, has, number, numbered_node,
+};
 use super::world::{Stage, World};
 
 impl World {
@@ -20,6 +22,8 @@ impl World {
             return;
         }
         let reads_alone = matches!(self.flaw, Flaw::ReadsUnconfirmed | Flaw::OldConfirmations);
+        // Such a leader may still grant a lease, or get a request from an owner.
+        let reads_alone = reads_alone || self.leases > 0 || self.senders != 0;
         for node in 0..NODES {
             let Leader { term, elected, .. } = state.leaders[node];
             let matters = elected && reads_alone || self.has_a_chance(state, node);
@@ -43,6 +47,7 @@ impl World {
                 .chain(disk.partial)
                 .for_each(|last| keep(state, last));
         }
+        keep(state, state.announced);
         for term in state.begun() {
             let newest = state.newest(term);
             let lacks = |replica: &Replica| {
@@ -76,7 +81,8 @@ impl World {
         let alike = |set: Set| has(set, node) == has(set, node + 1);
         let in_stage =
             |Stage { present, next, removed, .. }: &Stage| alike(*present) && alike(*next) && alike(*removed);
-        alike(self.candidates) && self.stages.iter().all(in_stage)
+        [self.candidates, self.holders, self.senders].into_iter().all(alike)
+            && self.stages.iter().all(in_stage)
     }
 }
 
@@ -91,7 +97,9 @@ fn key(state: &State, node: usize) -> impl Ord {
     }
     let confirmed =
         state.waiting.iter().fold(0, |all, waiting| all << 1 | u8::from(has(waiting.confirmed, node)));
-    (state.replicas[node], leader.term, notified, confirmed, has(state.unused, node))
+    let lease = (state.lease.holder == numbered_node(node), has(state.lease.grants, node));
+    let sent = state.sent.map(|sent| sent.sender == numbered_node(node));
+    (state.replicas[node], leader.term, notified, confirmed, has(state.unused, node), lease, sent)
 }
 
 fn swap(state: &mut State, one: usize, other: usize) {
@@ -99,7 +107,15 @@ fn swap(state: &mut State, one: usize, other: usize) {
         let differs = (*set >> one ^ *set >> other) & 1;
         *set ^= differs << one | differs << other;
     };
-    let numbered = |node: usize| u8::try_from(node).unwrap() + 1;
+    let renumber = |node: &mut u8| {
+        if [one, other].map(numbered_node).contains(node) {
+            *node ^= numbered_node(one) ^ numbered_node(other);
+        }
+    };
+    renumber(&mut state.lease.holder);
+    swap_in(&mut state.lease.grants);
+    swap_in(&mut state.lease.remembered);
+    state.sent.iter_mut().for_each(|sent| renumber(&mut sent.sender));
     state.replicas.swap(one, other);
     state.leaders.swap(one, other);
     swap_in(&mut state.unused);
@@ -110,10 +126,6 @@ fn swap(state: &mut State, one: usize, other: usize) {
     }
     for waiting in &mut state.waiting {
         swap_in(&mut waiting.confirmed);
-        waiting.leader = match waiting.leader {
-            leader if leader == numbered(one) => numbered(other),
-            leader if leader == numbered(other) => numbered(one),
-            leader => leader,
-        };
+        renumber(&mut waiting.leader);
     }
 }

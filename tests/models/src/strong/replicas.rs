@@ -1,7 +1,7 @@
 //! Actions of replicas: promise, vote, follow a leader, catch up in pages, and lose data.
 
 use super::Flaw;
-use super::state::{Batch, Data, NODES, Replica, ReplicaState, State, Term, has};
+use super::state::{Batch, Data, NODES, Replica, ReplicaState, State, Term, has, numbered_node};
 use super::world::World;
 
 impl World {
@@ -50,6 +50,9 @@ impl World {
         }
         let leader = &mut state.leaders[candidate];
         leader.votes |= 1 << voter;
+        leader.awaits_holder |= has(state.lease.remembered, voter)
+            && state.lease.holder != numbered_node(voter)
+            && self.flaw != Flaw::VotesNameNoHolders;
         leader.doubted |= u8::from(data.replica_state == ReplicaState::Doubted) << voter;
         if self.elects(leader) && state.replicas[candidate].promised == leader.term {
             (leader.elected, leader.votes, leader.doubted) = (true, 0, 0);
@@ -177,6 +180,7 @@ impl World {
     /// A node loses power, and with it all unsynced batches.
     pub(super) fn lose_power(&self, state: &mut State, node: usize) {
         state.power_losses += 1;
+        self.forget_leases(state, node);
         let replica = &mut state.replicas[node];
         replica.data = replica.disk;
         let goes_on = self.flaw == Flaw::TermOutlivesRestart && state.leaders[node].elected;

@@ -26,6 +26,11 @@ pub(crate) fn has(set: Set, node: usize) -> bool {
     set >> node & 1 == 1
 }
 
+/// The number of a node in fields where 0 means none.
+pub(crate) fn numbered_node(node: usize) -> u8 {
+    u8::try_from(node).unwrap() + 1
+}
+
 /// A batch: changes that replicas apply atomically.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Default, Debug)]
 pub(crate) struct Changes {
@@ -83,6 +88,36 @@ pub(crate) struct Leader {
     pub(crate) doubted: Set,
     /// The last batch of this term that each replica has acknowledged.
     pub(crate) acknowledged: [Batch; NODES],
+    /// Whether commits wait for the holder of the lease.
+    pub(crate) awaits_holder: bool,
+    /// The last committed batch of this term. Only recorded if there are leases.
+    pub(crate) committed: Batch,
+}
+
+/// A read lease, or the request for one.
+#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Default, Debug)]
+pub(crate) struct Lease {
+    /// The holder's node, counted from 1. 0 if there is no lease.
+    pub(crate) holder: u8,
+    pub(crate) term: Term,
+    /// The leader's latest batch at its grant. 0 before that.
+    pub(crate) batch: Batch,
+    pub(crate) grants: Set,
+    /// The grantors whose votes name the holder.
+    pub(crate) remembered: Set,
+}
+
+/// A request that began at an owner.
+#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Default, Debug)]
+pub(crate) struct Sent {
+    /// The owner, counted from 1. 0 if there is no such request.
+    pub(crate) sender: u8,
+    /// The term that the owner followed then.
+    pub(crate) term: Term,
+    pub(crate) is_executed: bool,
+    /// The batch that an early answer depends on. 0 before that answer.
+    pub(crate) until: Batch,
+    pub(crate) found: Pair,
 }
 
 /// A request that a leader has executed but not answered yet.
@@ -120,6 +155,14 @@ pub(crate) struct State {
     pub(crate) unused: Set,
     /// A batch of the first leader that has committed. Only recorded if the owners have learners.
     pub(crate) committed: Batch,
+    pub(crate) sent: [Sent; OPS],
+    pub(crate) lease: Lease,
+    /// Number of leases so far.
+    pub(crate) leases: u8,
+    /// The latest batch that any leader has committed. Only recorded if there are leases.
+    pub(crate) announced: Batch,
+    /// Whether a holder or a sender has answered a request.
+    pub(crate) has_shortcut: bool,
     /// Whether the answers so far are not linearizable.
     pub(crate) wrong: bool,
 }

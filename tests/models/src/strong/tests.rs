@@ -19,6 +19,12 @@ const REMOVAL: World = World { stages: &[FIVE, Stage { removed: 0b11000, ..FIVE 
 /// One of two owners is removed, and the other one knows it.
 const REMOVAL_OF_TWO: World = World { stages: &[TWO, Stage { removed: 0b00010, ..TWO }], ..PLAIN };
 
+const LEASED: World = World { leases: 1, ..PLAIN };
+/// The leaving owner holds a lease.
+const LEASED_MOVE: World = World { leases: 1, holders: 0b00100, ..MOVING };
+/// Requests may begin at any of the three owners.
+const SENDING: World = World { senders: 0b00111, ..PLAIN };
+
 /// Searches every state without a flaw.
 fn exhausts(world: World) {
     let checker = world.checker().spawn_bfs().join();
@@ -83,6 +89,54 @@ fn answers_fit_one_order_after_an_owner_was_removed() {
     let stages = &[THREE, Stage { removed: 0b00100, ..THREE }];
     exhausts(World { stages, damages: 1, ..PLAIN });
     exhausts(REMOVAL_OF_TWO);
+}
+
+#[test]
+fn local_reads_fit_one_order_after_elections() {
+    exhausts(LEASED);
+    exhausts(World { ops: &[Create, Read, Read], elections: 1, ..LEASED });
+    exhausts(World { stages: &[TWO], elections: 3, ..LEASED });
+}
+
+#[test]
+fn local_reads_fit_one_order_during_catch_ups() {
+    exhausts(World { copies: true, ..LEASED });
+}
+
+#[test]
+fn local_reads_fit_one_order_while_owners_change() {
+    exhausts(LEASED_MOVE);
+    exhausts(World { stages: &[THREE, Stage { removed: 0b00100, ..THREE }], ..LEASED });
+}
+
+#[test]
+fn answers_fit_one_order_if_senders_count() {
+    exhausts(SENDING);
+    exhausts(World { elections: 1, leases: 1, power: 1, synced: true, ..SENDING });
+}
+
+#[test]
+#[ignore = "takes minutes: scripts/soak models runs it"]
+fn local_reads_fit_one_order_in_larger_searches() {
+    exhausts(World { ops: &[Create, PutA, Read], elections: 3, ..LEASED });
+    exhausts(World { leases: 2, damages: 1, ..LEASED });
+    exhausts(World { power: 1, ..LEASED });
+    exhausts(World { power: 1, synced: true, ..LEASED });
+    exhausts(World { ops: &[Create, Read, Read], ..LEASED });
+    exhausts(World { leases: 1, elections: 2, ..LEARNING });
+    exhausts(World { elections: 3, ..LEASED_MOVE });
+    exhausts(World { leases: 1, holders: 0b10000, candidates: 0b10001, ..REMOVAL });
+}
+
+#[test]
+#[ignore = "takes minutes: scripts/soak models runs it"]
+fn senders_count_in_larger_searches() {
+    exhausts(World { ops: &[Create, Read, Read], ..SENDING });
+    exhausts(World { elections: 4, candidates: 0b00011, senders: 0b00100, ..PLAIN });
+    exhausts(World { leases: 1, ..SENDING });
+    exhausts(World { power: 1, ..SENDING });
+    exhausts(World { power: 1, synced: true, ..SENDING });
+    exhausts(World { senders: 0b00011, ..MOVING });
 }
 
 #[test]
@@ -212,4 +266,39 @@ fn owners_that_decide_apart_after_a_removal_are_seen() {
     is_seen(Flaw::RestElects, REMOVAL);
     is_seen(Flaw::FollowsRemoved, REMOVAL_OF_TWO);
     is_seen(Flaw::VotesUnaware, REMOVAL);
+}
+
+#[test]
+fn a_commit_that_a_holder_misses_is_seen() {
+    is_seen(Flaw::CommitsWithoutHolder, LEASED);
+    is_seen(Flaw::VotesNameNoHolders, LEASED);
+    is_seen(Flaw::RestartForgetsLeases, World { power: 1, synced: true, ..LEASED });
+    is_seen(Flaw::HolderOutlastsGrantors, LEASED);
+}
+
+#[test]
+fn a_lease_with_the_wrong_grants_is_seen() {
+    is_seen(Flaw::GrantsInLaterTerms, LEASED);
+    is_seen(Flaw::LeaderAloneGrants, LEASED);
+    is_seen(Flaw::LeaseWithoutLeader, LEASED);
+    is_seen(Flaw::LeasesOfJointTerms, LEASED_MOVE);
+    is_seen(Flaw::UnusedReplicasGrant, LEASED_MOVE);
+}
+
+#[test]
+fn a_holder_that_reads_too_much_is_seen() {
+    is_seen(Flaw::HolderLacksBatches, LEASED);
+    is_seen(Flaw::LeaseOutlivesTerm, LEASED);
+    is_seen(Flaw::HolderReadsUncommitted, World { ops: &[Create, Read, Read], ..LEASED });
+    is_seen(Flaw::PartialHolderReads, World { copies: true, ..LEASED });
+}
+
+#[test]
+fn a_sender_that_counts_for_too_much_is_seen() {
+    is_seen(Flaw::SenderOfAnyTerm, SENDING);
+    is_seen(Flaw::SenderConfirmsOthers, World { ops: &[Create, Read, Read], ..SENDING });
+    is_seen(Flaw::SenderLacksBatch, SENDING);
+    is_seen(Flaw::SenderIgnoresLaterTerms, SENDING);
+    is_seen(Flaw::AnswersEarlyUnsynced, World { power: 1, synced: true, ..SENDING });
+    is_seen(Flaw::AnswersEarlyDespiteLease, World { elections: 1, leases: 1, ..SENDING });
 }

@@ -80,6 +80,11 @@ pub(crate) struct World {
     pub(crate) stages: &'static [Stage],
     /// The initial stage. Nodes may still know only earlier ones.
     pub(crate) first_stage: u8,
+    /// Maximum number of read leases, and the nodes that may ask for one.
+    pub(crate) leases: u8,
+    pub(crate) holders: Set,
+    /// The owners at which requests may begin.
+    pub(crate) senders: Set,
     pub(crate) flaw: Flaw,
 }
 
@@ -95,6 +100,9 @@ pub(crate) const PLAIN: World = World {
     copies: false,
     stages: &[THREE],
     first_stage: 0,
+    leases: 0,
+    holders: 0b11111,
+    senders: 0,
     flaw: Flaw::None,
 };
 
@@ -107,7 +115,9 @@ impl World {
     pub(super) fn is_open(&self, state: &State) -> bool {
         (0..self.ops.len()).any(|op| match state.history.0[op].progress {
             Progress::New => true,
-            Progress::Pending => state.waiting[op].leader != 0 || state.repeats < self.repeats,
+            Progress::Pending => {
+                state.waiting[op].leader != 0 || state.sent[op].sender != 0 || state.repeats < self.repeats
+            }
             Progress::Returned => false,
         })
     }
@@ -122,6 +132,7 @@ impl World {
             self.following(state, node, actions);
             self.losses(state, node, actions);
         }
+        self.shortcuts(state, actions);
         if self.stages.len() > 1 {
             for node in (0..NODES).rev() {
                 let is_none = |stage: &u8| !has(self.stage(*stage).owners(), node);
@@ -130,6 +141,24 @@ impl World {
                 actions.push(Action::Hear(node));
             }
             actions.extend([Action::Agree, Action::Advance]);
+        }
+    }
+
+    /// The actions of holders and senders.
+    fn shortcuts(&self, state: &State, actions: &mut Vec<Action>) {
+        let nodes = |set: Set| (0..NODES).filter(move |node| has(set, *node));
+        if state.lease.holder != 0 {
+            actions.extend(nodes(!state.lease.grants).map(Action::Grant).chain([Action::Expire]));
+        } else if state.leases < self.leases {
+            actions.extend(nodes(self.holders).map(Action::AskForLease));
+        }
+        for op in 0..self.ops.len() {
+            if self.may_execute(state, op, Attempt::First) {
+                actions.extend(nodes(self.senders).map(|node| Action::Send { node, op }));
+                let is_local = self.ops[op] == Op::Read && self.may_read_locally(state);
+                actions.extend(is_local.then_some(Action::ReadLocally(op)));
+            }
+            actions.extend((state.sent[op].until != 0).then_some(Action::PassOn(op)));
         }
     }
 
@@ -161,7 +190,7 @@ impl World {
             }
         }
         for op in 0..self.ops.len() {
-            let attempts = [Attempt::First, Attempt::Again, Attempt::Late].into_iter();
+            let attempts = [Attempt::First, Attempt::Again, Attempt::Late, Attempt::FromOwner].into_iter();
             let possible = attempts.filter(|attempt| self.may_execute(state, op, *attempt));
             actions.extend(possible.map(|attempt| Action::Execute { leader, op, attempt }));
         }
