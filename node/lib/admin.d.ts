@@ -65,6 +65,8 @@ export interface BucketSettings {
   resolver?: Resolver | undefined
   /** The default time to live of values. Without it, or with 0, they never expire. */
   ttl?: number | null | undefined
+  /** Whether each owner of a strong bucket answers reads itself. Writes then wait for all owners that read. */
+  localReads?: boolean | undefined
 }
 
 /** A bucket and its settings. */
@@ -85,6 +87,8 @@ export interface BucketInfo {
   resolver: Resolver
   /** The default time to live of values. Without it, or with 0, they never expire. */
   ttl: number | undefined
+  /** Whether each owner of a strong bucket answers reads itself. Writes then wait for all owners that read. */
+  localReads: boolean
 }
 // End of the generated settings.
 

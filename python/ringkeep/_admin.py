@@ -142,6 +142,8 @@ class BucketSettings(TypedDict, total=False):
     - `sloppy`: Whether fallback nodes replace unavailable owners by default. Only in eventual buckets.
     - `resolver`: Selects the value of a key with several siblings. Only in eventual buckets.
     - `ttl`: The default time to live of values. Without it, or with 0, they never expire.
+    - `local_reads`: Whether each owner of a strong bucket answers reads itself. Writes then wait for all owners
+      that read.
     """
 
     kind: BucketKind
@@ -151,6 +153,7 @@ class BucketSettings(TypedDict, total=False):
     sloppy: bool
     resolver: Resolver
     ttl: float | timedelta | None
+    local_reads: bool
 
 
 @dataclass(frozen=True, slots=True)
@@ -165,12 +168,13 @@ class BucketInfo:
     sloppy: bool
     resolver: Resolver
     ttl: float | None
+    local_reads: bool
 
 
 # The settings that are times. The core has them in milliseconds, with the suffix `_ms`.
 _TIMES = ["ttl"]
 # The settings that a bucket always has.
-_REQUIRED = ["kind", "n", "r", "w", "sloppy", "resolver"]
+_REQUIRED = ["kind", "n", "r", "w", "sloppy", "resolver", "local_reads"]
 # End of the generated settings.
 
 

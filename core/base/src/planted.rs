@@ -113,6 +113,26 @@ bugs! {
     CutOffOwnersLead,
     /// A replica that may have lost batches asks for its vote back only if it is the first owner.
     DoubtedReplicasWait,
+    /// A leader commits batches that the holder of a read lease lacks.
+    CommitsWithoutHolders,
+    /// A new leader does not learn from the votes who holds a lease.
+    VotesNameNoHolders,
+    /// The votes of a node that has just restarted name no holders.
+    RestartForgetsLeases,
+    /// An owner grants a lease although it has promised a later term.
+    GrantsInLaterTerms,
+    /// A lease needs no majority.
+    LeaderAloneGrants,
+    /// A holder reads before it has the batches that the leader had at its grant.
+    HolderLacksBatches,
+    /// A holder reads keys whose last change may not be committed.
+    HolderReadsUncommitted,
+    /// A holder reads after its lease has ended.
+    LeasesNeverEnd,
+    /// A holder counts on its lease for as long as the grantors do.
+    HolderIgnoresDrift,
+    /// A leader renews the lease of a holder that stores no batches.
+    StuckHoldersRenew,
 }
 
 thread_local! {

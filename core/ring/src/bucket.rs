@@ -117,6 +117,12 @@ pub struct BucketSettings {
     /// Default time to live in milliseconds, or `None` if values do not expire. In JSON, this can also be 0.
     #[serde(deserialize_with = "milliseconds_above_0")]
     pub ttl_ms: Option<u64>,
+    /// Whether each owner of a strong bucket answers reads from its own replica. Reads stay linearizable, but
+    /// writes wait for all owners that read.
+    pub local_reads: bool,
+    /// Whether `local_reads` was ever set, so that leases may exist. Set by the topology.
+    #[serde(skip)]
+    pub has_had_local_reads: bool,
     /// Epoch of the last change of settings, set by the topology. Requests with an older epoch are stale.
     #[serde(skip)]
     pub changed: Epoch,
@@ -142,6 +148,8 @@ pub struct BucketChanges {
     /// Default time to live of new values in milliseconds. 0 means that they do not expire.
     #[serde(deserialize_with = "milliseconds")]
     pub ttl_ms: Option<u64>,
+    /// Whether each owner of a strong bucket answers reads from its own replica.
+    pub local_reads: Option<bool>,
 }
 
 /// Reads a time in milliseconds, and rounds a fraction up. Some languages send fractions.
@@ -182,6 +190,8 @@ impl BucketSettings {
             sloppy: false,
             resolver: Resolver::Lww,
             ttl_ms: None,
+            local_reads: false,
+            has_had_local_reads: false,
             changed: Epoch::default(),
             earlier: BTreeMap::new(),
         }
@@ -206,7 +216,7 @@ impl BucketSettings {
     /// `InvalidArgument` for invalid values or combinations, and for levels of the default bucket, which
     /// always uses the store's defaults.
     pub fn altered(&self, changes: &BucketChanges) -> Result<Self> {
-        let BucketChanges { n, r, w, sloppy, resolver, ttl_ms } = changes.clone();
+        let BucketChanges { n, r, w, sloppy, resolver, ttl_ms, local_reads } = changes.clone();
         if self.id == BucketId(0) && (r.is_some() || w.is_some() || sloppy.is_some()) {
             return Err(Error::invalid(
                 "the default bucket does not store r, w and sloppy: set them for the store, or for each \
@@ -220,6 +230,7 @@ impl BucketSettings {
             sloppy: sloppy.unwrap_or(self.sloppy),
             resolver: resolver.unwrap_or(self.resolver),
             ttl_ms: ttl_ms.map_or(self.ttl_ms, |ttl| (ttl > 0).then_some(ttl)),
+            local_reads: local_reads.unwrap_or(self.local_reads),
             ..self.clone()
         };
         altered.validate()?;
@@ -254,6 +265,9 @@ impl BucketSettings {
                 "r, w, sloppy and resolver belong to eventual buckets: leave them out, or set kind=eventual",
             ));
         }
+        if self.kind == Kind::Eventual && self.local_reads {
+            return Err(Error::invalid("local_reads belongs to strong buckets: use r=1 in an eventual one"));
+        }
         if self.ttl_ms == Some(0) {
             return Err(Error::invalid("ttl=0 means never: leave the ttl out"));
         }
@@ -263,8 +277,8 @@ impl BucketSettings {
     /// Whether another bucket has the same settings, regardless of number and age.
     #[must_use]
     pub fn same_as(&self, other: &Self) -> bool {
-        let Self { id, changed, earlier, .. } = self.clone();
-        Self { id, changed, earlier, ..other.clone() } == *self
+        let Self { id, changed, earlier, has_had_local_reads, .. } = self.clone();
+        Self { id, changed, earlier, has_had_local_reads, ..other.clone() } == *self
     }
 }
 

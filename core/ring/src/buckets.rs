@@ -39,8 +39,8 @@ impl Topology {
         let following = self.next_bucket.checked_add(1);
         let mut next = self.next();
         next.next_bucket = following.ok_or_else(|| Error::invalid("every bucket number has been used"))?;
-        next.buckets
-            .insert(id, BucketSettings { id, changed: next.epoch, earlier: BTreeMap::new(), ..bucket });
+        let (changed, earlier, has_had_local_reads) = (next.epoch, BTreeMap::new(), bucket.local_reads);
+        next.buckets.insert(id, BucketSettings { id, changed, earlier, has_had_local_reads, ..bucket });
         Ok(next)
     }
 
@@ -57,11 +57,13 @@ impl Topology {
         let known = next.buckets.get(&bucket.id).ok_or_else(|| no_such_bucket(bucket.id))?;
         let (id, wanted) = (bucket.id, bucket.n.clone());
         let (n, earlier) = (known.n.clone(), known.earlier.clone());
+        let has_had_local_reads = known.has_had_local_reads || known.local_reads || bucket.local_reads;
         if n != wanted {
             next.check_in_use(VERSION_OF_RESIZES, "changing the replica count of a bucket")?;
             next.check_places(&bucket)?;
         }
-        next.buckets.insert(id, BucketSettings { changed: next.epoch, n, earlier, ..bucket });
+        next.buckets
+            .insert(id, BucketSettings { changed: next.epoch, n, earlier, has_had_local_reads, ..bucket });
         next.resize(id, &wanted);
         next.check_buckets()?;
         Ok(next)

@@ -35,7 +35,8 @@ pub(crate) struct Unannounced {
 
 impl Unannounced {
     pub(crate) fn add(&self, id: ShardId, leading: &mut Leading) {
-        if !leading.followers().is_empty() && !std::mem::replace(&mut leading.is_unannounced, true) {
+        let is_shared = !leading.followers().is_empty() || leading.has_holders();
+        if is_shared && !std::mem::replace(&mut leading.is_unannounced, true) {
             self.shards.lock().insert(id);
             self.added.notify_one();
         }
@@ -53,6 +54,8 @@ impl Strong {
                 let Some(shard) = self.shards.read().get(&id).cloned() else { continue };
                 let mut guard = shard.state.lock();
                 let state = &mut *guard;
+                // Batches may wait for a holder that has failed.
+                state.leading.iter_mut().for_each(|leading| leading.expire_leases(self.deps.env.uptime()));
                 let Some(committed) = state.leading.as_ref().map(Leading::committed) else { continue };
                 state.commit(id, committed, self.engine());
                 let Some(leading) = &mut state.leading else { continue };
@@ -81,9 +84,22 @@ impl State {
         }
     }
 
+    /// The version up to which this replica knows that its batches are committed.
+    fn known_committed(&self) -> Time {
+        self.committed.max(self.leading.as_ref().map_or(Time(0), Leading::committed))
+    }
+
+    /// Whether the last change of a key in this replica is known to be committed.
+    pub(crate) fn has_committed(&self, key: &[u8]) -> bool {
+        planted!(HolderReadsUncommitted => return true);
+        let committed = self.known_committed();
+        self.backlog.base().version <= committed
+            && !self.backlog.later_than(committed).flat_map(BatchInfo::keys).any(|changed| changed == key)
+    }
+
     /// Whether no later leader can take back what these reads have found.
     pub(crate) fn is_committed(&self, reads: &[Call], replies: &[Reply]) -> bool {
-        let committed = self.committed.max(self.leading.as_ref().map_or(Time(0), Leading::committed));
+        let committed = self.known_committed();
         planted!(StaleReadsUncommitted => return true);
         if committed >= self.backlog.position().version {
             return true;

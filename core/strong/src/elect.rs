@@ -241,9 +241,13 @@ impl Strong {
             let votes = self.poll(shard, topology, &poll.electorate, Some(term), deadline);
             let (stored, votes) = join(stored, votes).await;
             stored?;
-            if !votes?.elects() {
+            let votes = votes?;
+            if !votes.elects() {
                 return Ok(false);
             }
+            let (mut state, now) = (shard.state.lock(), self.deps.env.uptime());
+            state.granted.expire(now);
+            votes.votes.values().for_each(|vote| state.granted.adopt(&vote.holders, now));
         }
         self.begin(shard, &poll.electorate, term, deadline).await
     }
@@ -328,6 +332,8 @@ impl Strong {
         sets.iter_mut().for_each(|set| set.retain(|node| !topology.is_removed(*node)));
         sets.retain(|set| !set.is_empty());
         let mut leading = Leading::new(term, first, before, sets, self.deps.env.uptime_ms());
+        let now = self.deps.env.uptime();
+        leading.inherit_leases(self.local_reads.holders(shard.id, state, topology, now), now);
         leading.full = !has_space(self.engine());
         (state.leading, state.is_current) = (Some(leading), true);
         let written = self.write(shard.id, state, first, WriteSet::default(), None, false);
@@ -356,7 +362,11 @@ impl Strong {
             self.engine().synced(synced).await?;
         }
         let reaches_majority = self.reaches_majority(ballot.shard, &topology);
-        Ok(Vote { reaches_majority, can_lead: self.can_lead(), ..value })
+        // After its vote, the replica grants no more leases of earlier terms.
+        let holders =
+            self.local_reads.holders(shard.id, &shard.state.lock(), &topology, self.deps.env.uptime());
+        planted!(VotesNameNoHolders => let holders = Vec::new());
+        Ok(Vote { reaches_majority, can_lead: self.can_lead(), holders, ..value })
     }
 
     /// Whether a majority of a shard's owners answers the requests of this node.

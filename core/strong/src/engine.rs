@@ -13,6 +13,7 @@ use ringkeep_ring::moves::Report;
 
 impl BucketEngine for Strong {
     fn start(self: Arc<Self>, topologies: &Topologies) {
+        self.deps.env.spawn(Arc::clone(&self).renew_leases());
         self.deps.env.spawn(Arc::clone(&self).maintain_leaders(Arc::clone(topologies)));
     }
 
@@ -35,7 +36,7 @@ impl BucketEngine for Strong {
     }
 
     fn metrics(&self) -> Vec<(&'static str, u64)> {
-        vec![("shards_led", self.led() as u64)]
+        vec![("shards_led", self.led() as u64), ("local_reads", self.local_reads.answered())]
     }
 
     fn hand_over(self: Arc<Self>) -> BoxFuture<'static, ()> {

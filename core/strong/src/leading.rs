@@ -15,15 +15,18 @@ use tokio::sync::oneshot;
 
 use super::backlog::{self, Backlog};
 use super::channel::Lane;
+use super::leases::{GRANTED, Holders};
 use super::replicate::bytes_of;
 use ringkeep_base::ids::{Epoch, NodeNumber, Time};
 use ringkeep_base::planted;
 use ringkeep_ring::majority;
 use ringkeep_ring::preference::Nodes;
-use ringkeep_wire::strong::{Position, Progress, Term};
+use ringkeep_wire::strong::{LeaseHolder, Position, Progress, Term};
 
 /// A follower that lacks this many bytes of a shard may count as behind, and one that lacks twice as many does.
 const LAG_BYTES_MAX: usize = 4 << 20;
+/// A follower that takes longer to store a batch gets no lease, so that it cannot hold up writes for good.
+const HOLDER_LAG_MAX: Duration = Duration::from_millis(250);
 
 /// The leadership of one shard during one term.
 #[derive(Debug)]
@@ -57,6 +60,8 @@ pub(crate) struct Leading {
     /// The version up to which the leader's own replica is durable.
     stored: Time,
     followers: SmallVec<[Follower; 2]>,
+    /// The other owners that may hold a read lease. No batch is committed without them.
+    holders: Holders,
     /// The version up to which all batches are committed.
     committed: Time,
     /// The last read index taken.
@@ -89,6 +94,8 @@ pub(crate) struct Follower {
     pub(crate) mode: Mode,
     /// Whether a message has failed since the follower last reached a position.
     pub(crate) is_failing: bool,
+    /// The leader's latest version at a request for a lease, and the uptime then. It stays until the follower has it.
+    offered: (Time, Duration),
 }
 
 /// The records of one batch.
@@ -165,6 +172,7 @@ impl Leading {
                     diverged: Vec::new(),
                     mode: Mode::Following,
                     is_failing: false,
+                    offered: (Time(0), Duration::ZERO),
                 });
             }
         }
@@ -189,6 +197,7 @@ impl Leading {
             confirmed: if is_alone { u64::MAX } else { 0 },
             probed: 0,
             followers,
+            holders: Holders::default(),
             waiting: VecDeque::new(),
         }
     }
@@ -387,6 +396,51 @@ impl Leading {
         self.release();
     }
 
+    /// Whether commits wait for another owner that may hold a lease.
+    pub(crate) fn has_holders(&self) -> bool {
+        !self.holders.is_empty()
+    }
+
+    /// Takes over the leases of earlier terms, before the first batch.
+    pub(crate) fn inherit_leases(&mut self, mut named: Vec<LeaseHolder>, now: Duration) {
+        named.retain(|holder| holder.node != self.term.leader);
+        self.holders.adopt(&named, now);
+    }
+
+    /// Grants a lease if the follower keeps up. `latest` is the version of the last batch.
+    pub(crate) fn grant_lease(
+        &mut self,
+        node: NodeNumber,
+        process: u64,
+        latest: Time,
+        now: Duration,
+    ) -> bool {
+        self.expire_leases(now);
+        let Some(follower) = self.follower(node) else { return false };
+        if follower.stored >= follower.offered.0 {
+            follower.offered = (latest, now);
+        }
+        let is_cut_off = follower.is_failing && follower.stored < latest;
+        let keeps_up = follower.is_following() && !is_cut_off && now < follower.offered.1 + HOLDER_LAG_MAX;
+        planted!(StuckHoldersRenew => let keeps_up = true);
+        if keeps_up {
+            self.holders.add(node, process, now + GRANTED);
+        }
+        keeps_up
+    }
+
+    /// Stops waiting for the holders whose leases have ended.
+    pub(crate) fn expire_leases(&mut self, now: Duration) {
+        self.holders.expire(now);
+        self.release();
+    }
+
+    /// Stops waiting for a holder that has returned its lease.
+    pub(crate) fn release_lease(&mut self, node: NodeNumber, process: u64) {
+        self.holders.release(node, process);
+        self.release();
+    }
+
     /// Whether a request has waited for longer than `longest`. The leader then cannot reach a
     /// majority, but another owner may be able to. No other would do better while a catch-up advances.
     pub(crate) fn is_stuck(&self, now: tokio::time::Instant, longest: Duration) -> bool {
@@ -408,7 +462,11 @@ impl Leading {
 
     /// Completes all requests whose conditions are met. Versions and read indexes rise along the queue.
     fn release(&mut self) {
-        let committed = self.agreed(self.stored, |follower| follower.stored);
+        let agreed = self.agreed(self.stored, |follower| follower.stored);
+        // A holder that is no follower was removed from the cluster, but may still run.
+        let held = self.holders.nodes().map(|node| self.get(node).map_or(Time(0), |holder| holder.stored));
+        let committed = held.fold(agreed, Time::min).max(self.committed);
+        planted!(CommitsWithoutHolders => let committed = agreed);
         let confirmed = self.agreed(u64::MAX, |follower| follower.read_index);
         (self.committed, self.confirmed) = (committed, confirmed);
         while self.uncommitted.front().is_some_and(|(version, _)| *version <= committed) {

@@ -12,6 +12,7 @@
 //! - `maintain_leaders` elects leaders in the background after members have joined, left or failed, and
 //!   `transfer` spreads them evenly.
 //! - `catch_up` brings replicas up to date that lack more than the backlog, with the keys that `changed` lists.
+//! - `local_reads` lets every owner answer reads, under the `leases` that the others grant.
 //! - `snapshot` lets a backup read a whole shard as it was at one moment.
 //! - `transact` serves requests at the leader, `elect` finds or elects the leader, `replicate` sends
 //!   changes to the other owners, and `follow` applies them there.
@@ -28,7 +29,9 @@ mod follow;
 mod keys;
 mod large_outcomes;
 mod leading;
+mod leases;
 mod list;
+mod local_reads;
 mod locks;
 mod maintain;
 mod outcomes;
@@ -55,6 +58,7 @@ use rustc_hash::FxBuildHasher;
 use channel::{Channel, Lane};
 use committed::Unannounced;
 use keys::HardState;
+use local_reads::LocalReads;
 pub use maintain::Lag;
 use outcomes::Outcomes;
 use ringkeep_base::Env;
@@ -84,6 +88,7 @@ pub struct Strong {
     channels: RwLock<BTreeMap<(NodeNumber, Lane), Arc<Channel>>>,
     outcomes: Arc<Outcomes>,
     unannounced: Unannounced,
+    local_reads: LocalReads,
     /// Shards without a working leader after the last background round.
     unsettled: AtomicUsize,
     /// Those of them whose replica on this node may lack writes.
@@ -159,10 +164,12 @@ impl Strong {
                 .min(UPDATE_PARTS_MAX * backlog::RECORD_BYTES),
         };
         let (memory, size) = (settings.memory(), |bytes| usize::try_from(bytes).unwrap_or(usize::MAX));
+        let timer = ringkeep_ring::token(BucketId(0), deps.timer.as_bytes());
         let strong = Self {
             outcomes: Outcomes::new(size(memory.outcomes), size(memory.writer / 4)),
             unannounced: Unannounced::default(),
-            timer: ringkeep_ring::token(BucketId(0), deps.timer.as_bytes()),
+            local_reads: LocalReads::new(timer, deps.env.uptime()),
+            timer,
             with_locks: Mutex::default(),
             snapshots: snapshot::Snapshots::default(),
             deps,
@@ -302,6 +309,12 @@ impl Strong {
         let shard = Arc::new(Shard::load(id, self.engine(), &self.outcomes)?);
         shards.insert(id, Arc::clone(&shard));
         Ok(shard)
+    }
+
+    /// The replica of a shard, unless it is not loaded and belongs to other nodes.
+    fn owned(&self, id: ShardId) -> Option<Arc<Shard>> {
+        let loaded = self.shards.read().get(&id).cloned();
+        loaded.or_else(|| self.is_owner(self.deps.number, id).then(|| self.shard(id).ok())?)
     }
 
     /// The replica of a shard, to answer a trial ballot. A replica that was never written is not

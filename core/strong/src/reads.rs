@@ -6,11 +6,12 @@ use super::Strong;
 use super::execute::{Rules, execute};
 use super::keys;
 use super::record::{ExpiryPolicy, Record};
+use super::shard::State;
 use ringkeep_base::error::{Error, Result};
 use ringkeep_base::ids::Epoch;
 use ringkeep_commands::{Call, Command, FoundValue, Outcome};
 use ringkeep_peers::Caller;
-use ringkeep_storage::engine::Cached;
+use ringkeep_storage::engine::{Cached, Engine};
 use ringkeep_wire::strong::{Position, ShardId};
 
 impl Strong {
@@ -30,27 +31,20 @@ impl Strong {
         if leading.is_paused || !leading.is_settled(state.backlog.position().version) {
             return None;
         }
-        let key = keys::lookup(id, state.hard_state.generation, key);
-        let stored = match caller {
-            Caller::Thread => self.engine().get(&key).ok()?,
-            Caller::EventLoop => match self.engine().get_cached(&key) {
-                Cached::Hit(stored) => stored,
-                Cached::Unknown => return None,
-            },
-        };
-        let record = stored.as_ref().map(Record::decode).transpose().ok()?;
+        let record = state.read_for(caller, id, key, self.engine())?;
         let has_expired = |record: &Record| {
             record.expiry.is_some() && self.expiry_policy(leading.elected_ms).has_expired(record)
         };
         (!record.as_ref().is_some_and(has_expired)).then(|| record.map(Record::into_found))
     }
 
-    /// Whether this node may read the disk if it gets a command on this key. Followers only run `stale` reads.
+    /// Whether this node may read the disk if it gets a command on this key. Followers only run `stale` reads, and
+    /// those under a lease.
     #[must_use]
     pub fn may_read_disk(&self, id: ShardId, key: &Bytes, stale: bool) -> bool {
         let Some(shard) = self.shards.read().get(&id).cloned() else { return true };
         let state = shard.state.lock();
-        (stale || state.leading.is_some())
+        (stale || state.leading.is_some() || state.lease.last_read.is_some())
             && self.engine().get_cached(&keys::lookup(id, state.hard_state.generation, key))
                 == Cached::Unknown
     }
@@ -90,5 +84,26 @@ impl Strong {
         }
         *room = left;
         Ok(Some(outcome))
+    }
+}
+
+impl State {
+    /// The stored record of a key. `None` after an error, and if an event loop would wait for the disk.
+    pub(crate) fn read_for(
+        &self,
+        caller: Caller,
+        id: ShardId,
+        key: &[u8],
+        engine: &dyn Engine,
+    ) -> Option<Option<Record>> {
+        let key = keys::lookup(id, self.hard_state.generation, key);
+        let stored = match caller {
+            Caller::Thread => engine.get(&key).ok()?,
+            Caller::EventLoop => match engine.get_cached(&key) {
+                Cached::Hit(stored) => stored,
+                Cached::Unknown => return None,
+            },
+        };
+        stored.as_ref().map(Record::decode).transpose().ok()
     }
 }

@@ -301,6 +301,14 @@ impl Strong {
                 if answer == Updated::Done {
                     current.followed(node, sent.position, sent.read_index);
                 }
+                if current.has_holders() {
+                    current.expire_leases(self.deps.env.uptime());
+                    // A holder cannot read the changed keys until it knows of their commit.
+                    if current.announced < current.committed() {
+                        current.announced = current.committed();
+                        self.notify(&sent.shard, current);
+                    }
+                }
                 if !matches!(mode, Mode::Following) {
                     // The other followers can stop noting changed keys.
                     current.probe();

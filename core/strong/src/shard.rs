@@ -16,6 +16,7 @@ use super::committed;
 use super::elect::FoundLeader;
 use super::keys::{self, HardState};
 use super::leading::Leading;
+use super::leases::{HeldLease, Holders};
 use super::outcomes::{Outcomes, ShardOutcomes};
 use super::record::Record;
 use ringkeep_base::error::{Error, ErrorKind, Result};
@@ -51,6 +52,9 @@ pub(crate) struct State {
     pub(crate) committed: Time,
     /// Set while this node leads the shard.
     pub(crate) leading: Option<Leading>,
+    pub(crate) lease: HeldLease,
+    /// The holders of leases that this replica has granted, or has heard of in votes.
+    pub(crate) granted: Holders,
     /// All owners have the batches up to this version.
     pub(crate) replicated: Time,
     pub(crate) changed: ChangedKeys,
@@ -106,6 +110,8 @@ impl Shard {
             committed: if is_empty { Time(0) } else { committed::load(id, hard_state.generation, engine)? },
             backlog,
             leading: None,
+            lease: HeldLease::default(),
+            granted: Holders::default(),
             replicated: Time(0),
             changed,
             is_current: false,
@@ -201,6 +207,7 @@ impl Shard {
             reaches_majority: true,
             current_term: state.hard_state.current_term,
             position,
+            holders: Vec::new(),
         });
         planted!(DoubtedReplicasVote if able => vote.value.replica_state = ReplicaState::Whole);
         planted!(PartialReplicasLead => vote.value.is_partial = false);

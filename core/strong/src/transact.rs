@@ -40,7 +40,7 @@ pub enum Shards {
     /// Those that it leads or can be elected for.
     Owned,
     /// Only those that it already leads, without any other owner. There, a transaction needs no id, because no
-    /// answer can get lost. For the others, the node names itself as the leader.
+    /// answer can get lost. Reads also run where it holds a lease. For the others, it names itself as the leader.
     Unshared,
 }
 
@@ -208,10 +208,14 @@ impl Strong {
         if run.room == 0 && calls.iter().any(ringkeep_commands::Call::reads) {
             return Err(too_many_replies());
         }
-        if !run.request.stale {
-            return Ok(None);
-        }
         let shard = ShardId { partition: *partition, bucket: bucket.id };
+        if !run.request.stale {
+            // Other nodes take the one that answers for the leader.
+            let may_read = bucket.local_reads && (run.shards == Shards::Unshared || self.leads(shard));
+            let outcome =
+                may_read.then(|| self.execute_leased(shard, calls, self.rules(bucket), &mut run.room));
+            return Ok(outcome.flatten().map(|outcome| self.answer(outcome)));
+        }
         Ok(self
             .read_stale(shard, calls, self.rules(bucket), &mut run.room)?
             .map(|outcome| self.answer(outcome)))

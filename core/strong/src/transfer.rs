@@ -88,7 +88,8 @@ impl Strong {
 
     /// Leaves all shards to their other owners, because this node closes.
     pub async fn resign(&self) {
-        self.is_closing.store(true, Ordering::Release);
+        self.is_closing.store(true, Ordering::SeqCst);
+        self.release_leases().await;
         let is_shared =
             |state: &mut State| state.leading.as_mut().is_some_and(|one| !one.followers().is_empty());
         let shards = stream::iter(self.loaded(is_shared));

@@ -3,7 +3,7 @@
 use bytes::BufMut;
 
 use super::codec::{Reader, put_epoch};
-use super::strong::{Position, ShardId, Term};
+use super::strong::{LeaseHolder, Position, ShardId, Term};
 use ringkeep_base::error::{Error, Result};
 use ringkeep_base::ids::Epoch;
 
@@ -36,7 +36,7 @@ pub enum ReplicaState {
 }
 
 /// An owner's answer to a ballot.
-#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+#[derive(Clone, PartialEq, Eq, Debug)]
 pub struct Vote {
     /// Whether the owner voted for the sender. In a trial: whether it would.
     pub granted: bool,
@@ -56,6 +56,8 @@ pub struct Vote {
     pub current_term: Term,
     /// The log position of the owner's replica.
     pub position: Position,
+    /// The owners that may hold a read lease.
+    pub holders: Vec<LeaseHolder>,
 }
 
 impl Ballot {
@@ -104,6 +106,7 @@ impl Vote {
         out.put_slice(&flags);
         self.current_term.put(out);
         self.position.put(out);
+        LeaseHolder::put_all(&self.holders, out);
     }
 
     pub(super) fn read(reader: &mut Reader) -> Result<Self> {
@@ -117,6 +120,7 @@ impl Vote {
             reaches_majority: reader.bool()?,
             current_term: Term::read(reader)?,
             position: Position::read(reader)?,
+            holders: LeaseHolder::read_all(reader)?,
         })
     }
 }

@@ -88,6 +88,8 @@ kinds! {
     Ballot = 0x22,
     /// Asks a node for keys of the shards that it leads.
     List = 0x23,
+    /// Asks another owner for read leases, or returns them.
+    Lease = 0x24,
     /// Response to `Apply`.
     Applied = 0x90,
     /// Response to `Fetch` or `Read` with a record.
@@ -130,6 +132,8 @@ kinds! {
     Vote = 0xa4,
     /// Response to `List`.
     Listed = 0xa5,
+    /// Response to `Lease`.
+    Leased = 0xa6,
 }
 
 impl Kind {

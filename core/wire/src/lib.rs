@@ -25,6 +25,7 @@ pub mod merkle;
 mod message;
 mod origin;
 mod pending;
+mod read_lease;
 mod request;
 mod response;
 mod rights;

@@ -10,7 +10,7 @@ use super::listing::Listing;
 use super::merkle::MerkleRequest;
 use super::message::{Expiry, Mutation, RequestedLevel, Route, SettledItem};
 use super::shipment::Shipment;
-use super::strong::{Ballot, Update};
+use super::strong::{Ballot, LeaseRequest, Update};
 use super::transaction::Transact;
 use ringkeep_base::ids::{BucketId, Epoch, PartitionId, Time, TraceId};
 
@@ -161,6 +161,8 @@ pub enum Request {
     Ballot(Ballot),
     /// Asks a node to list keys of the shards that it leads.
     List(Listing),
+    /// Asks another owner for read leases, or returns them.
+    Lease(LeaseRequest),
 }
 
 impl Request {
@@ -183,6 +185,7 @@ impl Request {
             Self::Replicate { .. } => Kind::Replicate,
             Self::Ballot(_) => Kind::Ballot,
             Self::List(_) => Kind::List,
+            Self::Lease(_) => Kind::Lease,
         }
     }
 
@@ -201,6 +204,7 @@ impl Request {
             | Self::Ingest(_)
             | Self::Control(_)
             | Self::Replicate { .. }
+            | Self::Lease(_)
             | Self::Ballot(_) => None,
             Self::List(listing) => Some(&mut listing.trace),
         }

@@ -8,7 +8,7 @@ use super::frame::Kind;
 use super::listing::Listed;
 use super::merkle::MerkleResponse;
 use super::message::{Confirmation, EMPTY, KEY_BYTES_MAX, PageItem};
-use super::strong::{Updated, Vote, put_updated, read_updated};
+use super::strong::{LeaseAnswer, Updated, Vote, put_updated, read_updated};
 use super::transaction::{Answer, Answers, Transacted, put_answers, read_answers};
 use ringkeep_base::account::ITEM_BYTES;
 use ringkeep_base::error::{Error, Result};
@@ -107,6 +107,8 @@ pub enum Response {
     Vote(Vote),
     /// Keys of the shards that a node leads.
     Listed(Listed),
+    /// An owner's answers to a request for leases, in the order of its shards.
+    Leased(Vec<LeaseAnswer>),
     /// The request failed. The error says whether it may have been applied.
     Failed(Error),
     /// The request arrived after its deadline and was not executed. The caller gets it as a failure.
@@ -141,6 +143,7 @@ impl Response {
             Self::Transacted(_) => Kind::Transacted,
             Self::Replicated(_) => Kind::Replicated,
             Self::Vote(_) => Kind::Vote,
+            Self::Leased(_) => Kind::Leased,
             Self::Listed(_) => Kind::Listed,
         }
     }
@@ -253,6 +256,7 @@ impl Response {
             Self::Transacted(answers) => return put_answers(head, answers),
             Self::Replicated(answers) => put_updated(head, answers),
             Self::Vote(vote) => vote.put(head),
+            Self::Leased(answers) => LeaseAnswer::put_all(answers, head),
             Self::Listed(listed) => return listed.put(head),
         }
         &EMPTY
@@ -315,6 +319,7 @@ impl Response {
             Kind::Transacted => Self::Transacted(read_answers(&mut reader)?),
             Kind::Replicated => Self::Replicated(read_updated(&mut reader)?),
             Kind::Vote => Self::Vote(Vote::read(&mut reader)?),
+            Kind::Leased => Self::Leased(LeaseAnswer::read_all(&mut reader)?),
             Kind::Listed => Self::Listed(Listed::read(&mut reader)?),
             other => return Err(Error::corrupt(format!("{other:?} is not a response"))),
         };

@@ -15,6 +15,7 @@ use ringkeep_base::ids::{BucketId, Epoch, NodeNumber, PartitionId, Time};
 
 pub use super::catch_up::{Digest, Page, Progress, Section};
 pub use super::election::{Ballot, ReplicaState, Vote};
+pub use super::read_lease::{LEASE_HOLDERS_MAX, LEASED_SHARDS_MAX, LeaseAnswer, LeaseHolder, LeaseRequest};
 pub use super::transaction::{
     Answer, Answers, RequestId, TRANSACTIONS_MAX, Transact, Transacted, Transaction, Transactions,
     decode_outcome, encode_outcome,

@@ -19,7 +19,7 @@ enum Kind {
 }
 
 /// The metrics of the core: name, type and help text.
-const METRICS: [(&str, Kind, &str); 47] = [
+const METRICS: [(&str, Kind, &str); 48] = [
     ("anti_entropy_bytes", Counter, "Bytes sent and received to compare replicas"),
     ("anti_entropy_compared", Counter, "Keys that were compared with another owner's"),
     ("anti_entropy_equal", Counter, "Comparisons of replicas that found no difference"),
@@ -78,6 +78,7 @@ const METRICS: [(&str, Kind, &str); 47] = [
         "Replicas that are being compared or moved, and owners that still miss writes",
     ),
     ("requests_refused_overloaded", Counter, "Requests that were refused because too many were in flight"),
+    ("local_reads", Counter, "Reads that this node answered from its own replica under a lease"),
     ("shards_led", Gauge, "Partitions of strong buckets that this node leads"),
     (
         "siblings_max",

@@ -77,6 +77,9 @@ pub(super) struct SettingOptions {
     /// Default time to live of values, such as 30s, 12h or 7d; 0: values never expire.
     #[arg(long = "ttl", value_parser = duration::milliseconds, value_name = "TIME")]
     ttl_ms: Option<u64>,
+    /// Let each owner of a strong bucket answer reads itself. Writes then wait for all owners that read.
+    #[arg(long, value_name = "BOOL")]
+    local_reads: Option<bool>,
 }
 
 impl SettingOptions {
@@ -184,7 +187,8 @@ fn list(buckets: &[BucketSettings], out: Output) -> Outcome {
         out.value(&buckets)?;
         return Ok(());
     }
-    let heads = ["name", "kind", "n", "ttl", "r", "w", "sloppy", "resolver"].map(str::to_owned);
+    let heads =
+        ["name", "kind", "n", "ttl", "local reads", "r", "w", "sloppy", "resolver"].map(str::to_owned);
     let row = |bucket: &BucketSettings| {
         let (name, kind, n) = (bucket.name.clone(), text(&bucket.kind), text(&bucket.n));
         let ttl = bucket.ttl_ms.map_or_else(|| "never".to_owned(), |ttl| format!("{ttl} ms"));
@@ -194,7 +198,9 @@ fn list(buckets: &[BucketSettings], out: Output) -> Outcome {
                 [text(&bucket.r), text(&bucket.w), text(&bucket.sloppy), text(&bucket.resolver)]
             }
         };
-        [name, kind, n, ttl, r, w, sloppy, resolver]
+        let local_reads =
+            if bucket.kind == Kind::Strong { text(&bucket.local_reads) } else { "-".to_owned() };
+        [name, kind, n, ttl, local_reads, r, w, sloppy, resolver]
     };
     let rows: Vec<_> = std::iter::once(heads).chain(buckets.iter().map(row)).collect();
     Ok(out.table(&rows)?)

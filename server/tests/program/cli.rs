@@ -72,6 +72,8 @@ fn buckets_are_listed_changed_and_dropped() {
     let gone = node.run(&["get", "k", "-b", "b"]);
     assert_eq!(gone.code, 2);
     contains(&gone.err, &["\"b\" does not exist"]);
+    node.run(&["buckets", "alter", "default", "--local-reads", "true"]).ok();
+    assert_eq!(node.run(&["buckets", "--json"]).json()[0]["local_reads"], true);
     // Without --kind, a bucket is strong and has no r.
     let strong = ["create", "c", "-r", "1"];
     for bad in

@@ -7,6 +7,8 @@
 //!   `incr KEY`: the sum. `claim KEY VALUE` (if absent) and `replace KEY VERSION VALUE` (if the version still
 //!   matches): the new version. `read KEY`: version and value, or nothing. `lock KEY TTL_MS`: the fence, without
 //!   waiting for another holder. `check` and `release`: nothing; they are about the last lock.
+//! - Only in Rust, `allow_local_reads` changes this setting of the default bucket, and `local_reads` returns the
+//!   number of reads that the member has answered under a lease.
 
 use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};

@@ -3,6 +3,7 @@
 use std::sync::atomic::{AtomicI64, Ordering};
 use std::time::Duration;
 
+use parking_lot::Mutex;
 use ringkeep_base::Env;
 use ringkeep_base::env::WallClock;
 
@@ -36,18 +37,41 @@ impl Stopwatch {
     }
 }
 
-/// The wall clock of one node.
+/// The rate of a machine's uptime since a moment of simulated time, and the uptime at that moment.
+#[derive(Debug, Default)]
+struct Drift {
+    since: Duration,
+    uptime: Duration,
+    per_million: i32,
+}
+
+impl Drift {
+    fn uptime_at(&self, now: Duration) -> Duration {
+        self.uptime
+            + now.saturating_sub(self.since) * 1_000_000_u32.saturating_add_signed(self.per_million)
+                / 1_000_000
+    }
+}
+
+/// The wall clock and the uptime of one node.
 #[derive(Debug)]
 pub struct SkewedClock {
     stopwatch: Stopwatch,
     ahead_ms: AtomicI64,
+    drift: Mutex<Drift>,
 }
 
 impl SkewedClock {
     /// Creates a clock without an offset.
     #[must_use]
     pub fn new(stopwatch: Stopwatch) -> Self {
-        Self { stopwatch, ahead_ms: AtomicI64::new(0) }
+        Self { stopwatch, ahead_ms: AtomicI64::new(0), drift: Mutex::default() }
+    }
+
+    /// Lets the uptime run too fast from now on, or too slow if the value is negative.
+    pub fn set_drift(&self, per_million: i32) {
+        let (since, mut drift) = (self.stopwatch.elapsed(), self.drift.lock());
+        *drift = Drift { since, uptime: drift.uptime_at(since), per_million };
     }
 
     /// Sets the offset. Negative values make the clock slow.
@@ -63,6 +87,6 @@ impl WallClock for SkewedClock {
     }
 
     fn uptime(&self) -> Option<Duration> {
-        Some(self.stopwatch.elapsed())
+        Some(self.drift.lock().uptime_at(self.stopwatch.elapsed()))
     }
 }

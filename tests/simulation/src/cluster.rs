@@ -378,6 +378,11 @@ impl Cluster {
         self.machine(number).protocol_version_max.store(protocol_version_max, Ordering::Relaxed);
     }
 
+    /// Lets the uptime of a machine run too fast, or too slow if the value is negative.
+    pub fn set_drift(&self, number: u32, per_million: i32) {
+        self.machine(number).clock.set_drift(per_million);
+    }
+
     /// Sets the wall clock of a machine.
     pub(crate) fn set_clock(&self, number: u32, ahead_ms: i64) {
         self.machine(number).clock.set_ahead_ms(ahead_ms);

@@ -10,7 +10,7 @@ use bytes::Bytes;
 use parking_lot::Mutex;
 use rand::rngs::SmallRng;
 use rand::{RngCore, SeedableRng};
-use ringkeep::{BucketSettings, Kind, Replicas, Result, Settings};
+use ringkeep::{BucketSettings, Replicas, Result, Settings};
 use ringkeep_base::env::Env;
 use ringkeep_base::settings::Durability;
 use ringkeep_commands::{Call, Calls, Command, Expected, Expiry, Outcome, Reply, number};
@@ -45,6 +45,8 @@ pub struct Report {
     pub sent: usize,
     /// Transactions whose outcome is known.
     pub answered: usize,
+    /// Reads that the nodes that still run have answered under a lease.
+    pub local_reads: f64,
     /// All events.
     pub log: Vec<String>,
     /// All broken promises.
@@ -59,6 +61,7 @@ struct Book {
     /// Gives every event a distinct time.
     time: Arc<AtomicU64>,
     groups: Arc<Mutex<Vec<Vec<Operation>>>>,
+    load: Load,
 }
 
 impl Book {
@@ -106,7 +109,23 @@ pub fn run_with_ballast(seed: u64) -> Report {
     };
     let plan = Plan { seed: 2 * seed, tune, ..plan(seed) };
     let faults = schedule(seed, extent(&Plan { seed, ..plan }));
-    World::run(plan, async |world| simulate(&world, &faults, true).await)
+    World::run(plan, async |world| simulate(&world, &faults, Load::Ballast).await)
+}
+
+/// Like `run`, but the bucket has `local_reads`. Clocks drift by up to 5%, and a read follows each transaction.
+#[must_use]
+pub fn run_with_local_reads(seed: u64) -> Report {
+    let plan = plan(seed);
+    let faults = schedule(seed, extent(&plan));
+    World::run(plan, async |world| simulate(&world, &faults, Load::LocalReads).await)
+}
+
+/// What a run adds to the transactions of its clients.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+enum Load {
+    Plain,
+    Ballast,
+    LocalReads,
 }
 
 fn plan(seed: u64) -> Plan {
@@ -125,20 +144,20 @@ fn plan(seed: u64) -> Plan {
 /// Like `run`, but with these machines and faults.
 #[must_use]
 pub fn run_with(plan: Plan, faults: &[Timed]) -> Report {
-    World::run(plan, async |world| simulate(&world, faults, false).await)
+    World::run(plan, async |world| simulate(&world, faults, Load::Plain).await)
 }
 
-async fn simulate(world: &World, faults: &[Timed], has_ballast: bool) -> Report {
+async fn simulate(world: &World, faults: &[Timed], load: Load) -> Report {
     let World { plan, env, cluster, recorder, .. } = world;
     let count = if plan.seed.is_multiple_of(2) { GROUPS.0 } else { GROUPS.1 };
     let groups = vec![Vec::new(); usize::try_from(count).unwrap_or(1)];
     let groups = Arc::new(Mutex::new(groups));
-    let book = Book { recorder: recorder.clone(), time: Arc::default(), groups };
+    let book = Book { recorder: recorder.clone(), time: Arc::default(), groups, load };
     let mut violations = Vec::new();
-    if let Err(error) = start(cluster).await {
+    if let Err(error) = start(cluster, env, load).await {
         violations.push(Violation { promise: "a cluster comes up", found: error.to_string() });
     } else {
-        for number in (0..4 * count).filter(|_| has_ballast) {
+        for number in (0..4 * count).filter(|_| load == Load::Ballast) {
             env.spawn(write_ballast(number, number % count, cluster.clone(), env.clone()));
         }
         disturb(plan, env, cluster, &book, faults).await;
@@ -170,12 +189,18 @@ async fn simulate(world: &World, faults: &[Timed], has_ballast: bool) -> Report 
             violations.push(Violation { promise: "strong buckets are linearizable", found });
         }
     }
-    Report { sent, answered, log: recorder.book().log, violations }
+    let nodes = cluster.numbers().filter_map(|machine| cluster.live(machine));
+    let local_reads = nodes.filter_map(|node| node.metrics().get("local_reads").copied()).sum();
+    Report { sent, answered, local_reads, log: recorder.book().log, violations }
 }
 
-async fn start(cluster: &Cluster) -> Result<()> {
+async fn start(cluster: &Cluster, env: &Env, load: Load) -> Result<()> {
     cluster.start_all().await?;
-    let settings = BucketSettings { kind: Kind::Strong, ..BucketSettings::named(BUCKET, Replicas::Count(3)) };
+    let local_reads = load == Load::LocalReads;
+    for machine in cluster.numbers().filter(|_| local_reads) {
+        cluster.set_drift(machine, if env.random_below(2) == 0 { -50_000 } else { 50_000 });
+    }
+    let settings = BucketSettings { local_reads, ..BucketSettings::named(BUCKET, Replicas::Count(3)) };
     match cluster.live(0) {
         Some(first) => first.create_bucket(settings).await,
         None => Ok(()),
@@ -279,7 +304,9 @@ async fn work(seed: u64, number: u64, cluster: &Cluster, book: &Book, env: &Env,
         let groups = u64::try_from(book.groups.lock().len()).unwrap_or(1);
         // One request in eight is a batch.
         let count = if random.next_u64().is_multiple_of(8) { 3 } else { 1 };
-        let all = (0..count).map(|_| (random.next_u64() % groups, draw(&mut random))).collect();
+        let all: Vec<_> = (0..count).map(|_| (random.next_u64() % groups, draw(&mut random))).collect();
+        let read = |(group, _): &(u64, _)| (*group, vec![Step::Get(0), Step::Get(1), Step::Get(2)]);
+        let reads = all.iter().map(read).collect();
         let host = if number + OUTSIDERS >= CLIENTS {
             if connected.is_none() {
                 connected = cluster.outside(u32::try_from(number).unwrap_or(0)).await.ok();
@@ -291,6 +318,11 @@ async fn work(seed: u64, number: u64, cluster: &Cluster, book: &Book, env: &Env,
         if let Some(host) = host {
             // A paused process also pauses the clients inside it.
             host.pause_switch.hold(act(cluster, book, &host, number, all)).await;
+        }
+        if book.load == Load::LocalReads
+            && let Some(host) = cluster.inside(u32::try_from(random.next_u64() % machines).unwrap_or(0))
+        {
+            host.pause_switch.hold(act(cluster, book, &host, number, reads)).await;
         }
     }
 }

@@ -177,9 +177,10 @@ impl NodeCore {
                 self.handshakes.check_asker(hello)?;
                 Box::pin(self.replicas()?.answer_merkle(request, self.handshakes.speaker(hello))).await
             }
-            strong @ (Request::Replicate { .. } | Request::Ballot(_) | Request::List(_)) => {
-                Box::pin(self.answer_strong(strong, peer)).await
-            }
+            strong @ (Request::Replicate { .. }
+            | Request::Ballot(_)
+            | Request::Lease(_)
+            | Request::List(_)) => Box::pin(self.answer_strong(strong, peer)).await,
             Request::Write { .. } | Request::Transact { .. } => {
                 unreachable!("`handle` creates other futures for these")
             }

@@ -114,12 +114,14 @@ impl NodeCore {
         self.router.transact(request, Some(&Owner { core: self, strong, number })).await
     }
 
-    /// The bucket of a request, if its keys have only one owner and it needs no id. Writes that wait for the disk
-    /// do: they may time out, and the caller then needs the id to repeat them.
+    /// The bucket of a request, if it may need neither another node nor an id. Writes that wait for the disk
+    /// need one: they may time out, and the caller then needs the id to repeat them.
     fn unshared<'a>(&self, request: &TransactRequest, topology: &'a Topology) -> Option<&'a BucketSettings> {
-        let bucket =
-            topology.buckets.get(&request.bucket).filter(|bucket| has_one_owner(topology, bucket))?;
-        let waits = self.engine.durability() == Durability::Sync && request.calls().any(Call::writes);
+        let writes = request.calls().any(Call::writes);
+        let is_local =
+            |bucket: &&BucketSettings| has_one_owner(topology, bucket) || bucket.local_reads && !writes;
+        let bucket = topology.buckets.get(&request.bucket).filter(is_local)?;
+        let waits = self.engine.durability() == Durability::Sync && writes;
         let is_plain = !request.is_forwarded && request.retry.is_none() && !request.stale;
         (bucket.kind == Kind::Strong && is_plain && !waits && request.calls().next().is_some())
             .then_some(bucket)
@@ -134,13 +136,16 @@ impl NodeCore {
         caller: Caller,
     ) -> Option<Option<FoundValue>> {
         // The reads of clients are charged to their accounts.
-        if !has_one_owner(topology, bucket) || Scope::current().is_some() {
+        if !(bucket.local_reads || has_one_owner(topology, bucket)) || Scope::current().is_some() {
             return None;
         }
         let (_guard, began) = (self.gate.enter().ok()?, self.env.now());
         let shard = ShardId { partition: topology.partition_of(bucket.id, key), bucket: bucket.id };
-        let epoch = topology.changed_for(shard.partition, bucket);
-        let found = self.serving().ok()?.strong.read_now(shard, epoch, key, caller)?;
+        let strong = &self.serving().ok()?.strong;
+        let found = match has_one_owner(topology, bucket) {
+            true => strong.read_now(shard, topology.changed_for(shard.partition, bucket), key, caller)?,
+            false => strong.read_leased(shard, key, caller)?,
+        };
         self.latencies.note(Operation::Read, self.env.now().saturating_duration_since(began), true);
         Some(found)
     }
@@ -224,6 +229,13 @@ impl NodeCore {
                     self.peers.note_inbound(sender, peer);
                 }
                 Box::pin(self.serving()?.strong.vote(&ballot)).await.map(Response::Vote)
+            }
+            Request::Lease(request) => {
+                let (holder, strong) = (self.handshakes.speaker(hello), &self.serving()?.strong);
+                self.handshakes.check_sender(from_member, holder)?;
+                Ok(Response::Leased(
+                    holder.map(|node| strong.answer_lease(node, &request)).unwrap_or_default(),
+                ))
             }
             Request::List(listing) => {
                 self.topology.catch_up(listing.epoch).await;

@@ -36,6 +36,10 @@ pub struct Bucket {
     /// Strong rather than eventual.
     #[prost(bool, tag = "12")]
     pub strong: bool,
+    #[prost(bool, tag = "13")]
+    pub local_reads: bool,
+    #[prost(bool, tag = "14")]
+    pub has_had_local_reads: bool,
     #[prost(oneof = "bucket::N", tags = "3, 4")]
     pub n: Option<bucket::N>,
 }
@@ -114,6 +118,8 @@ impl From<&BucketSettings> for Bucket {
             changed: Some(bucket.changed.into()),
             earlier: bucket.earlier.iter().map(encode_earlier).collect(),
             strong: bucket.kind == Kind::Strong,
+            local_reads: bucket.local_reads,
+            has_had_local_reads: bucket.has_had_local_reads,
         }
     }
 }
@@ -141,6 +147,8 @@ impl TryFrom<Bucket> for BucketSettings {
                 other => return Err(Error::invalid(format!("resolver {other} is unknown"))),
             },
             ttl_ms: message.ttl_ms,
+            local_reads: message.local_reads,
+            has_had_local_reads: message.has_had_local_reads || message.local_reads,
             changed: super::epoch(message.changed),
             earlier: message.earlier.into_iter().map(decode_earlier).collect::<Result<_>>()?,
         };

@@ -13,7 +13,7 @@ use crate::message::{
     read_expiry,
 };
 use crate::shipment::Shipment;
-use crate::strong::{Ballot, put_updates, read_updates};
+use crate::strong::{Ballot, LeaseRequest, put_updates, read_updates};
 use crate::transaction::Transact;
 use ringkeep_base::error::{Error, Result};
 
@@ -64,6 +64,7 @@ impl Request {
                 return put_updates(head, updates);
             }
             Self::Ballot(ballot) => ballot.put(head),
+            Self::Lease(request) => request.put(head),
             Self::List(listing) => listing.put(version, head),
         }
         &EMPTY
@@ -210,6 +211,7 @@ impl Request {
                 Self::Replicate { epoch: reader.epoch()?, updates: read_updates(&mut reader)? }
             }
             Kind::Ballot => Self::Ballot(Ballot::read(&mut reader)?),
+            Kind::Lease => Self::Lease(LeaseRequest::read(&mut reader)?),
             Kind::List => Self::List(Listing::read(version, &mut reader)?),
             other => return Err(Error::corrupt(format!("{other:?} is not a request"))),
         };

@@ -140,6 +140,10 @@ fn keys_values_and_times_over_their_limits_are_refused() {
                 listing.after = vec![0; 4_097].into();
                 true
             }
+            Request::Lease(request) => {
+                request.shards = vec![request.shards[0]; crate::strong::LEASED_SHARDS_MAX + 1];
+                true
+            }
             Request::Replicate { .. } | Request::Ballot(_) => false,
             Request::Write { .. } | Request::Merkle(_) | Request::Ship(_) | Request::Control(_) => false,
         };

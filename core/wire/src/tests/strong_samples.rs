@@ -6,8 +6,9 @@ use rand::{Rng, SeedableRng};
 
 use crate::listing::{Listed, Listing};
 use crate::strong::{
-    Answer, Ballot, BatchInfo, Digest, FoundValue, Page, Position, Progress, ReplicaState, RequestId,
-    Section, ShardId, Term, Transact, Transacted, Transaction, Transactions, Update, Updated, Vote,
+    Answer, Ballot, BatchInfo, Digest, FoundValue, LeaseAnswer, LeaseHolder, LeaseRequest, Page, Position,
+    Progress, ReplicaState, RequestId, Section, ShardId, Term, Transact, Transacted, Transaction,
+    Transactions, Update, Updated, Vote,
 };
 use crate::{Expiry, Request, Response, Route};
 use ringkeep_base::error::Error;
@@ -100,6 +101,7 @@ pub(super) fn requests(route: Route) -> Vec<(&'static str, Request)> {
         ("replicate", Request::Replicate { epoch: route.epoch, updates }),
         ("ballot", Request::Ballot(ballot)),
         ("list", Request::List(listing)),
+        ("lease", Request::Lease(LeaseRequest { process: 9, releases: false, shards: vec![(SHARD, TERM)] })),
     ]
 }
 
@@ -148,7 +150,9 @@ pub(super) fn responses() -> Vec<(&'static str, Response)> {
         reaches_majority: true,
         current_term: TERM,
         position: at(77),
+        holders: vec![LeaseHolder { node: leader, process: 9, left_ms: 400 }],
     };
+    let leased = vec![LeaseAnswer::Refused, LeaseAnswer::Follows, LeaseAnswer::Leads { version: Time(77) }];
     vec![
         ("transacted", transacted(done)),
         ("refused transaction", transacted(Outcome::Refused { index: 1, found })),
@@ -158,6 +162,7 @@ pub(super) fn responses() -> Vec<(&'static str, Response)> {
         ("replicated", Response::Replicated(answers)),
         ("vote", Response::Vote(vote)),
         ("listed", Response::Listed(listed)),
+        ("leased", Response::Leased(leased)),
     ]
 }
 

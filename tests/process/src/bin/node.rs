@@ -5,7 +5,7 @@
 use std::io::BufRead;
 use std::time::Duration;
 
-use ringkeep::{Env, Error, ErrorKind, Lock, Node, Receipt, Settings, Version};
+use ringkeep::{BucketChanges, Env, Error, ErrorKind, Lock, Node, Receipt, Settings, Version};
 use ringkeep_process::EVENTUAL;
 use serde_json::json;
 
@@ -56,6 +56,11 @@ async fn act(node: &Node, held: &mut Option<Lock>, request: &[&str]) -> Result<S
             let lock = bucket.lock(key.to_owned()).ttl(ttl).wait(Duration::ZERO).await?;
             held.insert(lock).fence().to_string()
         }
+        ["allow_local_reads"] => {
+            let changes = BucketChanges { local_reads: Some(true), ..BucketChanges::default() };
+            node.alter_bucket(bucket.name(), changes).await.map(|_| String::new())?
+        }
+        ["local_reads"] => node.metrics().get("local_reads").copied().unwrap_or_default().to_string(),
         ["check"] => held.as_ref().ok_or_else(none)?.check().map(|()| String::new())?,
         ["release"] => held.take().ok_or_else(none)?.release().await.map(|()| String::new())?,
         _ => return Err(Error::invalid(format!("unknown request {request:?}"))),

@@ -7,14 +7,15 @@ use std::sync::Arc;
 use std::thread::JoinHandle;
 
 use ringkeep_process::Failure;
-use ringkeep_process::member::{Member, languages, start_ring, wait};
+use ringkeep_process::member::{Answer, LOOKS_MAX, Member, POLL_INTERVAL, languages, start_ring, wait};
 use ringkeep_process::network::Network;
-use ringkeep_process::program::programs;
+use ringkeep_process::program::{Program, programs};
 use rustix::process::{Pid, Signal, kill_process};
 
 use crate::work::Work;
 
 const MEMBERS: usize = 5;
+const NODE: &str = env!("CARGO_BIN_EXE_ringkeep-process-node");
 
 /// A member and the thread that gives it work.
 struct Worker {
@@ -62,9 +63,7 @@ impl Drop for Ring {
 }
 
 impl Ring {
-    fn start(network: Network, folder: &std::path::Path) -> Result<Self, Failure> {
-        let programs = programs(env!("CARGO_BIN_EXE_ringkeep-process-node"), folder)?;
-        let mut members = start_ring(&network, &programs, folder, MEMBERS)?;
+    fn start(network: Network, mut members: Vec<Member>) -> Result<Self, Failure> {
         println!("a ring of {}", languages(&members));
         wait(&mut members, "settle", 0, |status| status.settled(None))?;
         let mut ring = Self { workers: BTreeMap::new(), work: Arc::new(Work::new(MEMBERS)), network };
@@ -139,25 +138,89 @@ const FAULTS: [(&str, Fault); 4] = [
     ("kill -9 of two members", Ring::kill_two),
 ];
 
-fn run(network: Network, rounds: usize) -> Result<(), Failure> {
-    let folder = tempfile::tempdir()?;
-    let mut ring = Ring::start(network, folder.path())?;
+/// Lets the members work during all faults, and checks their answers. Returns the members.
+fn survive_faults(ring: &mut Ring) -> Result<Vec<Member>, Failure> {
+    let rounds = std::env::var("RINGKEEP_ROUNDS").ok().and_then(|text| text.parse().ok()).unwrap_or(1);
     for round in 0..rounds {
         for (turn, (what, fault)) in FAULTS.iter().enumerate() {
             let host = (round + turn) % MEMBERS;
-            fault(&mut ring, host).map_err(|error| format!("{what}, machine {host}: {error}"))?;
+            fault(ring, host).map_err(|error| format!("{what}, machine {host}: {error}"))?;
             println!("{what}, machine {host}: {}", ring.work.summary());
         }
     }
     let mut members = ring.end_work()?;
     ring.work.verify(&mut members)?;
     println!("one order explains all answers for each key");
-    members.iter_mut().try_for_each(Member::end)
+    Ok(members)
 }
 
 #[test]
 #[ignore = "needs root, ip and nft"]
 fn counters_jobs_and_locks_stay_exact_while_members_fail() -> Result<(), Failure> {
-    let rounds = std::env::var("RINGKEEP_ROUNDS").ok().and_then(|text| text.parse().ok()).unwrap_or(1);
-    run(Network::new(MEMBERS)?, rounds)
+    let (network, folder) = (Network::new(MEMBERS)?, tempfile::tempdir()?);
+    let members = start_ring(&network, &programs(NODE, folder.path())?, folder.path(), MEMBERS)?;
+    survive_faults(&mut Ring::start(network, members)?)?.iter_mut().try_for_each(Member::end)
+}
+
+#[test]
+#[ignore = "needs root, ip and nft"]
+fn local_reads_stay_linearizable_while_members_fail() -> Result<(), Failure> {
+    let (network, folder) = (Network::new(MEMBERS)?, tempfile::tempdir()?);
+    let rust = Program { language: "Rust", command: vec![NODE.to_owned()] };
+    let mut members = start_ring(&network, &[rust], folder.path(), MEMBERS)?;
+    number(members.first_mut().ok_or("no members")?, "allow_local_reads")?;
+    let mut ring = Ring::start(network, members)?;
+    let mut members = survive_faults(&mut ring)?;
+    for member in &mut members {
+        let count = number(member, "local_reads")?;
+        println!("machine {}: {count} local reads", member.host);
+    }
+    for _ in 0..MEMBERS {
+        let [holder, writer, ..] = &mut *members else { return Err("too few members".into()) };
+        holder_reads_nothing_old(&ring.network, holder, writer)?;
+        members.rotate_left(1);
+    }
+    members.iter_mut().try_for_each(Member::end)
+}
+
+/// Repeats a request until it takes effect. Returns its last result, or 0.
+fn number(member: &mut Member, request: &str) -> Result<u64, Failure> {
+    for _ in 0..LOOKS_MAX {
+        if let Answer::Done(results) = member.act(request)? {
+            return Ok(results.last().copied().unwrap_or(0));
+        }
+        std::thread::sleep(POLL_INTERVAL);
+    }
+    Err(format!("{request} keeps failing").into())
+}
+
+/// A member that holds a lease is stopped and cut off. It continues as soon as another one has changed the key.
+fn holder_reads_nothing_old(
+    network: &Network,
+    holder: &mut Member,
+    writer: &mut Member,
+) -> Result<(), Failure> {
+    let key = leased_key(holder)?;
+    holder.signal(Signal::STOP)?;
+    network.isolate(holder.host)?;
+    let sum = number(writer, &format!("incr {key}"))?;
+    holder.signal(Signal::CONT)?;
+    if let Answer::Done(found) = holder.act(&format!("read {key}"))? {
+        return Err(format!("machine {} reads {found:?} after the sum {sum}", holder.host).into());
+    }
+    network.heal_all()
+}
+
+/// Returns a key that the member has just read under a lease.
+fn leased_key(holder: &mut Member) -> Result<String, Failure> {
+    // The member owns only some of the keys.
+    for key in (0..LOOKS_MAX).map(|look| format!("leased{}", look % 10)) {
+        let before = number(holder, "local_reads")?;
+        number(holder, &format!("read {key}"))?;
+        if number(holder, "local_reads")? > before {
+            return Ok(key);
+        }
+        std::thread::sleep(POLL_INTERVAL);
+    }
+    Err(format!("machine {} gets no lease", holder.host).into())
 }

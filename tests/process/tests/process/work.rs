@@ -1,4 +1,4 @@
-//! Work for the members of a ring, all on the same keys of a strong bucket: each member counts, claims jobs and
+//! Work for the members of a ring, all on the same keys of a strong bucket: each member counts, reads, claims jobs and
 //! takes locks. For each counter and job, one order must explain all answers. So every acknowledged increment
 //! counts exactly once, and an unanswered one at most once. Fences of jobs and locks rise and never repeat.
 
@@ -120,6 +120,11 @@ impl Work {
                 let turn = self.turns.fetch_add(1, Ordering::Relaxed);
                 self.count(member, turn)?;
                 self.claim_job(member, turn)?;
+                // Other members still write to the first counter, and have just left the second.
+                for turn in [turn, turn.saturating_sub(COUNTER_TURNS / 2)] {
+                    let counter = key("count", turn, COUNTER_TURNS);
+                    self.act(member, &counter, &format!("read {counter}"), vec![Step::Get(0)])?;
+                }
             }
             if let Some((lock, fence)) = lock {
                 self.write(member, lock, fence)?;

@@ -12,6 +12,7 @@ mod deployments;
 mod joining;
 mod large;
 mod levels;
+mod local_reads;
 mod planted;
 mod recover;
 mod regions;

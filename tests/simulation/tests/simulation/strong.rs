@@ -15,7 +15,7 @@ use ringkeep_base::settings::Durability;
 use ringkeep_simulation::World;
 use ringkeep_simulation::cluster::{Plan, data_centre};
 use ringkeep_simulation::faults::Fault;
-use ringkeep_simulation::strong::{Report, run, run_with_ballast};
+use ringkeep_simulation::strong::{Report, run, run_with_ballast, run_with_local_reads};
 use ringkeep_storage::Engine;
 
 use super::seeds::{number, on_all_threads};
@@ -37,15 +37,22 @@ fn strong_buckets_are_linearizable_while_replicas_catch_up() {
     all_seeds_pass(run_with_ballast, 60);
 }
 
+#[test]
+fn local_reads_are_linearizable_under_faults() {
+    let share = all_seeds_pass(run_with_local_reads, 200);
+    assert!(share > 0.05, "only {share} of the transactions were local reads");
+}
+
+/// Returns the share of local reads among the answers.
 #[expect(clippy::print_stdout, reason = "shows the log of a seed")]
-fn all_seeds_pass(run: fn(u64) -> Report, seeds: u64) {
+fn all_seeds_pass(run: fn(u64) -> Report, seeds: u64) -> f64 {
     let bug = named_bug();
     if let Some(seed) = number("RINGKEEP_SEED") {
         plant(bug);
         let report = run(seed);
         report.log.iter().for_each(|line| println!("{line}"));
         assert_eq!(report.violations, []);
-        return;
+        return 1.0;
     }
     let first = number("RINGKEEP_SEED_FIRST").unwrap_or(0);
     let seeds = first..first + number("RINGKEEP_SEEDS").unwrap_or(seeds);
@@ -53,15 +60,17 @@ fn all_seeds_pass(run: fn(u64) -> Report, seeds: u64) {
         plant(bug);
         (seed, run(seed))
     });
-    let (mut sent, mut answered, mut failures) = (0, 0, Vec::new());
+    let (mut sent, mut answered, mut local_reads, mut failures) = (0, 0, 0.0, Vec::new());
     for (seed, report) in reports {
         sent += report.sent;
         answered += report.answered;
+        local_reads += report.local_reads;
         failures.extend(report.violations.first().map(|found| format!("seed {seed}: {found}")));
     }
-    println!("{sent} transactions, {answered} answered");
+    println!("{sent} transactions, {answered} answered, at least {local_reads} locally");
     assert!(failures.is_empty(), "{} seeds failed\n{}", failures.len(), failures.join("\n"));
     assert!(answered * 2 > sent, "{answered} of {sent} transactions were answered");
+    local_reads / f64::from(u32::try_from(answered).unwrap())
 }
 
 /// Isolates a leader with a write that no other replica has. It must not return that write when it
