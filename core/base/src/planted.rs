@@ -133,6 +133,12 @@ bugs! {
     HolderIgnoresDrift,
     /// A leader renews the lease of a holder that stores no batches.
     StuckHoldersRenew,
+    /// The sender of a read confirms a leader whose term it does not follow.
+    SenderOfAnyTerm,
+    /// A sender passes an early answer on without having stored the batch.
+    SenderLacksBatch,
+    /// A leader answers a write early, although a third owner holds a lease.
+    AnswersEarlyDespiteLease,
 }
 
 thread_local! {

@@ -22,7 +22,7 @@ use ringkeep_commands::{ARGUMENTS_MAX, CALLS_MAX, Call, Calls, Command, Outcome}
 use ringkeep_ring::preference::Nodes;
 use ringkeep_ring::{BucketSettings, Topology};
 use ringkeep_wire::strong::{
-    Answer, Answers, RequestId, ShardId, Transact, Transacted, Transaction, Transactions,
+    Answer, Answers, Position, RequestId, Sender, ShardId, Transact, Transacted, Transaction, Transactions,
 };
 use ringkeep_wire::{Request, Response};
 
@@ -193,6 +193,15 @@ pub trait LocalReplica: Sync {
     fn now(&self) -> Time;
     /// Whether it leads a shard, as far as it knows.
     fn leads(&self, shard: ShardId) -> bool;
+    /// This node as the sender of a transaction, if its replica counts.
+    fn sender(&self, shard: ShardId) -> Option<Sender>;
+    /// Waits until this node has stored the batch of an early answer.
+    fn await_batch(
+        &self,
+        shard: ShardId,
+        position: Position,
+        deadline: Deadline,
+    ) -> BoxFuture<'_, Result<()>>;
     /// Runs a batch on this node.
     fn answer(&self, batch: Transact) -> BoxFuture<'_, Result<Answers>>;
 }
@@ -365,9 +374,17 @@ impl Router {
         Sending { request, local }: Sending<'_>,
         (topology, bucket): (&Topology, &BucketSettings),
         node: NodeNumber,
-        transactions: Transactions,
+        mut transactions: Transactions,
         forward: bool,
     ) -> Result<Answers> {
+        let owner = local.filter(|local| local.number() != node && !forward && !request.stale);
+        let mut sent = SmallVec::<[_; 1]>::new();
+        for one in &mut transactions {
+            // This also removes what a client claims. An empty transaction has to reach all followers.
+            let shard = request.shard(one.partition);
+            one.sender = owner.filter(|_| !one.calls.is_empty()).and_then(|owner| owner.sender(shard));
+            sent.push(one.sender.map(|sender| (shard, sender.term)));
+        }
         let changed = transactions.iter().map(|one| topology.changed_for(one.partition, bucket)).max();
         let (epoch, count) = (topology.required_epoch(changed.unwrap_or_default()), transactions.len());
         let attempt = self.attempt(request.deadline, true);
@@ -377,7 +394,22 @@ impl Router {
             None => self.peers.call(node, Request::Transact(batch), attempt).await?,
         };
         let answer = match response {
-            Response::Transacted(answers) if answers.len() == count => return Ok(answers),
+            Response::Transacted(mut answers) if answers.len() == count => {
+                for (answer, sent) in answers.iter_mut().zip(sent) {
+                    let (Answer::Early(done, version), Some((owner, (shard, term)))) =
+                        (&*answer, owner.zip(sent))
+                    else {
+                        continue;
+                    };
+                    let stored =
+                        owner.await_batch(shard, Position { term, version: *version }, attempt).await;
+                    *answer = stored.map_or_else(
+                        |error| early_answer_failed(&error),
+                        |()| Answer::Transacted(Transacted::clone(done)),
+                    );
+                }
+                return Ok(answers);
+            }
             Response::Failed(error) => Answer::Failed(error),
             other => Answer::Failed(unexpected(&other).maybe_applied_if(true)),
         };
@@ -474,6 +506,11 @@ impl Router {
                     Ok(Answer::Transacted(done)) => {
                         self.note_leader(request, one.partition, done.leader);
                         return Ok(done);
+                    }
+                    Ok(Answer::Early(..)) => {
+                        return Err(
+                            Error::corrupt("an early answer was not asked for").maybe_applied_if(true)
+                        );
                     }
                     Ok(Answer::NotLeader(leader)) => {
                         forward = self.needs_detour(request, local, node, leader);
@@ -627,6 +664,12 @@ impl Router {
 /// Whether a node has not answered in time.
 fn is_silence<T>(answer: &Result<T>) -> bool {
     answer.as_ref().is_err_and(|error| error.kind() == ErrorKind::Timeout)
+}
+
+/// The answer if the sender could not commit an early one. The transaction is then repeated.
+fn early_answer_failed(error: &Error) -> Answer {
+    let text = format!("this node has not stored the write: {}", error.message());
+    Answer::Failed(Error::new(ErrorKind::QuorumUnavailable, text).maybe_applied_if(true))
 }
 
 /// Whether the leader has refused the time that the transaction carries, because a wrong clock gave it.

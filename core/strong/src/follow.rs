@@ -81,6 +81,7 @@ impl Strong {
     pub async fn update(&self, updates: &[Update]) -> Result<Vec<Updated>> {
         let (engine, began) = (self.engine(), self.deps.env.now());
         let Applied { answers, stored, synced, .. } = self.apply(updates)?;
+        self.updated.notify_waiters();
         if updates.iter().any(|update| update.page.as_ref().is_some_and(|page| !page.urgent)) {
             self.deps.throttle.rest(began).await;
         } else {

@@ -21,7 +21,7 @@ use ringkeep_base::ids::{Epoch, NodeNumber, Time};
 use ringkeep_base::planted;
 use ringkeep_ring::majority;
 use ringkeep_ring::preference::Nodes;
-use ringkeep_wire::strong::{LeaseHolder, Position, Progress, Term};
+use ringkeep_wire::strong::{LeaseHolder, Position, Progress, Sender, Term};
 
 /// A follower that lacks this many bytes of a shard may count as behind, and one that lacks twice as many does.
 const LAG_BYTES_MAX: usize = 4 << 20;
@@ -345,6 +345,36 @@ impl Leading {
     pub(crate) fn next_read_index(&mut self) {
         planted!(OldConfirmations => return);
         self.read_index += 1;
+    }
+
+    /// Whether the sender of a request and this leader are a majority that follows this term.
+    fn is_majority_with(&self, sender: Sender) -> bool {
+        planted!(SenderOfAnyTerm => let sender = Sender { term: self.term, ..sender });
+        let count =
+            |set: &Nodes| set.iter().filter(|node| [sender.node, self.term.leader].contains(node)).count();
+        sender.term == self.term && self.sets.iter().all(|set| count(set) >= majority(set.len()))
+    }
+
+    /// Begins a read. It needs no read index if its sender has confirmed the leader. That holds for no other read,
+    /// because the request may have been delayed.
+    pub(crate) fn begin_read(&mut self, sender: Option<Sender>) {
+        if !sender.is_some_and(|sender| self.is_majority_with(sender)) {
+            self.next_read_index();
+        }
+    }
+
+    /// Whether the last batch is committed as soon as the sender of its request has stored it, and that will be soon.
+    pub(crate) fn commits_with(&self, sender: Sender, backlog: &Backlog) -> bool {
+        // The acknowledgement of the sender's previous write may still be on its way.
+        let keeps_up = |one: &Follower| {
+            one.is_in_sync() && backlog.back(2).is_none_or(|third| third.position().version <= one.stored)
+        };
+        let has_other_holders = self.holders.nodes().any(|holder| holder != sender.node);
+        planted!(AnswersEarlyDespiteLease => let has_other_holders = false);
+        self.is_majority_with(sender)
+            && self.stored >= backlog.position().version
+            && !has_other_holders
+            && self.get(sender.node).is_some_and(keeps_up)
     }
 
     /// Takes a read index that is sent to all followers, to find out whether one of them lacks data.

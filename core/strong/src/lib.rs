@@ -13,6 +13,7 @@
 //!   `transfer` spreads them evenly.
 //! - `catch_up` brings replicas up to date that lack more than the backlog, with the keys that `changed` lists.
 //! - `local_reads` lets every owner answer reads, under the `leases` that the others grant.
+//! - `sender` saves a round trip if a request comes from another owner.
 //! - `snapshot` lets a backup read a whole shard as it was at one moment.
 //! - `transact` serves requests at the leader, `elect` finds or elects the leader, `replicate` sends
 //!   changes to the other owners, and `follow` applies them there.
@@ -39,6 +40,7 @@ mod poll;
 mod reads;
 mod record;
 mod replicate;
+mod sender;
 mod shard;
 mod snapshot;
 mod stored;
@@ -98,6 +100,8 @@ pub struct Strong {
     is_closing: AtomicBool,
     /// Whether the disk was full during the last message from a leader.
     has_refused_updates: AtomicBool,
+    /// Signals that the updates of a message were applied.
+    updated: tokio::sync::Notify,
     agreed: Mutex<BTreeMap<PartitionId, Epoch>>,
     /// Shards with a damaged local replica. Another owner has to lead them and repair it.
     damaged_shards: Mutex<BTreeSet<ShardId>>,
@@ -181,6 +185,7 @@ impl Strong {
             is_salvaging: AtomicBool::new(false),
             is_closing: AtomicBool::new(false),
             has_refused_updates: AtomicBool::new(false),
+            updated: tokio::sync::Notify::new(),
             agreed: Mutex::default(),
             damaged_shards: Mutex::default(),
             incomplete: Mutex::default(),

@@ -250,7 +250,7 @@ impl Strong {
         if is_empty {
             leading.probe();
         }
-        let elected_ms = leading.elected_ms;
+        let (elected_ms, before) = (leading.elected_ms, state.backlog.position());
         let answer = match self.apply_transaction(run, &shard, state, transaction, elected_ms) {
             Ok(Ok(Outcome::Unknown)) => {
                 // It is later than all versions in the shard. Some may come from a leader with a wrong clock, so only
@@ -269,13 +269,25 @@ impl Strong {
         };
         let version = state.backlog.position().version;
         let Some(leading) = &mut state.leading else { return Ok(Started::Follows) };
-        if !leading.is_settled(version) {
-            let settled = leading.wait(version, run.arrived);
-            self.notify(&shard, leading);
-            drop(guard);
-            run.waiting.push(Waiting { index, shard, settled });
+        if leading.is_settled(version) {
+            return Ok(Started::Answered(answer));
         }
-        Ok(Started::Answered(answer))
+        self.notify(&shard, leading);
+        // A retry may come from a sender that has waited for the batch in vain.
+        let sender = transaction.sender.filter(|_| version > before.version && !transaction.again);
+        Ok(Started::Answered(match answer {
+            Answer::Transacted(done)
+                if sender.is_some_and(|one| leading.commits_with(one, &state.backlog)) =>
+            {
+                Answer::Early(Box::new(done), version)
+            }
+            answer => {
+                let settled = leading.wait(version, run.arrived);
+                drop(guard);
+                run.waiting.push(Waiting { index, shard, settled });
+                answer
+            }
+        }))
     }
 
     /// Runs the commands of a transaction and stores their changes, unless it is a retry.
@@ -309,7 +321,7 @@ impl Strong {
         let is_retried_write = writes && *again;
         planted!(ForgetsRefusals => let is_retried_write = false);
         if changes.0.is_empty() && !is_retried_write {
-            state.leading.iter_mut().for_each(Leading::next_read_index);
+            state.leading.iter_mut().for_each(|leading| leading.begin_read(transaction.sender));
             return Ok(Ok(outcome));
         }
         let version = match self.next_version(state.backlog.position().version.max(*seen)) {

@@ -17,7 +17,7 @@ pub use super::catch_up::{Digest, Page, Progress, Section};
 pub use super::election::{Ballot, ReplicaState, Vote};
 pub use super::read_lease::{LEASE_HOLDERS_MAX, LEASED_SHARDS_MAX, LeaseAnswer, LeaseHolder, LeaseRequest};
 pub use super::transaction::{
-    Answer, Answers, RequestId, TRANSACTIONS_MAX, Transact, Transacted, Transaction, Transactions,
+    Answer, Answers, RequestId, Sender, TRANSACTIONS_MAX, Transact, Transacted, Transaction, Transactions,
     decode_outcome, encode_outcome,
 };
 pub use ringkeep_commands::FoundValue;

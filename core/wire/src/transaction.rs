@@ -10,6 +10,7 @@ use super::codec::{Reader, flag, put_epoch, put_length, put_long_bytes, put_trac
 use super::failure;
 use super::merkle::{put_count, read_list};
 use super::message::{EMPTY, put_expiry, read_expiry};
+use super::strong::Term;
 use ringkeep_base::error::{Error, Result};
 use ringkeep_base::ids::{BucketId, Epoch, NodeNumber, PartitionId, Time, TraceId};
 use ringkeep_commands::{
@@ -22,6 +23,7 @@ pub const TRANSACTIONS_MAX: usize = 1_024;
 const DEPTH_MAX: usize = 8;
 
 const FLAG_AGAIN: u8 = 1;
+const FLAG_SENDER: u8 = 4;
 const FLAG_STALE: u8 = 1;
 const FLAG_FORWARD: u8 = 2;
 /// Says that the token of a request id follows the flags.
@@ -42,6 +44,15 @@ pub struct RequestId {
     pub number: u32,
 }
 
+/// The owner that sends a transaction to the leader.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub struct Sender {
+    /// The owner.
+    pub node: NodeNumber,
+    /// The term that it followed at some time after the transaction began.
+    pub term: Term,
+}
+
 /// Commands on keys of one shard, which take effect together.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct Transaction {
@@ -53,6 +64,8 @@ pub struct Transaction {
     pub again: bool,
     /// The cluster's time when the client first sent the transaction, or 0 if the client knew only a wrong one.
     pub seen: Time,
+    /// Set if the sender's replica counts towards a majority. Each node that passes the transaction on replaces it.
+    pub sender: Option<Sender>,
     /// The commands. Without any, the transaction only finds or elects the leader.
     pub calls: Calls,
 }
@@ -99,6 +112,8 @@ pub struct Transacted {
 pub enum Answer {
     /// The transaction has ended.
     Transacted(Transacted),
+    /// The transaction has ended once its sender has stored the batch with this version, in the same term.
+    Early(Box<Transacted>, Time),
     /// This other node leads the shard or should lead it. Nothing was executed.
     NotLeader(NodeNumber),
     /// The shard has other owners or rules in this epoch of the answering node. Nothing was executed.
@@ -153,7 +168,14 @@ impl RequestId {
 impl Transaction {
     /// Creates a transaction without an id.
     pub fn new(partition: PartitionId, calls: impl Into<Calls>) -> Self {
-        Self { partition, id: RequestId::default(), again: false, seen: Time(0), calls: calls.into() }
+        Self {
+            partition,
+            id: RequestId::default(),
+            again: false,
+            seen: Time(0),
+            sender: None,
+            calls: calls.into(),
+        }
     }
 
     /// Whether a command can change something.
@@ -165,7 +187,11 @@ impl Transaction {
     fn put(&self, out: &mut Vec<u8>) -> &Bytes {
         out.put_u16_le(self.partition.0);
         self.id.put(out);
-        self.id.put_token(flag(self.again, FLAG_AGAIN), out);
+        self.id.put_token(flag(self.again, FLAG_AGAIN) | flag(self.sender.is_some(), FLAG_SENDER), out);
+        if let Some(Sender { node, term }) = self.sender {
+            out.put_u32_le(node.0);
+            term.put(out);
+        }
         out.put_u64_le(self.seen.0);
         put_list(out, &self.calls, put_call)
     }
@@ -173,13 +199,24 @@ impl Transaction {
     /// `room` is the number of commands and arguments that the request may still have.
     fn read(reader: &mut Reader, room: &mut (usize, usize)) -> Result<Self> {
         let (partition, id) = (reader.partition()?, RequestId::read(reader)?);
-        let (flags, token) = RequestId::read_token(reader, FLAG_AGAIN)?;
+        let (flags, token) = RequestId::read_token(reader, FLAG_AGAIN | FLAG_SENDER)?;
+        let sender = match flags & FLAG_SENDER {
+            0 => None,
+            _ => Some(Sender { node: NodeNumber(reader.u32()?), term: Term::read(reader)? }),
+        };
         let (seen, count) = (reader.time()?, read_count(reader, &mut room.0)?);
         let calls: Calls = match count {
             1 => [read_call(reader, &mut room.1)?].into(),
             _ => (0..count).map(|_| read_call(reader, &mut room.1)).collect::<Result<_>>()?,
         };
-        Ok(Self { partition, id: RequestId { token, ..id }, again: flags & FLAG_AGAIN != 0, seen, calls })
+        Ok(Self {
+            partition,
+            id: RequestId { token, ..id },
+            again: flags & FLAG_AGAIN != 0,
+            seen,
+            sender,
+            calls,
+        })
     }
 }
 
@@ -225,6 +262,22 @@ impl Transact {
             return Err(Error::corrupt("a batch has no transaction"));
         }
         Ok(Self { bucket, epoch, trace, stale, forward, timeout_ms, reply_bytes_max, transactions })
+    }
+}
+
+impl Transacted {
+    fn put(&self, out: &mut Vec<u8>) -> &Bytes {
+        out.put_u64_le(self.now.0);
+        out.put_u32_le(self.leader.0);
+        put_outcome(out, &self.outcome)
+    }
+
+    fn read(reader: &mut Reader, room: &mut (usize, usize)) -> Result<Self> {
+        Ok(Self {
+            now: reader.time()?,
+            leader: NodeNumber(reader.u32()?),
+            outcome: read_outcome(reader, room)?,
+        })
     }
 }
 
@@ -287,11 +340,14 @@ fn read_call(reader: &mut Reader, room: &mut usize) -> Result<Call> {
 pub(super) fn put_answers<'a>(out: &mut Vec<u8>, answers: &'a [Answer]) -> &'a Bytes {
     put_list(out, answers, |out, answer| {
         match answer {
-            Answer::Transacted(Transacted { outcome, leader, now }) => {
+            Answer::Transacted(done) => {
                 out.put_u8(0);
-                out.put_u64_le(now.0);
-                out.put_u32_le(leader.0);
-                return put_outcome(out, outcome);
+                return done.put(out);
+            }
+            Answer::Early(done, version) => {
+                out.put_u8(4);
+                out.put_u64_le(version.0);
+                return done.put(out);
             }
             Answer::NotLeader(leader) => {
                 out.put_u8(1);
@@ -314,14 +370,14 @@ pub(super) fn read_answers(reader: &mut Reader) -> Result<Answers> {
     let mut room = (CALLS_MAX, ARGUMENTS_MAX);
     read_list(reader, TRANSACTIONS_MAX, 5, |reader| {
         Ok(match reader.u8()? {
-            0 => Answer::Transacted(Transacted {
-                now: reader.time()?,
-                leader: NodeNumber(reader.u32()?),
-                outcome: read_outcome(reader, &mut room)?,
-            }),
+            0 => Answer::Transacted(Transacted::read(reader, &mut room)?),
             1 => Answer::NotLeader(NodeNumber(reader.u32()?)),
             2 => Answer::Moved(reader.epoch()?),
             3 => Answer::Failed(failure::decode(reader)?),
+            4 => {
+                let version = reader.time()?;
+                Answer::Early(Box::new(Transacted::read(reader, &mut room)?), version)
+            }
             other => return Err(Error::corrupt(format!("a transaction has the unknown answer {other}"))),
         })
     })

@@ -28,7 +28,7 @@ use ringkeep_peers::{
 use ringkeep_ring::{BucketSettings, Kind, Topology, majority};
 use ringkeep_strong::{Shards, Strong};
 use ringkeep_wire::listing::{Listed, Listing, share};
-use ringkeep_wire::strong::{Answer, Answers, ShardId, Transact, Transacted, Transaction};
+use ringkeep_wire::strong::{Answer, Answers, Position, Sender, ShardId, Transact, Transacted, Transaction};
 use ringkeep_wire::{Connection, Request, Response, Role, Route};
 
 /// This node as an owner, for the router.
@@ -49,6 +49,19 @@ impl LocalReplica for Owner<'_> {
 
     fn leads(&self, shard: ShardId) -> bool {
         self.strong.leads(shard)
+    }
+
+    fn sender(&self, shard: ShardId) -> Option<Sender> {
+        self.strong.sender(shard)
+    }
+
+    fn await_batch(
+        &self,
+        shard: ShardId,
+        position: Position,
+        deadline: Deadline,
+    ) -> BoxFuture<'_, Result<()>> {
+        Box::pin(self.strong.await_batch(shard, position, deadline))
     }
 
     fn answer(&self, batch: Transact) -> BoxFuture<'_, Result<Answers>> {
@@ -98,7 +111,7 @@ impl NodeCore {
         let result = |answer| match answer {
             Answer::Transacted(done) => Some(Ok(done)),
             Answer::Failed(error) => Some(Err(error)),
-            Answer::NotLeader(_) | Answer::Moved(_) => routed.next(),
+            Answer::NotLeader(_) | Answer::Moved(_) | Answer::Early(..) => routed.next(),
         };
         TransactResults(answers.into_iter().filter_map(result).collect()).lift()
     }
@@ -193,6 +206,7 @@ impl NodeCore {
         for (answer, one) in answers.iter_mut().zip(&batch.transactions) {
             match answer {
                 Answer::Transacted(done) if done.outcome != Outcome::Unknown => done.now = now,
+                Answer::Early(done, _) => done.now = now,
                 // A client with an old topology may not know the leader's address.
                 Answer::NotLeader(_) => {
                     if let Some(Response::StaleEpoch { epoch }) =

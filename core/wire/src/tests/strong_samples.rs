@@ -7,7 +7,7 @@ use rand::{Rng, SeedableRng};
 use crate::listing::{Listed, Listing};
 use crate::strong::{
     Answer, Ballot, BatchInfo, Digest, FoundValue, LeaseAnswer, LeaseHolder, LeaseRequest, Page, Position,
-    Progress, ReplicaState, RequestId, Section, ShardId, Term, Transact, Transacted, Transaction,
+    Progress, ReplicaState, RequestId, Section, Sender, ShardId, Term, Transact, Transacted, Transaction,
     Transactions, Update, Updated, Vote,
 };
 use crate::{Expiry, Request, Response, Route};
@@ -41,7 +41,8 @@ fn transactions() -> Transactions {
     ];
     let first =
         Transaction { id: ID, again: true, seen: Time(77), ..Transaction::new(SHARD.partition, calls) };
-    [first, Transaction::new(PartitionId(3), [Command::Append.call([key(), bytes("more")])])]
+    let second = Transaction::new(PartitionId(3), [Command::Append.call([key(), bytes("more")])]);
+    [first, Transaction { sender: Some(Sender { node: NodeNumber(3), term: TERM }), ..second }]
         .into_iter()
         .collect()
 }
@@ -124,7 +125,9 @@ pub(super) fn responses() -> Vec<(&'static str, Response)> {
         Reply::map([("a", Reply::simple("b")), ("c", Reply::error("d")), ("e", Reply::Text("f".to_owned()))]);
     let replies = lists.into_iter().chain([texts, Reply::Null, Reply::found(found.clone())]).collect();
     let done = Outcome::Done { version: Some(Time(78)), replies };
-    let others = [Answer::NotLeader(leader), Answer::Moved(TERM.epoch), Answer::Failed(Error::invalid("no"))];
+    let early = Answer::Early(Box::new(Transacted { outcome: done.clone(), leader, now }), Time(78));
+    let others =
+        [early, Answer::NotLeader(leader), Answer::Moved(TERM.epoch), Answer::Failed(Error::invalid("no"))];
     let answers = vec![
         Updated::Done,
         Updated::Refused { current_term: TERM },

@@ -30,7 +30,8 @@ struct Scene {
 
 impl Scene {
     fn run<T>(seed: u64, n: u8, scene: impl AsyncFnOnce(&Self) -> T) -> T {
-        World::run(Plan::new(seed, n.into(), Durability::Sync), async |world| {
+        let durability = if seed.is_multiple_of(2) { Durability::Interval } else { Durability::Sync };
+        World::run(Plan::new(seed, n.into(), durability), async |world| {
             world.cluster.start_all().await.unwrap();
             let node = world.cluster.node(0);
             let settings = BucketSettings::named("sessions", Replicas::Count(n));
@@ -194,11 +195,11 @@ fn the_leader_answers_for_a_value_that_is_about_to_expire() {
 
 #[test]
 fn a_write_that_a_holder_misses_is_caught() {
-    for bug in [Bug::CommitsWithoutHolders, Bug::LeasesNeverEnd] {
+    for bug in [Bug::CommitsWithoutHolders, Bug::LeasesNeverEnd, Bug::AnswersEarlyDespiteLease] {
         is_caught_in(bug, &async |scene| {
             scene.hold(scene.third).await;
             scene.apply(&Fault::Isolate { node: scene.third });
-            scene.is_stale(scene.first, scene.third).await
+            scene.is_stale(scene.second, scene.third).await
         });
     }
 }

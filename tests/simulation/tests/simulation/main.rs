@@ -20,6 +20,7 @@ mod requests;
 mod scenarios;
 mod schedules;
 mod seeds;
+mod senders;
 mod settled;
 mod size;
 mod strong;

@@ -1,0 +1,59 @@
+//! An owner that sends a transaction to its leader. With three owners the two are a majority, so one round trip is
+//! enough: the sender's term confirms a read, and its own copy commits a write.
+
+use std::sync::atomic::Ordering;
+use std::time::Duration;
+
+use super::Strong;
+use ringkeep_base::env::Deadline;
+use ringkeep_base::error::{Error, ErrorKind, Result};
+use ringkeep_base::planted;
+use ringkeep_wire::strong::{Position, ReplicaState, Sender, ShardId};
+
+/// How long a sender waits for the batch of an early answer. It then repeats the transaction, and the leader waits
+/// for any majority.
+const BATCH_TIMEOUT: Duration = Duration::from_millis(250);
+
+impl Strong {
+    /// This node as the sender of a transaction that has already begun. `None` if its replica would not count.
+    #[must_use]
+    pub fn sender(&self, id: ShardId) -> Option<Sender> {
+        let shard = self.owned(id).filter(|_| !self.has_refused_updates.load(Ordering::Relaxed))?;
+        shard.used.store(true, Ordering::Relaxed);
+        let state = shard.writable().ok()?;
+        let counts = state.hard_state.replica_state == ReplicaState::Whole && !state.is_partial();
+        counts.then_some(Sender { node: self.deps.number, term: state.hard_state.current_term })
+    }
+
+    /// Waits until this node has stored a batch in its term, as it does before it acknowledges one.
+    ///
+    /// # Errors
+    /// `Timeout` if the batch does not arrive, or a later term begins first. Errors from the storage engine.
+    pub async fn await_batch(&self, id: ShardId, position: Position, deadline: Deadline) -> Result<()> {
+        planted!(SenderLacksBatch => return Ok(()));
+        let shard = self.shard(id)?;
+        let stored = async {
+            let written = loop {
+                let updated = self.updated.notified();
+                {
+                    let state = shard.writable()?;
+                    // Another leader may have been elected without the batch, even if this replica has it by now.
+                    if state.hard_state.current_term != position.term {
+                        return Err(Error::new(ErrorKind::Timeout, "the key's leader has changed"));
+                    }
+                    let is_whole =
+                        state.hard_state.replica_state == ReplicaState::Whole && !state.is_partial();
+                    if is_whole && state.backlog.position() >= position {
+                        break state.written;
+                    }
+                }
+                updated.await;
+            };
+            match written.and_then(|written| self.engine().acknowledged(written)) {
+                Some(synced) => synced.await,
+                None => Ok(()),
+            }
+        };
+        deadline.min(self.deps.env.deadline(BATCH_TIMEOUT)).limit(stored).await?
+    }
+}
