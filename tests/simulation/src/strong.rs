@@ -120,7 +120,7 @@ pub fn run_with_local_reads(seed: u64) -> Report {
     World::run(plan, async |world| simulate(&world, &faults, Load::LocalReads).await)
 }
 
-/// What a run adds to the transactions of its clients.
+/// The work that a run adds to the transactions of its clients.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 enum Load {
     Plain,

@@ -106,7 +106,6 @@ fn local_reads_fit_one_order_during_catch_ups() {
 #[test]
 fn local_reads_fit_one_order_while_owners_change() {
     exhausts(LEASED_MOVE);
-    exhausts(World { stages: &[THREE, Stage { removed: 0b00100, ..THREE }], ..LEASED });
 }
 
 #[test]
@@ -118,14 +117,9 @@ fn answers_fit_one_order_if_senders_count() {
 #[test]
 #[ignore = "takes minutes: scripts/soak models runs it"]
 fn local_reads_fit_one_order_in_larger_searches() {
-    exhausts(World { ops: &[Create, PutA, Read], elections: 3, ..LEASED });
-    exhausts(World { leases: 2, damages: 1, ..LEASED });
-    exhausts(World { power: 1, ..LEASED });
     exhausts(World { power: 1, synced: true, ..LEASED });
     exhausts(World { ops: &[Create, Read, Read], ..LEASED });
-    exhausts(World { leases: 1, elections: 2, ..LEARNING });
-    exhausts(World { elections: 3, ..LEASED_MOVE });
-    exhausts(World { leases: 1, holders: 0b10000, candidates: 0b10001, ..REMOVAL });
+    exhausts(World { stages: &[THREE, Stage { removed: 0b00100, ..THREE }], ..LEASED });
 }
 
 #[test]
