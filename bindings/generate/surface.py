@@ -45,8 +45,8 @@ def files() -> Files:
     )
     dispatch = lines(
         "impl BucketHandle {",
-        "    /// Prepares an operation. It starts when the caller waits for it or starts it.",
-        "    pub fn run(&self, operation: Operation) -> Op<Reply> {",
+        "    /// Prepares the call of the core that carries out an operation.",
+        "    pub(crate) fn dispatch(&self, operation: Operation) -> Op<Reply> {",
         "        match operation {",
         indent(lines(*map(arm, OPERATIONS)), 12),
         "        }\n    }\n}",

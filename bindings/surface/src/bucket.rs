@@ -1,4 +1,4 @@
-//! The bucket handle of all language bindings. [`BucketHandle::run`] takes every [`Operation`](crate::Operation);
+//! The bucket handle of all language bindings. [`BucketHandle::run`] takes every [`Operation`];
 //! scans and transactions have handles of their own.
 
 use std::future::IntoFuture;
@@ -7,11 +7,12 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use ringkeep_base::error::{Error, Result};
-use ringkeep_store::{Bucket, ScanOptions, TimeLimit, WriteOptions};
+use ringkeep_store::{Bucket, ReadOptions, ScanOptions, TimeLimit, WriteOptions};
 use serde::Serialize;
 
 use crate::admin::text;
 use crate::op::{Kind, Op, repeated};
+use crate::operations::Operation;
 use crate::reply::Reply;
 use crate::scan::ScanHandle;
 use crate::store::{Inner, Shared};
@@ -44,6 +45,19 @@ impl BucketHandle {
     fn bucket(&self) -> Result<&Bucket> {
         self.0.inner.scope.check()?;
         self.0.object()
+    }
+
+    /// Prepares an operation. It starts when the caller waits for it or starts it. A plain get whose value is at
+    /// hand ends here, without a future.
+    pub fn run(&self, operation: Operation) -> Op<Reply> {
+        if let Operation::Get { key, options } = &operation
+            && let ReadOptions { consistency: None, r: None, sloppy: None, timeout: None, event_loop } =
+                *options
+            && let Some(value) = self.bucket().ok().and_then(|bucket| bucket.get_now(key, event_loop))
+        {
+            return Op::ready(Ok(Reply::Value(value)));
+        }
+        self.dispatch(operation)
     }
 
     /// Prepares an operation that changes nothing.

@@ -47,8 +47,8 @@ pub enum Operation {
 }
 
 impl BucketHandle {
-    /// Prepares an operation. It starts when the caller waits for it or starts it.
-    pub fn run(&self, operation: Operation) -> Op<Reply> {
+    /// Prepares the call of the core that carries out an operation.
+    pub(crate) fn dispatch(&self, operation: Operation) -> Op<Reply> {
         match operation {
             Operation::Get { key, options } =>
                 self.read(|bucket| bucket.get(key).options(options)),
