@@ -262,6 +262,21 @@ rk_status rk_append_async(rk_bucket *b,
                           void *user,
                           rk_op **op);
 
+/* Gives a value a new time to live, without sending the value. With a ttl_ms of 0, it never expires. The
+   value gets a new version. Only in strong buckets. *out gets whether the key exists. out may be NULL.
+   Options: timeout_ms, retry. */
+rk_status rk_touch(rk_bucket *b, rk_bytes key, int64_t ttl_ms, const rk_opts *o, int32_t *out, rk_error *err);
+
+/* Like rk_touch, but returns at once: see rk_get_async. The value of the entry is "1" or "0". */
+rk_status rk_touch_async(rk_bucket *b,
+                         rk_bytes key,
+                         int64_t ttl_ms,
+                         const rk_opts *o,
+                         rk_queue *q,
+                         rk_done cb,
+                         void *user,
+                         rk_op **op);
+
 /* Counts the keys that have a value. *out gets their number. range NULL: all keys. */
 rk_status rk_count(rk_bucket *b, const rk_range *range, const rk_opts *o, uint64_t *out, rk_error *err);
 

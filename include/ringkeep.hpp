@@ -271,6 +271,16 @@ class Bucket {
     });
     return out;
   }
+  // Gives a value a new time to live, without sending the value. With a ttl of 0, it never expires. The value gets a
+  // new version. Only in strong buckets. Returns whether the key exists.
+  bool touch(std::string_view key, std::chrono::milliseconds ttl, const Options &options = {}) {
+    rk_opts opts = options.raw();
+    std::int32_t out{};
+    detail::check([&](rk_error *error) {
+      return rk_touch(bucket_.get(), detail::bytes(key), ttl.count(), &opts, &out, error);
+    });
+    return out != 0;
+  }
   // Counts the keys that have a value. Returns their number.
   std::uint64_t count(const Range &range = {}, const Options &options = {}) const {
     rk_range keys = range.raw();

@@ -160,6 +160,11 @@ export class Bucket<V = Buffer> {
    * Returns the new length in bytes.
    */
   append(key: Bytes, value: Bytes, o?: ChangeOptions): Promise<number>
+  /**
+   * Gives a value a new time to live, without sending the value. With a `ttl` of 0, it never expires. The value gets a
+   * new version. Only in strong buckets. Returns whether the key exists.
+   */
+  touch(key: Bytes, ttl: number, o?: Pick<ChangeOptions, 'timeout' | 'retry' | 'signal'>): Promise<boolean>
   /** Counts the keys that have a value. Returns their number. */
   count(o?: ScanOptions): Promise<number>
   /**

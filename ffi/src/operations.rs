@@ -223,6 +223,52 @@ unsafe fn append_operation(
     } })
 }
 
+/// Gives a value a new time to live, without sending the value. With a ttl_ms of 0, it never expires. The
+/// value gets a new version. Only in strong buckets. *out gets whether the key exists. out may be NULL.
+/// Options: timeout_ms, retry.
+#[unsafe(no_mangle)]
+pub unsafe extern "C" fn rk_touch(
+    b: *mut rk_bucket,
+    key: rk_bytes,
+    ttl_ms: i64,
+    o: *const rk_opts,
+    out: *mut i32,
+    err: *mut rk_error,
+) -> rk_status {
+    // SAFETY: the caller passes NULL or valid pointers.
+    unsafe { write("touch", b, out, err, || touch_operation(key, ttl_ms, o, false)) }
+}
+
+/// Like rk_touch, but returns at once: see rk_get_async. The value of the entry is "1" or "0".
+#[unsafe(no_mangle)]
+pub unsafe extern "C" fn rk_touch_async(
+    b: *mut rk_bucket,
+    key: rk_bytes,
+    ttl_ms: i64,
+    o: *const rk_opts,
+    q: *mut rk_queue,
+    cb: rk_done,
+    user: *mut c_void,
+    op: *mut *mut rk_op,
+) -> rk_status {
+    // SAFETY: the caller passes NULL or valid pointers.
+    unsafe { start(b, q, cb, user, op, || touch_operation(key, ttl_ms, o, true), Completed::of) }
+}
+
+unsafe fn touch_operation(
+    key: rk_bytes,
+    ttl_ms: i64,
+    o: *const rk_opts,
+    event_loop: bool,
+) -> Result<Operation> {
+    // SAFETY: the caller passes NULL or valid pointers.
+    Ok(unsafe { Operation::Touch {
+        key: input::bytes(key, "the key")?,
+        ttl: ringkeep_surface::options::duration("ttl", ttl_ms as f64)?,
+        options: input::unconditional_options(o, event_loop)?,
+    } })
+}
+
 /// Counts the keys that have a value. *out gets their number. range NULL: all keys.
 #[unsafe(no_mangle)]
 pub unsafe extern "C" fn rk_count(

@@ -103,6 +103,19 @@ class Bucket {
     })
   }
 
+  touch(key, ttl, o) {
+    return attemptWrite(o, () => {
+      const start = (id) => native.bucketTouch(
+        this.#native,
+        id,
+        checkBytes('the key', key),
+        options.duration('ttl', ttl),
+        options.changeOptions(o, ['timeout', 'retry', 'signal'])
+      )
+      return run(start, signalOf(o), this.#view.codec)
+    })
+  }
+
   count(o) {
     return attempt(() => {
       const start = (id) => native.bucketCount(this.#native, id, ...options.scanOptions(o))

@@ -243,6 +243,9 @@ const OPERATIONS = {
   async append(step) {
     return this.bucket(step).append(bytes(step.key), bytes(step.value), this.options(step.options))
   },
+  async touch(step) {
+    return [false, true].indexOf(await this.bucket(step).touch(bytes(step.key), step.ttl_ms, this.options(step.options)))
+  },
   async update(step) {
     const added = step.append === undefined ? undefined : bytes(step.append)
     const change = async (value = Buffer.alloc(0)) => added && Buffer.concat([value, added])

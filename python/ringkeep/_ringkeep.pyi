@@ -142,6 +142,10 @@ class Bucket(Generic[_T]):
         """Appends to a value. An absent key counts as empty. An existing value keeps its expiry. Only in strong
         buckets. Returns the new length in bytes.
         """
+    def touch(self, key: Key, /, ttl: Seconds, *, timeout: Seconds | None = None, retry: str | None = None) -> bool:
+        """Gives a value a new time to live, without sending the value. With a `ttl` of 0, it never expires. The
+        value gets a new version. Only in strong buckets. Returns whether the key exists.
+        """
     def count(self, *, prefix: Key = b"") -> int:
         """Counts the keys that have a value. Returns their number."""
     def clear(self, *, prefix: Key = b"") -> int:

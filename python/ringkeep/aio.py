@@ -143,6 +143,25 @@ class Bucket(Generic[T]):
             raise
         return await end(outcome) if isinstance(outcome, Pending) else outcome
 
+    async def touch(
+        self,
+        key: Key,
+        /,
+        ttl: Seconds,
+        *,
+        timeout: Seconds | None = None,
+        retry: str | None = None,
+    ) -> bool:
+        """Gives a value a new time to live, without sending the value. With a `ttl` of 0, it never expires. The
+        value gets a new version. Only in strong buckets. Returns whether the key exists.
+        """
+        try:
+            outcome = self._native.touch(key, ttl, timeout=timeout, retry=retry)
+        except Error as error:
+            mark_repeated(error, retry)
+            raise
+        return await end(outcome) if isinstance(outcome, Pending) else outcome
+
     async def count(self, *, prefix: Key = b"") -> int:
         """Counts the keys that have a value. Returns their number."""
         outcome = self._native.count(prefix=prefix)

@@ -173,6 +173,11 @@ class World(Expectations):
     def op_append(self, step: dict[str, Any]) -> Any:
         return ("count", self.keyed(step, "append", self.value(step, step["value"])))
 
+    def op_touch(self, step: dict[str, Any]) -> Any:
+        exists = self.keyed(step, "touch", step["ttl_ms"] / 1000)
+        assert isinstance(exists, bool)
+        return ("count", int(exists))
+
     def op_update(self, step: dict[str, Any]) -> Any:
         def change(value: Any) -> Any:
             if "append" not in step:

@@ -403,6 +403,7 @@ void nulls_in_transactions_and_locks_are_refused(void) {
   HOLDS(e == NULL);
   REFUSED(rk_incr(NULL, key, 1, NULL, &sum, &err));
   REFUSED(rk_append(NULL, key, key, NULL, &length, &err));
+  REFUSED(rk_touch(NULL, key, 1, NULL, NULL, &err));
   HOLDS(sum == 0 && length == 0);
   REFUSED(rk_begin(NULL, NULL, &t, &err));
   HOLDS(t == NULL);

@@ -30,7 +30,8 @@ static bool conditions_and_counters(ringkeep::Bucket &db) {
   return shown && second > first && db.read("seat").version() == second &&
          fails<ringkeep::ConditionFailed>([&] { db.erase("seat", Options().if_match(first)); }) &&
          fails<ringkeep::ConditionFailed>([&] { db.put("free", "Eve", Options().if_present()); }) && db.incr("visits") == 1 &&
-         db.incr("visits", 41) == 42 && db.append("log", "one ") == 4 && db.append("log", "two") == 7 && db.get("log") == "one two";
+         db.incr("visits", 41) == 42 && db.append("log", "one ") == 4 && db.append("log", "two") == 7 && db.get("log") == "one two" &&
+         db.touch("log", std::chrono::hours(1)) && db.read("log").expires(0) && !db.touch("free", std::chrono::hours(1));
 }
 
 static bool transactions(ringkeep::Bucket &db) {

@@ -76,6 +76,21 @@ pub(crate) fn bucket_append(
 }
 
 #[napi]
+pub(crate) fn bucket_touch(
+    bucket: &External<Bucket>,
+    id: u32,
+    key: Octets,
+    ttl: f64,
+    json: Option<String>,
+) -> i64 {
+    bucket.run(id, || Ok(Operation::Touch {
+        key: key.0,
+        ttl: ringkeep_surface::options::duration("ttl", ttl)?,
+        options: arguments::write(json, None)?,
+    }))
+}
+
+#[napi]
 pub(crate) fn bucket_count(
     bucket: &External<Bucket>,
     id: u32,

@@ -101,6 +101,25 @@ impl Bucket {
         self.run(py, operation)
     }
 
+    /// Gives a value a new time to live, without sending the value. With a `ttl` of 0, it never expires. The
+    /// value gets a new version. Only in strong buckets. Returns whether the key exists.
+    #[pyo3(signature = (key, /, ttl, *, timeout=None, retry=None))]
+    pub(crate) fn touch(
+        &self,
+        py: Python<'_>,
+        key: &Object<'_>,
+        ttl: &Object<'_>,
+        timeout: Option<&Object<'_>>,
+        retry: Option<&Object<'_>>,
+    ) -> PyResult<Py<PyAny>> {
+        let operation = Operation::Touch {
+            key: bytes_of(key, "key")?,
+            ttl: options::duration("ttl", ttl)?,
+            options: options::change(None, timeout, retry)?,
+        };
+        self.run(py, operation)
+    }
+
     /// Counts the keys that have a value. Returns their number.
     #[pyo3(signature = (*, prefix=None), text_signature = "($self, *, prefix=b'')")]
     pub(crate) fn count(&self, py: Python<'_>, prefix: Option<&Object<'_>>) -> PyResult<Py<PyAny>> {

@@ -51,6 +51,6 @@ pub use ringkeep_peers::{
     ReadAnswer, ReplicaInfo,
 };
 pub use scan::{Scan, ScanItem};
-pub use strong::{Append, Incr, Update};
+pub use strong::{Append, Incr, Touch, Update};
 pub use transaction::Transaction;
 pub use version::{Condition, Version};

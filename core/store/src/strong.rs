@@ -187,6 +187,15 @@ pub struct Append {
     options: WriteOptions,
 }
 
+/// See [`Bucket::touch`].
+#[derive(Debug)]
+pub struct Touch {
+    bucket: Bucket,
+    key: Bytes,
+    ttl: Duration,
+    options: WriteOptions,
+}
+
 /// See [`Bucket::update`].
 #[derive(Debug)]
 pub struct Update<F> {
@@ -198,6 +207,7 @@ pub struct Update<F> {
 
 change_options!(Incr);
 change_options!(Append);
+change_options!(Touch);
 change_options!(Update<F>);
 
 impl Bucket {
@@ -216,6 +226,12 @@ impl Bucket {
             value: value.into(),
             options: WriteOptions::default(),
         }
+    }
+
+    /// Gives a value a new time to live, without sending the value. Zero means that it never expires. The value
+    /// gets a new version. Returns whether the key exists. Ignores the option `ttl`. Only in strong buckets.
+    pub fn touch(&self, key: impl Into<Bytes>, ttl: Duration) -> Touch {
+        Touch { bucket: self.clone(), key: key.into(), ttl, options: WriteOptions::default() }
     }
 
     /// Replaces a value atomically. `change` receives the current value, or `None` if the key is
@@ -326,6 +342,19 @@ impl IntoFuture for Append {
         Box::pin(async move {
             let length = bucket.change(Command::Append, &arguments, &options).await;
             length.map(i64::unsigned_abs).map_err(|error| options.after_retry(error).during("append"))
+        })
+    }
+}
+
+impl IntoFuture for Touch {
+    type Output = Result<bool>;
+    type IntoFuture = BoxFuture<'static, Self::Output>;
+    fn into_future(self) -> Self::IntoFuture {
+        let ttl = self.ttl;
+        let Self { bucket, key, options, .. } = self.ttl(ttl);
+        Box::pin(async move {
+            let count = bucket.change(Command::Refresh, &[key], &options).await;
+            count.map(|count| count == 1).map_err(|error| options.after_retry(error).during("touch"))
         })
     }
 }

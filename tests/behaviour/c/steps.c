@@ -388,7 +388,7 @@ static int event(world *w, json_t *step, given *g) {
 int perform(world *w, json_t *step, given *g) {
   static const char *const keyed[] = { "put", "get", "read", "delete", "merge" };
   static const char *const listed[] = { "get_many", "put_many", "fill" };
-  static const char *const atomic[] = { "incr", "append", "update", "transaction", "lock" };
+  static const char *const atomic[] = { "incr", "append", "touch", "update", "transaction", "lock" };
   const char *op = string(step, "op"), *name = string(step, "store");
   rk_bucket *bucket = NULL;
   rk_opts o;

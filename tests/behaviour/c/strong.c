@@ -127,7 +127,11 @@ int strong(world *w, json_t *step, const char *op, rk_bucket *b, const rk_opts *
   if (strcmp(op, "lock") == 0) return lock(w, step, b, key, g);
   if (strcmp(op, "update") == 0) return update(w, step, b, key, o, g);
   if (strcmp(op, "append") == 0) g->status = rk_append(b, key, value, o, &g->count, &g->error);
-  else {
+  else if (strcmp(op, "touch") == 0) {
+    int32_t exists = -1;
+    g->status = rk_touch(b, key, time_of(step, "ttl_ms"), o, &exists, &g->error);
+    g->count = (uint64_t)exists;
+  } else {
     int64_t sum = 0;
     g->status = rk_incr(b, key, by ? (int64_t)json_integer_value(by) : 1, o, &sum, &g->error);
     g->count = (uint64_t)sum;

@@ -29,6 +29,12 @@ pub(crate) async fn about_values(
             let length = bucket.append(step.bytes("key")?, step.bytes("value")?).options(write).await;
             length.map(|length| Gave::Count(length.into()))
         }
+        "touch" => {
+            step.only(&["key", "ttl_ms"])?;
+            let ttl = Duration::from_millis(step.argument("ttl_ms")?.as_u64().ok_or("ttl_ms is no number")?);
+            let exists = bucket.touch(step.bytes("key")?, ttl).options(write).await;
+            exists.map(|exists| Gave::Count(exists.into()))
+        }
         "update" => {
             step.only(&["key", "append"])?;
             let end = step.arguments.get("append").map(bytes).transpose()?;
