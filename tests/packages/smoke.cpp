@@ -153,7 +153,7 @@ int main() {
     thrown = true;
   }
   bool good = updated == "Ada Lovelace" && merged == "0 siblings" && names == "Ada Lovelace;Grace;" && !db.get("nope") && refused && thrown &&
-              db.count() == 2 && db.get_many({"user:2", "nope"})[0] == "Grace" && !db.erase("user:2").context().bytes().empty() &&
+              db.count() == 2 && db.get_many({"user:2", "nope"})[0] == "Grace" && db.erase("user:2").version() > 0 &&
               from_env();
   db.close();
   auto strong = ringkeep::Store::memory();
