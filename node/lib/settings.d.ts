@@ -223,11 +223,6 @@ export interface Settings {
   timeout_ms?: number | undefined
   /** Operations that take at least this long are logged. 0 turns this off. */
   slow_log_ms?: number | undefined
-  /**
-   * Newest version of the protocol and the formats that this node uses. The cluster uses a version once all members
-   * support it. Set this to the previous version to keep the way back to an earlier release open.
-   */
-  protocol_version_max?: number | undefined
   /** Number of threads that serve requests. 0 means one per core; nodes in applications use at most four. */
   threads?: number | undefined
   /**

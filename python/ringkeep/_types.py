@@ -212,9 +212,6 @@ class Settings(TypedDict, total=False):
     - `timeout_ms`: Default time limit of an operation. Long enough for a failover, but still bearable for a
       person.
     - `slow_log_ms`: Operations that take at least this long are logged. 0 turns this off.
-    - `protocol_version_max`: Newest version of the protocol and the formats that this node uses. The cluster
-      uses a version once all members support it. Set this to the previous version to keep the way back to an
-      earlier release open.
     - `threads`: Number of threads that serve requests. 0 means one per core; nodes in applications use at most
       four.
     - `memory_bytes`: Memory of the node, for its cache, write buffers and requests. A node without a `path`
@@ -234,7 +231,6 @@ class Settings(TypedDict, total=False):
     secret: str
     timeout_ms: int
     slow_log_ms: int
-    protocol_version_max: int
     threads: int
     memory_bytes: int
     timeouts: TimeoutSettings

@@ -20,6 +20,7 @@ use super::hlc::Reading;
 use super::ids::{Time, TraceId};
 use super::latch::Latch;
 use super::pause_switch::PauseSwitch;
+use super::versions::VersionRange;
 
 /// A boxed future, as driver traits return it.
 pub type BoxFuture<'a, T> = Pin<Box<dyn Future<Output = T> + Send + 'a>>;
@@ -133,6 +134,7 @@ struct Inner {
     tracker: TaskTracker,
     stop: Arc<Latch>,
     boot: String,
+    versions: VersionRange,
     started: tokio::time::Instant,
     pause_switch: Option<PauseSwitch>,
 }
@@ -169,6 +171,7 @@ impl Env {
             tracker: TaskTracker::new(),
             stop: Arc::default(),
             boot,
+            versions: VersionRange::SUPPORTED,
             started: tokio::time::Instant::now(),
             pause_switch: None,
         });
@@ -181,6 +184,19 @@ impl Env {
         Self { wall, inner: Arc::clone(&self.inner) }
     }
 
+    /// Lets a new environment stand for a release that supports other versions, to simulate upgrades.
+    #[must_use]
+    pub fn with_versions(mut self, versions: VersionRange) -> Self {
+        Arc::get_mut(&mut self.inner).expect("nobody else has the environment yet").versions = versions;
+        self
+    }
+
+    /// The versions of the protocol that this program supports.
+    #[must_use]
+    pub fn versions(&self) -> VersionRange {
+        self.inner.versions
+    }
+
     /// Returns an environment whose tasks can be stopped without the others. They also stop soon after this one.
     #[must_use]
     pub fn child(&self) -> Self {
@@ -190,10 +206,10 @@ impl Env {
                 self.0.stop();
             }
         }
-        let Inner { handle, boot, started, pause_switch, .. } = &*self.inner;
+        let Inner { handle, boot, started, pause_switch, versions, .. } = &*self.inner;
         let mut child = Self::new(handle.clone(), Arc::clone(&self.wall), self.random(), boot.clone());
         let inner = Arc::get_mut(&mut child.inner).expect("nobody else has the environment yet");
-        (inner.started, inner.pause_switch) = (*started, pause_switch.clone());
+        (inner.started, inner.pause_switch, inner.versions) = (*started, pause_switch.clone(), *versions);
         let stopping = Stopping(child.clone());
         self.spawn_until_stop(async move {
             stopping.0.stopping().await;

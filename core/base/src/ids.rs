@@ -109,7 +109,7 @@ impl fmt::Display for Epoch {
 }
 
 /// The trace id of a caller's request. All requests that result from it carry the same id, which connects the
-/// logs of several nodes. 0 means none: a node's own work, or a peer of an older version.
+/// logs of several nodes. 0 means none: a node's own work.
 #[derive(Clone, Copy, PartialEq, Eq, Default, Debug)]
 pub struct TraceId(pub u64);
 

@@ -11,7 +11,6 @@ use serde_json::Value;
 use super::error::{Error, Result};
 use super::secrets::check_public;
 use super::settings_builder::SettingsBuilder;
-use super::versions::VersionRange;
 pub use address::{check_bound, is_loopback, parse_address};
 pub use groups::{LimitSettings, RepairSettings, StorageSettings, TimeoutSettings};
 pub use memory::MemoryShares;
@@ -145,10 +144,6 @@ define_settings! {
         timeout_ms: u64 = 5_000, 1..=TIMEOUT_MS_MAX;
         /// Operations that take at least this long are logged. 0 turns this off.
         slow_log_ms: u64 = 1_000, 0..=TIMEOUT_MS_MAX;
-        /// Newest version of the protocol and the formats that this node uses. The cluster uses a version
-        /// once all members support it. Set this to the previous version to keep the way back to an earlier
-        /// release open.
-        protocol_version_max: u8 = VERSIONS.most, VERSIONS.least.into()..=VERSIONS.most.into();
         /// Number of threads that serve requests. 0 means one per core; nodes in applications use at most
         /// four.
         threads: u32 = 0, 0..=1_024;
@@ -173,7 +168,6 @@ define_settings! {
 pub const CLUSTER_NAME_BYTES_MAX: usize = 64;
 /// The longest accepted timeout: one day. A longer one is probably a mistake in the unit.
 pub const TIMEOUT_MS_MAX: u64 = 86_400_000;
-const VERSIONS: VersionRange = VersionRange::SUPPORTED;
 
 impl Settings {
     /// The default of `listen` for `from_env` and the program, if there are seeds.
@@ -193,12 +187,6 @@ impl Settings {
             self.repair.describe("repair"),
             self.storage.describe("storage"),
         ]
-    }
-
-    /// The versions that a node or client with these settings supports.
-    #[must_use]
-    pub fn versions(&self) -> VersionRange {
-        VersionRange::up_to(self.protocol_version_max)
     }
 
     /// Parses percent-encoded `key=value` pairs joined by `&`, as in the options of the C API.

@@ -6,15 +6,6 @@ use super::error::{Error, ErrorKind, Result};
 /// The release of this build, which is also the version of its packages.
 pub const RELEASE: &str = env!("CARGO_PKG_VERSION");
 
-/// The first version whose requests carry a trace id.
-pub const VERSION_OF_TRACES: u8 = 2;
-
-/// The first version whose topology can change a replica count. Older members would compute wrong owners.
-pub const VERSION_OF_RESIZES: u8 = 2;
-
-/// The first version whose topology can move a member to another data centre.
-pub const VERSION_OF_RELOCATIONS: u8 = 2;
-
 /// The versions that a side supports. It can speak them, and read data that was stored or forwarded in them.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct VersionRange {
@@ -25,14 +16,8 @@ pub struct VersionRange {
 }
 
 impl VersionRange {
-    /// The versions that this build supports: the current and the previous one.
-    pub const SUPPORTED: Self = Self { least: 1, most: 2 };
-
-    /// The versions of this build up to `most`.
-    #[must_use]
-    pub fn up_to(most: u8) -> Self {
-        Self { most, ..Self::SUPPORTED }
-    }
+    /// The versions that this build supports.
+    pub const SUPPORTED: Self = Self { least: 1, most: 1 };
 
     /// Whether this version is supported.
     #[must_use]

@@ -343,7 +343,7 @@ mod tests {
 
     fn member(id: &str, most: u8) -> Member {
         let location = Location::parse("").unwrap();
-        let (number, versions) = (NodeNumber(0), VersionRange::up_to(most));
+        let (number, versions) = (NodeNumber(0), VersionRange { least: 1, most });
         Member { number, location, versions, ..Member::named(id) }
     }
 
@@ -375,7 +375,8 @@ mod tests {
             }
             Err(error) => Err(error.kind()),
         };
-        let upgrade = |id: &str, most| TopologyChange::Upgrade(id.to_owned(), VersionRange::up_to(most));
+        let upgrade =
+            |id: &str, most| TopologyChange::Upgrade(id.to_owned(), VersionRange { least: 1, most });
         assert_eq!(apply(upgrade("a", 2)), Ok(1));
         assert_eq!(apply(upgrade("b", 1)), Ok(1), "the member was downgraded");
         assert_eq!(apply(upgrade("b", 2)), Ok(1));
@@ -390,20 +391,6 @@ mod tests {
             Err(ErrorKind::VersionMismatch),
             "other members do not support this version"
         );
-    }
-
-    #[test]
-    fn a_replica_count_changes_only_once_every_member_can_read_that() {
-        let n = Some(Replicas::Count(2));
-        let changes = BucketChanges { n, ..BucketChanges::default() };
-        let change = TopologyChange::AlterBucket { name: "default".to_owned(), changes };
-        let mixed = founded(vec![member("old", 1), member("new", 2)]);
-        let error = change.apply(&mixed).unwrap_err();
-        assert_eq!(error.kind(), ErrorKind::VersionMismatch);
-        assert!(error.message().ends_with("upgrade old"), "{error}");
-        let upgraded = founded(vec![member("one", 2), member("two", 2)]);
-        let refused = change.apply(&upgraded).err().map(|error| error.kind());
-        assert_ne!(refused, Some(ErrorKind::VersionMismatch));
     }
 
     #[test]

@@ -2,7 +2,6 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use ringkeep_base::versions::VERSION_OF_RESIZES;
 use ringkeep_base::{BucketId, Error, ErrorKind, PartitionId, Result};
 
 use super::bucket::{BucketSettings, Replicas};
@@ -49,8 +48,7 @@ impl Topology {
     ///
     /// # Errors
     /// `NoSuchBucket` for an unknown number. `InvalidArgument` for values out of range, replicas in a data
-    /// centre without members, or too many pending changes of replica counts. `VersionMismatch` for a new
-    /// replica count if some member does not support this.
+    /// centre without members, or too many pending changes of replica counts.
     pub fn with_altered_bucket(&self, bucket: BucketSettings) -> Result<Self> {
         bucket.validate()?;
         let mut next = self.next();
@@ -59,7 +57,6 @@ impl Topology {
         let (n, earlier) = (known.n.clone(), known.earlier.clone());
         let has_had_local_reads = known.has_had_local_reads || known.local_reads || bucket.local_reads;
         if n != wanted {
-            next.check_in_use(VERSION_OF_RESIZES, "changing the replica count of a bucket")?;
             next.check_places(&bucket)?;
         }
         next.buckets
@@ -179,9 +176,6 @@ mod tests {
         assert_eq!(four.without_bucket(carts.id).unwrap_err().kind(), ErrorKind::NoSuchBucket);
         assert_eq!(four.with_altered_bucket(carts).unwrap_err().kind(), ErrorKind::NoSuchBucket);
         assert_eq!(four.without_bucket(BucketId(0)).unwrap_err().kind(), ErrorKind::InvalidArgument);
-        let old = Topology { version: 1, ..four.with_seal() };
-        let wider = BucketSettings { n: Replicas::Count(5), ..old.buckets[&BucketId(0)].clone() };
-        assert_eq!(old.with_altered_bucket(wider).unwrap_err().kind(), ErrorKind::VersionMismatch);
         let five = four.with_bucket(BucketSettings::eventual("carts", Replicas::Count(3))).unwrap();
         assert_eq!(five.bucket_named("carts").unwrap().id, BucketId(2));
         for topology in [three, four, five] {

@@ -12,7 +12,6 @@ use super::moves::Departure;
 use super::placement::place;
 use super::topology::{MEMBERS_MAX, Member, Topology, check_data_centres};
 use super::voters;
-use ringkeep_base::versions::VERSION_OF_RELOCATIONS;
 use ringkeep_base::{Epoch, Error, NodeNumber, PartitionId, Result};
 
 /// Maximum number of former members whose ids are remembered and refused.
@@ -145,7 +144,6 @@ impl Topology {
             member.location = location;
             return check_data_centres(&self.members);
         }
-        self.check_in_use(VERSION_OF_RELOCATIONS, "moving a member to another data centre")?;
         let mut then = self.members.clone();
         self.relocating.insert(number, location);
         for (node, location) in &self.relocating {

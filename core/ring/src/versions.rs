@@ -36,23 +36,6 @@ impl Topology {
         Err(Error::new(ErrorKind::VersionMismatch, text))
     }
 
-    /// Checks that the version in use is at least `version`, which the feature `what` needs.
-    ///
-    /// # Errors
-    /// `VersionMismatch` with the members to upgrade.
-    pub fn check_in_use(&self, version: u8, what: &str) -> Result<()> {
-        if self.version >= version {
-            return Ok(());
-        }
-        let behind: Vec<&str> = self.held_back_by().iter().map(|member| member.id.as_str()).collect();
-        let text = format!(
-            "{what} needs version {version}, and version {} is in use: upgrade {}",
-            self.version,
-            if behind.is_empty() { "every member".to_owned() } else { behind.join(", ") }
-        );
-        Err(Error::new(ErrorKind::VersionMismatch, text))
-    }
-
     /// Returns the members that do not support the latest version that others support.
     #[must_use]
     pub fn held_back_by(&self) -> Vec<&Member> {

@@ -5,7 +5,6 @@ use bytes::{BufMut, Bytes};
 
 use ringkeep_base::error::{Error, Result};
 use ringkeep_base::ids::{Actor, BucketId, CopyNumber, Dot, Epoch, NodeNumber, PartitionId, Time, TraceId};
-use ringkeep_base::versions::VERSION_OF_TRACES;
 
 /// Reads fields from the front of a message body.
 pub(super) struct Reader {
@@ -94,9 +93,8 @@ impl Reader {
         Ok(Epoch { era: self.u32()?, number: self.u64()? })
     }
 
-    /// Reads a trace id, which versions before `VERSION_OF_TRACES` do not have.
-    pub(super) fn trace(&mut self, version: u8) -> Result<TraceId> {
-        if version < VERSION_OF_TRACES { Ok(TraceId::default()) } else { self.u64().map(TraceId) }
+    pub(super) fn trace(&mut self) -> Result<TraceId> {
+        self.u64().map(TraceId)
     }
 
     pub(super) fn bucket(&mut self) -> Result<BucketId> {
@@ -160,13 +158,6 @@ impl Reader {
 pub(super) fn put_epoch(out: &mut Vec<u8>, epoch: Epoch) {
     out.put_u32_le(epoch.era);
     out.put_u64_le(epoch.number);
-}
-
-/// Writes a trace id, which versions before `VERSION_OF_TRACES` do not have.
-pub(super) fn put_trace(out: &mut Vec<u8>, version: u8, trace: TraceId) {
-    if version >= VERSION_OF_TRACES {
-        out.put_u64_le(trace.0);
-    }
 }
 
 pub(super) fn put_dot(out: &mut Vec<u8>, dot: Dot) {

@@ -234,7 +234,7 @@ impl Connection {
             if let Some(principal) = principal {
                 origin::put(head, principal, request.kind());
             }
-            let tail = request.encode(self.version, head);
+            let tail = request.encode(head);
             self.send(if principal.is_some() { Kind::Forwarded } else { request.kind() }, id, head, tail)
         });
         if is_batch {
@@ -436,7 +436,7 @@ impl Connection {
             // An error here closes the connection: the client does not even read refusals.
             Err(NoRoom) => return self.send(Kind::Failed, id, &REFUSAL, &EMPTY).map(|()| Taken::Refused),
         };
-        let mut request = Request::decode(frame.version, frame.kind, frame.body)?;
+        let mut request = Request::decode(frame.kind, frame.body)?;
         let late = arrivals.late(id, self.age());
         if let Err(refusal) = lateness::spend(&mut request, late, self.limits.control_late_max) {
             self.reply(id, &refusal, None);

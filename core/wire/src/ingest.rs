@@ -21,8 +21,8 @@ pub struct Ingest {
 }
 
 impl Ingest {
-    pub(super) fn put(&self, version: u8, head: &mut Vec<u8>) {
-        self.route.put(version, head);
+    pub(super) fn put(&self, head: &mut Vec<u8>) {
+        self.route.put(head);
         head.put_u64_le(self.captured.0);
         put_count(head, self.records.len());
         for (key, record) in &self.records {
@@ -31,11 +31,11 @@ impl Ingest {
         }
     }
 
-    pub(super) fn read(version: u8, reader: &mut Reader) -> Result<Self> {
+    pub(super) fn read(reader: &mut Reader) -> Result<Self> {
         let record =
             |reader: &mut Reader| Ok((reader.short_bytes(KEY_BYTES_MAX)?, reader.long_bytes(usize::MAX)?));
         Ok(Self {
-            route: Route::read(version, reader)?,
+            route: Route::read(reader)?,
             captured: reader.time()?,
             records: read_list(reader, RECORDS_MAX, 6, record)?,
         })

@@ -2,7 +2,7 @@
 
 use bytes::{BufMut, Bytes};
 
-use super::codec::{Reader, put_epoch, put_short_bytes, put_trace};
+use super::codec::{Reader, put_epoch, put_short_bytes};
 use super::merkle::{put_count, read_list};
 use super::message::{EMPTY, KEY_BYTES_MAX};
 use super::transaction::{put_found, read_found};
@@ -68,9 +68,9 @@ pub struct Listed {
 }
 
 impl Listing {
-    pub(super) fn put(&self, version: u8, head: &mut Vec<u8>) {
+    pub(super) fn put(&self, head: &mut Vec<u8>) {
         put_epoch(head, self.epoch);
-        put_trace(head, version, self.trace);
+        head.put_u64_le(self.trace.0);
         head.put_u32_le(self.bucket.0);
         head.put_u8(u8::from(self.inclusive));
         head.put_u32_le(self.items_max);
@@ -78,10 +78,10 @@ impl Listing {
         [&self.after, &self.end, &self.prefix].into_iter().for_each(|bytes| put_short_bytes(head, bytes));
     }
 
-    pub(super) fn read(version: u8, reader: &mut Reader) -> Result<Self> {
+    pub(super) fn read(reader: &mut Reader) -> Result<Self> {
         Ok(Self {
             epoch: reader.epoch()?,
-            trace: reader.trace(version)?,
+            trace: reader.trace()?,
             bucket: reader.bucket()?,
             inclusive: reader.bool()?,
             items_max: reader.u32()?,

@@ -2,7 +2,7 @@
 
 use bytes::{BufMut, Bytes};
 
-use super::codec::{Reader, put_epoch, put_short_bytes, put_trace};
+use super::codec::{Reader, put_epoch, put_short_bytes};
 use ringkeep_base::error::{Error, Result};
 use ringkeep_base::ids::{BucketId, Epoch, PartitionId, TraceId};
 pub use ringkeep_commands::Expiry;
@@ -38,21 +38,21 @@ pub struct Route {
 }
 
 impl Route {
-    pub(super) fn put(self, version: u8, out: &mut Vec<u8>) {
+    pub(super) fn put(self, out: &mut Vec<u8>) {
         out.put_u32_le(self.bucket.0);
         out.put_u16_le(self.partition.0);
         put_epoch(out, self.epoch);
         out.put_u8(u8::from(self.sloppy));
-        put_trace(out, version, self.trace);
+        out.put_u64_le(self.trace.0);
     }
 
-    pub(super) fn read(version: u8, reader: &mut Reader) -> Result<Self> {
+    pub(super) fn read(reader: &mut Reader) -> Result<Self> {
         Ok(Self {
             bucket: reader.bucket()?,
             partition: reader.partition()?,
             epoch: reader.epoch()?,
             sloppy: reader.bool()?,
-            trace: reader.trace(version)?,
+            trace: reader.trace()?,
         })
     }
 }

@@ -13,8 +13,6 @@ use ringkeep_base::ids::{NodeNumber, Time};
 pub(super) const SHIPMENT_BYTES_MAX: usize = 17 << 20;
 /// Maximum number of owners of a record in one data centre.
 pub const SHIPMENT_OWNERS_MAX: usize = 7;
-/// The layout of routes. It is fixed, because a shipment is packed before its receiver is known.
-const ROUTE_VERSION: u8 = 1;
 /// The maximum compression ratio of the LZ4 format.
 const EXPANSION_MAX: usize = 255;
 
@@ -49,7 +47,7 @@ impl Shipment {
     pub fn pack(records: &[ShippedRecord]) -> Result<Self> {
         let mut raw = Vec::new();
         for shipped in records {
-            shipped.route.put(ROUTE_VERSION, &mut raw);
+            shipped.route.put(&mut raw);
             raw.put_u64_le(shipped.captured.0);
             raw.put_u8(u8::try_from(shipped.owners.len()).unwrap_or(u8::MAX));
             shipped.owners.iter().for_each(|owner| raw.put_u32_le(owner.0));
@@ -94,7 +92,7 @@ impl Shipment {
         let mut records = Vec::new();
         while reader.left() > 0 {
             records.push(ShippedRecord {
-                route: Route::read(ROUTE_VERSION, &mut reader)?,
+                route: Route::read(&mut reader)?,
                 captured: reader.time()?,
                 owners: read_owners(&mut reader)?,
                 key: reader.short_bytes(KEY_BYTES_MAX)?,

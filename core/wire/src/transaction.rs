@@ -240,18 +240,18 @@ impl Transact {
     }
 
     /// Encodes everything except the last argument, which it returns.
-    pub(super) fn put(&self, version: u8, out: &mut Vec<u8>) -> &Bytes {
+    pub(super) fn put(&self, out: &mut Vec<u8>) -> &Bytes {
         out.put_u32_le(self.bucket.0);
         put_epoch(out, self.epoch);
-        put_trace(out, version, self.trace);
+        put_trace(out, self.trace);
         out.put_u8(flag(self.stale, FLAG_STALE) | flag(self.forward, FLAG_FORWARD));
         out.put_u32_le(self.timeout_ms);
         out.put_u32_le(self.reply_bytes_max);
         put_list(out, &self.transactions, |out, transaction| transaction.put(out))
     }
 
-    pub(super) fn read(version: u8, reader: &mut Reader) -> Result<Self> {
-        let (bucket, epoch, trace) = (reader.bucket()?, reader.epoch()?, reader.trace(version)?);
+    pub(super) fn read(reader: &mut Reader) -> Result<Self> {
+        let (bucket, epoch, trace) = (reader.bucket()?, reader.epoch()?, reader.trace()?);
         let flags = read_flags(reader, FLAG_STALE | FLAG_FORWARD)?;
         let (stale, forward) = (flags & FLAG_STALE != 0, flags & FLAG_FORWARD != 0);
         let (timeout_ms, reply_bytes_max) = (reader.u32()?, reader.u32()?);

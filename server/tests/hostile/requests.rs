@@ -68,7 +68,7 @@ fn command<T: AsRef<[u8]>>(arguments: &[T]) -> Message {
 
 fn frame(request: &Request) -> Message {
     let mut body = Vec::new();
-    let tail = request.encode(VERSION, &mut body);
+    let tail = request.encode(&mut body);
     body.extend_from_slice(tail);
     (Some(request.kind()), body.into())
 }
@@ -223,7 +223,7 @@ impl Generator {
 
     fn wire(&self, index: usize) -> Vec<Message> {
         let (kind, body) = self.frames[index].clone();
-        let message = match Request::decode(VERSION, kind, body.clone()) {
+        let message = match Request::decode(kind, body.clone()) {
             Ok(request) if kind.is_coordinated() || kind == Kind::ControlRequest => {
                 frame(&self.aimed(request))
             }

@@ -9,6 +9,7 @@ use std::time::Duration;
 
 use parking_lot::Mutex;
 use ringkeep::{Client, Node, Result, Settings, Store};
+use ringkeep_base::VersionRange;
 use ringkeep_base::env::BoxFuture;
 use ringkeep_base::pause_switch::PauseSwitch;
 use ringkeep_base::{Env, Error};
@@ -29,7 +30,7 @@ pub(crate) struct Machine {
     clock: Arc<SkewedClock>,
     pub(crate) running: Mutex<Running>,
     /// The newest version that its next process supports.
-    protocol_version_max: AtomicU8,
+    newest_version: AtomicU8,
 }
 
 impl Machine {
@@ -115,7 +116,7 @@ impl Cluster {
             disks: Mutex::default(),
             clock: Arc::new(SkewedClock::new(stopwatch.clone())),
             running: Mutex::default(),
-            protocol_version_max: AtomicU8::new(Settings::default().protocol_version_max),
+            newest_version: AtomicU8::new(VersionRange::SUPPORTED.most),
         };
         let machines = (0..plan.nodes).map(machine).collect();
         let (env, stopwatch) = (env.clone(), stopwatch.clone());
@@ -236,6 +237,10 @@ impl Cluster {
             .wrapping_add(session);
         let clock = Arc::clone(&machine.clock);
         let env = Env::new(self.0.env.handle().clone(), clock, seed, format!("m{number} boot {boot}"))
+            .with_versions(VersionRange {
+                most: machine.newest_version.load(Ordering::Relaxed),
+                ..VersionRange::SUPPORTED
+            })
             .with_pause_switch(pause_switch.clone());
         let engine = Arc::new(MemoryEngine::open(&disk, self.0.plan.durability)?);
         let (damage, faults) = {
@@ -299,7 +304,6 @@ impl Cluster {
             location,
             // The in-memory network needs no TLS.
             insecure: true,
-            protocol_version_max: self.machine(number).protocol_version_max.load(Ordering::Relaxed),
             // The kind of the default bucket. Simulations of strong buckets create their own.
             kind: ringkeep_base::settings::Kind::Eventual,
             ..Settings::default()
@@ -374,8 +378,8 @@ impl Cluster {
     }
 
     /// Sets the newest version that the next process of a machine supports.
-    pub fn install(&self, number: u32, protocol_version_max: u8) {
-        self.machine(number).protocol_version_max.store(protocol_version_max, Ordering::Relaxed);
+    pub fn install(&self, number: u32, newest_version: u8) {
+        self.machine(number).newest_version.store(newest_version, Ordering::Relaxed);
     }
 
     /// Lets the uptime of a machine run too fast, or too slow if the value is negative.

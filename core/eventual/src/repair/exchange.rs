@@ -15,7 +15,6 @@ use super::pace::Pace;
 use crate::Context;
 use ringkeep_base::error::{Error, ErrorKind, Result};
 use ringkeep_base::ids::{BucketId, NodeNumber, PartitionId};
-use ringkeep_base::versions::VersionRange;
 use ringkeep_peers::current;
 use ringkeep_ring::Topology;
 use ringkeep_wire::control::{self, Kind, proto};
@@ -151,7 +150,7 @@ impl Exchange {
         exchanged: &mut Exchanged,
     ) -> Result<Response> {
         let mut scratch = Vec::new();
-        let tail = request.encode(VersionRange::SUPPORTED.most, &mut scratch).len();
+        let tail = request.encode(&mut scratch).len();
         let sent = HEADER_BYTES + scratch.len() + tail;
         let response = self.call(peer, request).await?;
         scratch.clear();

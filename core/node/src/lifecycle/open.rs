@@ -132,7 +132,7 @@ async fn load(host: &Host, env: Env, engine: &Arc<dyn Engine>, incarnation: Inca
     let identity = Identity::start(engine.as_ref(), &env, &incarnation).await?;
     let acceptor = AcceptorState::load(engine.as_ref())?;
     let events = Arc::<Events>::default();
-    let topology = NodeTopology::stored(engine.as_ref(), settings.versions())?;
+    let topology = NodeTopology::stored(engine.as_ref(), env.versions())?;
     let rejections = Arc::new(Rejections::new(env.clone(), Arc::clone(&events)));
     let (reports, skew_ms_max) = (Arc::clone(&rejections), settings.limits.clock_skew_ms);
     let previous = Some(issued).filter(|_| has_peers && topology.is_some());
@@ -313,7 +313,7 @@ impl NodeCore {
         if self.topology.current().is_none() {
             if alone {
                 let sealed = self.settings.listen.is_none();
-                let me = member(&self.settings, &self.identity.id)?;
+                let me = member(&self.env, &self.settings, &self.identity.id)?;
                 let first = first_topology(&self.env, &self.settings, vec![me], sealed)?;
                 self.topology.confirm(first).await?;
             } else if self.settings.seeds.is_empty() {
@@ -361,9 +361,9 @@ impl NodeCore {
         let _first = self.serving.set(serving);
         self.gate.open();
         let (id, ephemeral) = (&member.id, is_ephemeral(&self.settings));
-        if member.versions != self.settings.versions() {
+        if member.versions != self.env.versions() {
             self.env.spawn(
-                Arc::clone(&self.joining).tell(TopologyChange::Upgrade(id.clone(), self.settings.versions())),
+                Arc::clone(&self.joining).tell(TopologyChange::Upgrade(id.clone(), self.env.versions())),
             );
         }
         if topology.with_restart(id, ephemeral).is_some() {
@@ -381,7 +381,7 @@ impl NodeCore {
         let cluster_name = self.settings.cluster_name.clone().unwrap_or_default();
         if self.topology.standing.has_left() {
             return Hello {
-                versions: self.settings.versions(),
+                versions: self.env.versions(),
                 cluster_name,
                 ..Hello::client(self.identity.nonce)
             };
@@ -389,7 +389,7 @@ impl NodeCore {
         let topology = self.topology.current();
         let number = self.serving.get().map(|serving| serving.number);
         Hello {
-            versions: self.settings.versions(),
+            versions: self.env.versions(),
             role: if number.is_some() { Role::Member } else { Role::Joiner },
             cluster: topology.as_ref().map(|topology| topology.cluster),
             number,

@@ -36,7 +36,7 @@ impl Handler for Service {
             return Box::pin(std::future::ready(Response::Failed(closed())));
         };
         let peer = Arc::clone(peer);
-        let span = span_of(&mut request, &core, &peer);
+        let span = span_of(&mut request, &peer);
         // The most frequent kinds of requests have their own, smaller futures.
         if let Request::Write { .. } = request {
             return core.take_write(request, &peer, span);
@@ -103,14 +103,10 @@ fn boxed(
     if span.is_disabled() { Box::pin(answer) } else { Box::pin(answer.instrument(span)) }
 }
 
-/// The tracing span of a request that belongs to a caller's operation. Clients of older versions send no
-/// trace id, so they get one here.
-fn span_of(request: &mut Request, core: &NodeCore, peer: &Connection) -> Span {
+/// The tracing span of a request that belongs to a caller's operation.
+fn span_of(request: &mut Request, peer: &Connection) -> Span {
     let kind = request.kind();
     let Some(trace) = request.trace() else { return Span::none() };
-    if *trace == TraceId(0) && kind.is_coordinated() {
-        *trace = core.env.trace();
-    }
     if *trace == TraceId(0) {
         return Span::none();
     }

@@ -116,7 +116,7 @@ impl NodeTopology {
             activate: OnceLock::new(),
             current: Arc::new(Watched::new(stored.map(Arc::new))),
             unstored: Unstored::default(),
-            versions: settings.versions(),
+            versions: context.env.versions(),
             outgrown: OnceLock::new(),
             members: Mutex::default(),
             joiners: Mutex::default(),

@@ -36,14 +36,14 @@ pub(crate) fn is_ephemeral(settings: &Settings) -> bool {
 }
 
 /// Describes this node as a member. The topology assigns its number.
-pub(crate) fn member(settings: &Settings, id: &str) -> Result<Member> {
+pub(crate) fn member(env: &Env, settings: &Settings, id: &str) -> Result<Member> {
     Ok(Member {
         number: NodeNumber(0),
         id: id.to_owned(),
         location: Location::parse(&settings.location)?,
         capacity: settings.capacity,
         durable: settings.path.is_some(),
-        versions: settings.versions(),
+        versions: env.versions(),
         ephemeral: is_ephemeral(settings),
         skipped: Epoch::default(),
     })

@@ -255,7 +255,7 @@ impl Joining {
 
     async fn join_by(&self, seed: &str) -> Result<()> {
         let join = Kind::Join(proto::Join {
-            member: Some((&member(&self.settings, &self.id)?).into()),
+            member: Some((&member(&self.env, &self.settings, &self.id)?).into()),
             address: self.address.get().cloned().unwrap_or_default(),
             replace: self.settings.replace.clone().unwrap_or_default(),
         });

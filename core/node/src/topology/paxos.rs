@@ -329,8 +329,11 @@ impl Paxos {
         let reply = match value {
             None => {
                 let promise = chain.prepare(decree, ballot);
-                let founder =
-                    if topology.is_none() { Some((&member(&self.settings, &self.id)?).into()) } else { None };
+                let founder = if topology.is_none() {
+                    Some((&member(&self.env, &self.settings, &self.id)?).into())
+                } else {
+                    None
+                };
                 Kind::Promise(proto::Promise {
                     decree: wire.0,
                     ballot: wire.1,

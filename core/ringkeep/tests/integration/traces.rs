@@ -1,5 +1,4 @@
-//! A request has the same trace id in the spans of every node that takes part. This also holds for requests
-//! from clients of older versions, which send no id.
+//! A request has the same trace id in the spans of every node that takes part.
 
 use std::collections::BTreeMap;
 use std::fmt::Debug;
@@ -7,7 +6,7 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 
 use parking_lot::Mutex;
-use ringkeep::{Client, Env, Node, ScanOptions, Settings};
+use ringkeep::{Client, Env, Node, ScanOptions};
 use ringkeep_store::remote::ConnectOptions;
 use ringkeep_testing::Cluster;
 use ringkeep_wire::{Limits, TcpTransport};
@@ -77,9 +76,9 @@ impl Spans {
     }
 }
 
-async fn client(cluster: &Cluster, protocol_version_max: u8) -> Client {
+async fn client(cluster: &Cluster) -> Client {
     let env = Env::system(tokio::runtime::Handle::current()).unwrap();
-    let settings = Settings { protocol_version_max, ..crate::eventual() };
+    let settings = crate::eventual();
     let transport = Arc::new(TcpTransport::new(&env, Limits::of(&settings)));
     let address = cluster.node(0).unwrap().address().unwrap().to_owned();
     let options = ConnectOptions::parse(&format!("ringkeep://{address}")).unwrap();
@@ -92,22 +91,17 @@ async fn a_request_has_one_id_at_every_node() {
     let spans = Spans::default();
     let _until_the_end = tracing::subscriber::set_default(spans.clone());
     let cluster = Cluster::start(crate::eventual_cluster()).await.unwrap();
-    let newest = client(&cluster, 2).await;
-    newest.default_bucket().put("first", "write").await.unwrap();
+    let client = client(&cluster).await;
+    client.default_bucket().put("first", "write").await.unwrap();
     cluster.settle(crate::TIMEOUT).await.unwrap();
 
     spans.traces.lock().clear();
-    newest.default_bucket().put("key", "value").w(3).await.unwrap();
+    client.default_bucket().put("key", "value").w(3).await.unwrap();
     assert_eq!(spans.take("write"), ["answer Apply", "answer Apply", "answer Write", "write"]);
-    newest.default_bucket().get("key").r(3).await.unwrap();
+    client.default_bucket().get("key").r(3).await.unwrap();
     assert_eq!(spans.kinds("read"), ["answer Fetch", "answer Read", "read"]);
-    newest.default_bucket().scan(ScanOptions::default()).next().await.unwrap();
+    client.default_bucket().scan(ScanOptions::default()).next().await.unwrap();
     assert_eq!(spans.kinds("scan"), ["answer Page", "answer Scan", "scan"]);
-
-    // An older client sends no trace id, so the coordinator creates one.
-    let earlier = client(&cluster, 1).await;
-    earlier.default_bucket().put("key", "other").w(3).await.unwrap();
-    assert_eq!(spans.take("answer Write"), ["answer Apply", "answer Apply", "answer Write"]);
 }
 
 /// The keys form a queue: its first key is greater than all keys that were taken from it.

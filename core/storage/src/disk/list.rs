@@ -68,7 +68,7 @@ impl List {
         };
         let mut levels = section(TABLES).and_then(decode).ok_or_else(damaged)?;
         let mut state =
-            section(STATE).unwrap_or_default().as_chunks().0.iter().copied().map(u64::from_le_bytes);
+            section(STATE).ok_or_else(damaged)?.as_chunks().0.iter().copied().map(u64::from_le_bytes);
         let mut next = || state.next().unwrap_or(0);
         let (flushed, mut next_table) = (Lsn(next()), next());
         for table in levels.iter_mut().flatten().flatten() {

@@ -239,6 +239,5 @@ fn load(folder: &Path, files: &TableFiles) -> Result<View> {
     }
     files.next.store(list.next_table, Ordering::Release);
     // In a list that `lsm-tree` wrote, only the entries have the numbers of their batches.
-    let newest = all.iter().flat_map(|run| run.iter()).map(|table| table.table.get_highest_seqno()).max();
-    Ok(View::new(all, list.number, list.flushed.max(Lsn(newest.unwrap_or(0)))))
+    Ok(View::new(all, list.number, list.flushed))
 }

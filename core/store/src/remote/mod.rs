@@ -123,7 +123,7 @@ impl Client {
         };
         let cluster_name = options.cluster_name;
         let hello = Hello {
-            versions: settings.versions(),
+            versions: env.versions(),
             token: options.token,
             cluster_name: cluster_name.clone(),
             ..Hello::client(env.random())

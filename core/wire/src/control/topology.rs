@@ -36,7 +36,7 @@ impl From<&Topology> for proto::Topology {
             restoring: topology.restoring,
             version_floor: topology.version_floor.0,
             moved: topology.moved,
-            version: version_code(topology.version),
+            version: topology.version.into(),
             rebuilt_from: (topology.rebuilt_from != Epoch::default()).then(|| topology.rebuilt_from.into()),
             target_centres: topology.target.as_ref().map(data_centres).unwrap_or_default(),
             target_order: topology.target.as_ref().map(order_of).unwrap_or_default(),
@@ -124,7 +124,7 @@ impl TryFrom<proto::Topology> for Topology {
             restoring: message.restoring,
             version_floor: Time(message.version_floor),
             moved: message.moved,
-            version: version_of(message.version)?,
+            version: small("version", message.version)?,
         };
         topology.validate()?;
         Ok(topology)
@@ -242,15 +242,6 @@ fn changed(eras: &[u32], numbers: &[u64]) -> Result<Vec<Epoch>> {
     Ok(eras.iter().zip(numbers).map(|(era, number)| Epoch { era: *era, number: *number }).collect())
 }
 
-/// Version 1 is encoded as 0, which takes no space.
-fn version_code(version: u8) -> u32 {
-    if version == 1 { 0 } else { version.into() }
-}
-
-fn version_of(code: u32) -> Result<u8> {
-    small("version", code.max(1))
-}
-
 fn sixteen(bytes: &[u8]) -> Result<[u8; 16]> {
     bytes.try_into().map_err(|_| Error::invalid(format!("{} bytes where 16 belong", bytes.len())))
 }
@@ -263,8 +254,8 @@ impl From<&Member> for proto::Member {
             location: member.location.as_str().to_owned(),
             capacity: member.capacity,
             durable: member.durable,
-            version_least: version_code(member.versions.least),
-            version_most: version_code(member.versions.most),
+            version_least: member.versions.least.into(),
+            version_most: member.versions.most.into(),
             ephemeral: member.ephemeral,
             skipped: (member.skipped != Epoch::default()).then(|| member.skipped.into()),
         }
@@ -283,8 +274,8 @@ impl TryFrom<proto::Member> for Member {
             capacity: message.capacity,
             durable: message.durable,
             versions: VersionRange {
-                least: version_of(message.version_least)?,
-                most: version_of(message.version_most)?,
+                least: small("version", message.version_least)?,
+                most: small("version", message.version_most)?,
             },
             ephemeral: message.ephemeral,
             skipped: super::epoch(message.skipped),

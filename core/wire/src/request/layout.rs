@@ -3,7 +3,7 @@
 use bytes::{BufMut, Bytes};
 
 use super::Request;
-use crate::codec::{Reader, flag, flagged, put_epoch, put_short_bytes, put_trace, read_flags};
+use crate::codec::{Reader, flag, flagged, put_epoch, put_short_bytes, read_flags};
 use crate::frame::Kind;
 use crate::ingest::Ingest;
 use crate::listing::Listing;
@@ -28,53 +28,53 @@ const FLAG_COUNTS: u8 = 32;
 
 impl Request {
     /// Appends the message to `head`, except for a large last field, which is returned and follows `head`.
-    pub fn encode<'a>(&'a self, version: u8, head: &mut Vec<u8>) -> &'a Bytes {
+    pub fn encode<'a>(&'a self, head: &mut Vec<u8>) -> &'a Bytes {
         match self {
             Self::Apply { route, key, captured, record } => {
-                route.put(version, head);
+                route.put(head);
                 head.put_u64_le(captured.0);
                 put_short_bytes(head, key);
                 return record;
             }
             Self::Fetch { route, key, full } => {
-                route.put(version, head);
+                route.put(head);
                 head.put_u8(u8::from(*full));
                 put_short_bytes(head, key);
             }
             Self::Read { route, key, need, timeout_ms } => {
-                route.put(version, head);
+                route.put(head);
                 need.put(head);
                 head.put_u32_le(*timeout_ms);
                 put_short_bytes(head, key);
             }
-            Self::Write { .. } => return self.encode_write(version, head),
-            Self::Page { .. } => return self.encode_page(version, head),
-            Self::Scan { .. } => return self.encode_scan(version, head),
+            Self::Write { .. } => return self.encode_write(head),
+            Self::Page { .. } => return self.encode_page(head),
+            Self::Scan { .. } => return self.encode_scan(head),
             Self::Collect { .. } => return self.encode_collect(head),
             Self::Merkle(request) => request.put(head),
             Self::Ship(shipment) => {
                 head.put_u32_le(shipment.raw_bytes);
                 return &shipment.packed;
             }
-            Self::Ingest(ingest) => ingest.put(version, head),
+            Self::Ingest(ingest) => ingest.put(head),
             Self::Control(bytes) => return bytes,
-            Self::Transact(batch) => return batch.put(version, head),
+            Self::Transact(batch) => return batch.put(head),
             Self::Replicate { epoch, updates } => {
                 put_epoch(head, *epoch);
                 return put_updates(head, updates);
             }
             Self::Ballot(ballot) => ballot.put(head),
             Self::Lease(request) => request.put(head),
-            Self::List(listing) => listing.put(version, head),
+            Self::List(listing) => listing.put(head),
         }
         &EMPTY
     }
 
-    fn encode_write<'a>(&'a self, version: u8, head: &mut Vec<u8>) -> &'a Bytes {
+    fn encode_write<'a>(&'a self, head: &mut Vec<u8>) -> &'a Bytes {
         let Self::Write { route, key, change, expires, context, need, floor, timeout_ms } = self else {
             return &EMPTY;
         };
-        route.put(version, head);
+        route.put(head);
         need.put(head);
         head.put_u64_le(floor.0);
         head.put_u32_le(*timeout_ms);
@@ -92,7 +92,7 @@ impl Request {
         value
     }
 
-    fn encode_page<'a>(&'a self, version: u8, head: &mut Vec<u8>) -> &'a Bytes {
+    fn encode_page<'a>(&'a self, head: &mut Vec<u8>) -> &'a Bytes {
         let Self::Page {
             epoch,
             trace,
@@ -112,7 +112,7 @@ impl Request {
             return &EMPTY;
         };
         put_epoch(head, *epoch);
-        put_trace(head, version, *trace);
+        head.put_u64_le(trace.0);
         let mut flags = flag(*inclusive, FLAG_INCLUSIVE) | flag(*records, FLAG_CONTENTS);
         flags |= flag(partition.is_some(), FLAG_PARTITION) | flag(bucket.is_some(), FLAG_BUCKET);
         flags |= flag(*sloppy, FLAG_SLOPPY) | flag(*counts, FLAG_COUNTS);
@@ -140,7 +140,7 @@ impl Request {
         &EMPTY
     }
 
-    fn encode_scan<'a>(&'a self, version: u8, head: &mut Vec<u8>) -> &'a Bytes {
+    fn encode_scan<'a>(&'a self, head: &mut Vec<u8>) -> &'a Bytes {
         let Self::Scan {
             bucket,
             epoch,
@@ -161,7 +161,7 @@ impl Request {
         };
         head.put_u32_le(bucket.0);
         put_epoch(head, *epoch);
-        put_trace(head, version, *trace);
+        head.put_u64_le(trace.0);
         let flags = flag(*inclusive, FLAG_INCLUSIVE) | flag(*values, FLAG_CONTENTS);
         head.put_u8(flags | flag(*sloppy, FLAG_SLOPPY));
         need.put(head);
@@ -176,52 +176,52 @@ impl Request {
     ///
     /// # Errors
     /// `Corruption` if the body is invalid or exceeds a limit, or if `kind` is not a request.
-    pub fn decode(version: u8, kind: Kind, body: Bytes) -> Result<Self> {
+    pub fn decode(kind: Kind, body: Bytes) -> Result<Self> {
         let mut reader = Reader::new(body);
         let request = match kind {
             Kind::Apply => Self::Apply {
-                route: Route::read(version, &mut reader)?,
+                route: Route::read(&mut reader)?,
                 captured: reader.time()?,
                 key: reader.short_bytes(KEY_BYTES_MAX)?,
                 record: reader.rest(usize::MAX)?,
             },
             Kind::Fetch => Self::Fetch {
-                route: Route::read(version, &mut reader)?,
+                route: Route::read(&mut reader)?,
                 full: reader.bool()?,
                 key: reader.short_bytes(KEY_BYTES_MAX)?,
             },
             Kind::Read => Self::Read {
-                route: Route::read(version, &mut reader)?,
+                route: Route::read(&mut reader)?,
                 need: RequestedLevel::read(&mut reader)?,
                 timeout_ms: reader.u32()?,
                 key: reader.short_bytes(KEY_BYTES_MAX)?,
             },
-            Kind::Write => Self::decode_write(version, &mut reader)?,
-            Kind::Page => Self::decode_page(version, &mut reader)?,
-            Kind::Scan => Self::decode_scan(version, &mut reader)?,
+            Kind::Write => Self::decode_write(&mut reader)?,
+            Kind::Page => Self::decode_page(&mut reader)?,
+            Kind::Scan => Self::decode_scan(&mut reader)?,
             Kind::Collect => Self::decode_collect(&mut reader)?,
             Kind::Roots | Kind::Trees | Kind::Sums | Kind::Leaves | Kind::Records => {
                 Self::Merkle(MerkleRequest::read(kind, &mut reader)?)
             }
             Kind::Ship => Self::Ship(Shipment { raw_bytes: reader.u32()?, packed: reader.rest(usize::MAX)? }),
-            Kind::Ingest => Self::Ingest(Ingest::read(version, &mut reader)?),
+            Kind::Ingest => Self::Ingest(Ingest::read(&mut reader)?),
             Kind::ControlRequest => Self::Control(reader.rest(usize::MAX)?),
-            Kind::Transact => Self::Transact(Transact::read(version, &mut reader)?),
+            Kind::Transact => Self::Transact(Transact::read(&mut reader)?),
             Kind::Replicate => {
                 Self::Replicate { epoch: reader.epoch()?, updates: read_updates(&mut reader)? }
             }
             Kind::Ballot => Self::Ballot(Ballot::read(&mut reader)?),
             Kind::Lease => Self::Lease(LeaseRequest::read(&mut reader)?),
-            Kind::List => Self::List(Listing::read(version, &mut reader)?),
+            Kind::List => Self::List(Listing::read(&mut reader)?),
             other => return Err(Error::corrupt(format!("{other:?} is not a request"))),
         };
         reader.end()?;
         Ok(request)
     }
 
-    fn decode_write(version: u8, reader: &mut Reader) -> Result<Self> {
+    fn decode_write(reader: &mut Reader) -> Result<Self> {
         Ok(Self::Write {
-            route: Route::read(version, reader)?,
+            route: Route::read(reader)?,
             need: RequestedLevel::read(reader)?,
             floor: reader.time()?,
             timeout_ms: reader.u32()?,
@@ -236,8 +236,8 @@ impl Request {
         })
     }
 
-    fn decode_page(version: u8, reader: &mut Reader) -> Result<Self> {
-        let (epoch, trace) = (reader.epoch()?, reader.trace(version)?);
+    fn decode_page(reader: &mut Reader) -> Result<Self> {
+        let (epoch, trace) = (reader.epoch()?, reader.trace()?);
         let known = FLAG_INCLUSIVE | FLAG_CONTENTS | FLAG_PARTITION | FLAG_BUCKET | FLAG_SLOPPY | FLAG_COUNTS;
         let flags = read_flags(reader, known)?;
         let (partition, bucket) = (reader.partition()?, reader.bucket()?);
@@ -270,8 +270,8 @@ impl Request {
         Ok(Self::Collect { epoch, partition, bucket, confirmed, order, items })
     }
 
-    fn decode_scan(version: u8, reader: &mut Reader) -> Result<Self> {
-        let (bucket, epoch, trace) = (reader.bucket()?, reader.epoch()?, reader.trace(version)?);
+    fn decode_scan(reader: &mut Reader) -> Result<Self> {
+        let (bucket, epoch, trace) = (reader.bucket()?, reader.epoch()?, reader.trace()?);
         let flags = read_flags(reader, FLAG_INCLUSIVE | FLAG_CONTENTS | FLAG_SLOPPY)?;
         Ok(Self::Scan {
             bucket,

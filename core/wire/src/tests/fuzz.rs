@@ -6,7 +6,7 @@ use proptest::prelude::*;
 use prost::Message;
 
 use super::control_samples;
-use super::golden::{VERSION, frame};
+use super::golden::frame;
 use super::roundtrip::body;
 use super::samples::{self, any_request, any_response};
 use crate::control::{self, decode_topology, encode_topology};
@@ -17,13 +17,13 @@ use ringkeep_fuzzing::any_damage;
 const FRAME_BYTES_MAX: usize = 64 << 10;
 
 fn request_frame(id: u64, request: &Request) -> Vec<u8> {
-    frame(request.kind(), id, |head| request.encode(VERSION, head).clone())
+    frame(request.kind(), id, |head| request.encode(head).clone())
 }
 
 /// Checks that a decoded message encodes to the same bytes, so that every message has exactly one encoding.
-fn check(version: u8, kind: Kind, bytes: &Bytes) -> Result<(), TestCaseError> {
-    if let Ok(request) = Request::decode(version, kind, bytes.clone()) {
-        prop_assert_eq!(&body(|head| request.encode(version, head).clone()), bytes);
+fn check(kind: Kind, bytes: &Bytes) -> Result<(), TestCaseError> {
+    if let Ok(request) = Request::decode(kind, bytes.clone()) {
+        prop_assert_eq!(&body(|head| request.encode(head).clone()), bytes);
         if let Request::Ship(shipment) = &request {
             let _either = shipment.unpack();
         }
@@ -45,18 +45,18 @@ proptest! {
         bytes in proptest::collection::vec(any::<u8>(), 0..200),
     ) {
         let bytes = Bytes::from(bytes);
-        check(VERSION, kind, &bytes)?;
+        check(kind, &bytes)?;
         let _either = Hello::decode(bytes);
     }
 
     #[test]
     fn a_damaged_message_is_an_error_or_another_one(
-        request in any_request(), response in any_response(), damage in any_damage(), version in 1..=VERSION,
+        request in any_request(), response in any_response(), damage in any_damage(),
     ) {
-        let sent = body(|head| request.encode(version, head).clone());
-        check(version, request.kind(), &damage.of(&sent).into())?;
+        let sent = body(|head| request.encode(head).clone());
+        check(request.kind(), &damage.of(&sent).into())?;
         let sent = body(|head| response.encode(head).clone());
-        check(version, response.kind(), &damage.of(&sent).into())?;
+        check(response.kind(), &damage.of(&sent).into())?;
     }
 
     #[test]
@@ -70,7 +70,7 @@ proptest! {
         let mut decoder = FrameDecoder::new(FRAME_BYTES_MAX);
         let mut found = 0;
         while let Ok(Some(frame)) = decoder.decode(&mut buffer) {
-            prop_assert_eq!(&Request::decode(VERSION, frame.kind, frame.body).unwrap(), &requests[found]);
+            prop_assert_eq!(&Request::decode(frame.kind, frame.body).unwrap(), &requests[found]);
             found += 1;
         }
         prop_assert!(buffer.capacity() <= FRAME_BYTES_MAX + stream.len());
@@ -88,7 +88,7 @@ proptest! {
         let decoded = FrameDecoder::new(FRAME_BYTES_MAX).decode(&mut buffer);
         prop_assert!(buffer.capacity() <= FRAME_BYTES_MAX + bytes.len());
         if let Ok(Some(frame)) = decoded {
-            check(VERSION, frame.kind, &frame.body)?;
+            check(frame.kind, &frame.body)?;
         }
     }
 

@@ -1,5 +1,5 @@
 //! Golden tests of the protocol: every message must encode to the bytes in `tests/vectors` and decode from
-//! them. Each version has its own file; control messages share `control.json`. `UPDATE_VECTORS=1` writes the
+//! them. Frames are in `wire.json`, control messages in `control.json`. `UPDATE_VECTORS=1` writes the
 //! files, but only adds to `control.json`. Never change the vectors of a released version.
 
 use std::collections::{BTreeMap, BTreeSet};
@@ -12,26 +12,15 @@ use crate::control::{self, proto};
 use crate::{Frame, FrameDecoder, Hello, Kind, Outgoing, Request, Response, origin};
 use ringkeep_base::account::Principal;
 use ringkeep_base::ids::TraceId;
-use ringkeep_base::versions::{VERSION_OF_TRACES, VersionRange};
+use ringkeep_base::versions::VersionRange;
 use ringkeep_ring::Topology;
 
 const TRACE: TraceId = TraceId(0x1122_3344_5566_7788);
 
 const PRINCIPAL: Principal = Principal { id: 0x0102_0304_0506_0708, writes: true };
 
-/// The protocol version for tests that do not depend on it.
-pub(super) const VERSION: u8 = VersionRange::SUPPORTED.most;
-
-fn versions() -> std::ops::RangeInclusive<u8> {
-    VersionRange::SUPPORTED.least..=VersionRange::SUPPORTED.most
-}
-
 fn folder() -> PathBuf {
     PathBuf::from(env!("CARGO_MANIFEST_DIR")).join("../../tests/vectors")
-}
-
-fn path(version: u8) -> PathBuf {
-    folder().join(if version == 1 { "wire.json".to_owned() } else { format!("wire-{version}.json") })
 }
 
 fn read(path: &Path) -> BTreeMap<String, String> {
@@ -47,28 +36,19 @@ fn write(path: &Path, vectors: &BTreeMap<String, String>) {
     std::fs::rename(draft, path).unwrap();
 }
 
-fn golden(version: u8) -> BTreeMap<String, String> {
-    read(&path(version))
+fn golden() -> BTreeMap<String, String> {
+    read(&folder().join("wire.json"))
 }
 
 fn hex(bytes: &[u8]) -> String {
     bytes.iter().map(|byte| format!("{byte:02x}")).collect()
 }
 
-/// The sample requests, as a peer of this version decodes them.
-fn requests(version: u8) -> Vec<(&'static str, Request)> {
-    samples::requests(if version < VERSION_OF_TRACES { TraceId(0) } else { TRACE })
-}
-
-/// Encodes a whole frame in the newest version.
+/// Encodes a whole frame.
 pub(super) fn frame(kind: Kind, id: u64, encode: impl FnOnce(&mut Vec<u8>) -> Bytes) -> Vec<u8> {
-    frame_of(VERSION, kind, id, encode)
-}
-
-fn frame_of(version: u8, kind: Kind, id: u64, encode: impl FnOnce(&mut Vec<u8>) -> Bytes) -> Vec<u8> {
     let mut head = Vec::new();
     let tail = encode(&mut head);
-    let version = if kind == Kind::Hello { 0 } else { version };
+    let version = if kind == Kind::Hello { 0 } else { VersionRange::SUPPORTED.most };
     let frame = Outgoing { version, kind, id, head: &head, tail: &tail };
     let mut bytes = Vec::new();
     frame.append_to(&mut bytes);
@@ -76,7 +56,7 @@ fn frame_of(version: u8, kind: Kind, id: u64, encode: impl FnOnce(&mut Vec<u8>) 
     bytes
 }
 
-fn encoded(version: u8) -> BTreeMap<String, String> {
+fn encoded() -> BTreeMap<String, String> {
     let mut vectors = BTreeMap::new();
     let mut add = |name: &str, frame: Vec<u8>| {
         assert!(vectors.insert(name.to_owned(), hex(&frame)).is_none(), "{name} twice");
@@ -85,21 +65,19 @@ fn encoded(version: u8) -> BTreeMap<String, String> {
         samples::hello().encode(head);
         Bytes::new()
     };
-    add("hello", frame_of(version, Kind::Hello, 0, hello));
-    // Versions without trace ids omit them.
+    add("hello", frame(Kind::Hello, 0, hello));
     for (name, request) in samples::requests(TRACE) {
-        let encode = |head: &mut Vec<u8>| request.encode(version, head).clone();
-        let frame = frame_of(version, request.kind(), 0x0102_0304_0506_0708, encode);
-        add(&format!("request: {name}"), frame);
+        let encode = |head: &mut Vec<u8>| request.encode(head).clone();
+        add(&format!("request: {name}"), frame(request.kind(), 0x0102_0304_0506_0708, encode));
     }
     let forwarded = |head: &mut Vec<u8>| {
         origin::put(head, PRINCIPAL, Kind::ControlRequest);
         Bytes::from_static(b"inside")
     };
-    add("forwarded", frame_of(version, Kind::Forwarded, 9, forwarded));
+    add("forwarded", frame(Kind::Forwarded, 9, forwarded));
     for (name, response) in samples::responses() {
         let encode = |head: &mut Vec<u8>| response.encode(head).clone();
-        add(&format!("response: {name}"), frame_of(version, response.kind(), 9, encode));
+        add(&format!("response: {name}"), frame(response.kind(), 9, encode));
     }
     vectors
 }
@@ -116,43 +94,38 @@ fn described(frame: Frame) -> String {
             format!("{principal:?} {}", described(inside))
         }
         kind if kind.is_response() => format!("{:?}", Response::decode(kind, frame.body).unwrap()),
-        kind => format!("{:?}", Request::decode(frame.version, kind, frame.body).unwrap()),
+        kind => format!("{:?}", Request::decode(kind, frame.body).unwrap()),
     }
 }
 
 #[test]
 fn every_message_has_its_golden_bytes() {
-    for version in versions() {
-        let encoded = encoded(version);
-        if std::env::var_os("UPDATE_VECTORS").is_some() {
-            write(&path(version), &encoded);
-        }
-        assert_eq!(encoded, golden(version), "version {version}");
+    let encoded = encoded();
+    if std::env::var_os("UPDATE_VECTORS").is_some() {
+        write(&folder().join("wire.json"), &encoded);
     }
+    assert_eq!(encoded, golden());
 }
 
 #[test]
 fn golden_bytes_decode_to_their_messages() {
-    for version in versions() {
-        let mut kinds = std::collections::BTreeSet::new();
-        let mut found = BTreeMap::new();
-        for (name, hex) in golden(version) {
-            let frame = FrameDecoder::new(1 << 20).decode(&mut bytes_of(&hex)).unwrap().unwrap();
-            kinds.insert(frame.kind);
-            found.insert(name, described(frame));
-        }
-        assert_eq!(kinds.into_iter().collect::<Vec<_>>(), Kind::ALL, "every kind has a vector");
-        let forwarded =
-            format!("{:?} {:?}", Some(PRINCIPAL), Request::Control(Bytes::from_static(b"inside")));
-        let hello =
-            [("hello".to_owned(), format!("{:?}", samples::hello())), ("forwarded".to_owned(), forwarded)];
-        let requests =
-            requests(version).into_iter().map(|(n, m)| (format!("request: {n}"), format!("{m:?}")));
-        let responses =
-            samples::responses().into_iter().map(|(n, m)| (format!("response: {n}"), format!("{m:?}")));
-        let expected: BTreeMap<_, _> = hello.into_iter().chain(requests).chain(responses).collect();
-        assert_eq!(found, expected, "version {version}");
+    let mut kinds = std::collections::BTreeSet::new();
+    let mut found = BTreeMap::new();
+    for (name, hex) in golden() {
+        let frame = FrameDecoder::new(1 << 20).decode(&mut bytes_of(&hex)).unwrap().unwrap();
+        kinds.insert(frame.kind);
+        found.insert(name, described(frame));
     }
+    assert_eq!(kinds.into_iter().collect::<Vec<_>>(), Kind::ALL, "every kind has a vector");
+    let forwarded = format!("{:?} {:?}", Some(PRINCIPAL), Request::Control(Bytes::from_static(b"inside")));
+    let hello =
+        [("hello".to_owned(), format!("{:?}", samples::hello())), ("forwarded".to_owned(), forwarded)];
+    let requests =
+        samples::requests(TRACE).into_iter().map(|(n, m)| (format!("request: {n}"), format!("{m:?}")));
+    let responses =
+        samples::responses().into_iter().map(|(n, m)| (format!("response: {n}"), format!("{m:?}")));
+    let expected: BTreeMap<_, _> = hello.into_iter().chain(requests).chain(responses).collect();
+    assert_eq!(found, expected);
 }
 
 #[test]

@@ -6,7 +6,7 @@ use bytes::{Bytes, BytesMut};
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::TcpStream;
 
-use super::golden::{VERSION, frame};
+use super::golden::frame;
 use super::{Echo, control, dial, echo, env, hello, samples, serve_echo, soon};
 use crate::merkle::{MerkleRequest, RECORDS_MAX, REGIONS_MAX, ROOTS_MAX};
 use crate::{
@@ -81,7 +81,7 @@ fn a_page_with_a_hostile_count_makes_no_room_for_it() {
 fn keys_values_and_times_over_their_limits_are_refused() {
     let encode = |request: &Request| {
         let mut head = Vec::new();
-        let tail = request.encode(VERSION, &mut head).clone();
+        let tail = request.encode(&mut head).clone();
         Bytes::from([&head[..], &tail[..]].concat())
     };
     for (_, request) in samples::requests(TraceId(7)) {
@@ -148,7 +148,7 @@ fn keys_values_and_times_over_their_limits_are_refused() {
             Request::Write { .. } | Request::Merkle(_) | Request::Ship(_) | Request::Control(_) => false,
         };
         let kind = request.kind();
-        assert_eq!(Request::decode(VERSION, kind, encode(&request)).is_err(), broken, "{kind:?}");
+        assert_eq!(Request::decode(kind, encode(&request)).is_err(), broken, "{kind:?}");
     }
 }
 

@@ -7,6 +7,7 @@ use bytes::Bytes;
 use parking_lot::Mutex;
 
 use super::{Connection, Handler, Hello, Limits, Request, Response, Role, Transport, serve};
+use ringkeep_base::VersionRange;
 use ringkeep_base::account::Accounts;
 use ringkeep_base::env::{BoxFuture, Deadline, Env, SystemClock};
 use ringkeep_base::error::{Error, ErrorKind, Result};
@@ -96,7 +97,8 @@ impl Handler for Echo {
         if theirs.cluster != Some(CLUSTER) {
             return Err(Error::new(ErrorKind::Unauthorized, "another cluster"));
         }
-        Ok(Hello { role: Role::Member, ..hello() })
+        // Like a later release, so that tests see the negotiation.
+        Ok(Hello { role: Role::Member, versions: VersionRange { least: 1, most: 2 }, ..hello() })
     }
 }
 

@@ -3,11 +3,10 @@
 use bytes::{Bytes, BytesMut};
 use proptest::prelude::*;
 
-use super::golden::{VERSION, frame};
+use super::golden::frame;
 use super::samples::{any_request, any_response};
 use crate::{FrameDecoder, Request, Response};
 use ringkeep_base::error::{Detail, Error};
-use ringkeep_base::ids::TraceId;
 
 /// Encodes the body of a frame.
 pub(super) fn body(encode: impl FnOnce(&mut Vec<u8>) -> Bytes) -> Bytes {
@@ -25,16 +24,8 @@ fn detail_of(response: &Response) -> Option<String> {
 proptest! {
     #[test]
     fn requests_survive(request in any_request()) {
-        let body = body(|head| request.encode(VERSION, head).clone());
-        prop_assert_eq!(Request::decode(VERSION, request.kind(), body).unwrap(), request);
-    }
-
-    #[test]
-    fn the_first_version_carries_all_but_the_trace(request in any_request()) {
-        let first = body(|head| request.encode(1, head).clone());
-        let mut arrived = Request::decode(1, request.kind(), first.clone()).unwrap();
-        prop_assert!(arrived.trace().is_none_or(|trace| *trace == TraceId(0)));
-        prop_assert_eq!(body(|head| arrived.encode(1, head).clone()), first);
+        let body = body(|head| request.encode(head).clone());
+        prop_assert_eq!(Request::decode(request.kind(), body).unwrap(), request);
     }
 
     #[test]
@@ -51,7 +42,7 @@ proptest! {
         cuts in proptest::collection::vec(1..200_usize, 1..40),
     ) {
         let stream: Vec<u8> = (0..).zip(&requests)
-            .flat_map(|(id, request)| frame(request.kind(), id, |head| request.encode(VERSION, head).clone()))
+            .flat_map(|(id, request)| frame(request.kind(), id, |head| request.encode(head).clone()))
             .collect();
         let mut decoder = FrameDecoder::new(1 << 20);
         let mut buffer = BytesMut::new();
@@ -63,7 +54,7 @@ proptest! {
             rest = after;
             while let Some(frame) = decoder.decode(&mut buffer).unwrap() {
                 prop_assert_eq!(frame.id, found.len() as u64);
-                found.push(Request::decode(VERSION, frame.kind, frame.body).unwrap());
+                found.push(Request::decode(frame.kind, frame.body).unwrap());
             }
             if rest.is_empty() {
                 break;

@@ -13,6 +13,7 @@ use ringkeep_simulation::faults::Fault;
 use ringkeep_simulation::workload::{Shape, Workload};
 
 const OLD: u8 = 1;
+/// Stands for the next release. It differs only in its number.
 const NEW: u8 = 2;
 const NODES: u32 = 5;
 
@@ -87,7 +88,7 @@ fn a_ring_is_upgraded_member_by_member_under_load_and_one_is_put_back() {
 #[test]
 fn a_member_that_is_downgraded_too_late_stops_with_a_clear_error() {
     World::run(Plan::new(1, 3, Durability::Interval), async |world| {
-        world.cluster.install(0, OLD);
+        (1..3).for_each(|machine| world.cluster.install(machine, NEW));
         world.start().await.expect("no fault is active");
         world.cluster.apply(&Fault::Isolate { node: 2 });
         replace(&world, 2, OLD).await.expect("the isolated member does not know the new version");
@@ -106,6 +107,7 @@ fn a_member_that_is_downgraded_too_late_stops_with_a_clear_error() {
 fn a_node_without_the_current_version_cannot_join() {
     World::run(Plan::new(1, 3, Durability::Interval), async |world| {
         for machine in 0..2 {
+            world.cluster.install(machine, NEW);
             world.cluster.start(machine).await.expect("no fault is active");
             pause(&world).await;
         }

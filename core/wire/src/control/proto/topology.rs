@@ -62,7 +62,7 @@ pub struct Topology {
     /// Ordered by number.
     #[prost(message, repeated, tag = "18")]
     pub departing: Vec<Departing>,
-    /// Ordered by number. Since version 2.
+    /// Ordered by number.
     #[prost(message, repeated, tag = "22")]
     pub relocating: Vec<Relocating>,
     /// XXH3-64 hashes of the ids of former members, in order.
@@ -80,7 +80,7 @@ pub struct Topology {
     /// Members issue versions above this one.
     #[prost(uint64, tag = "33")]
     pub version_floor: u64,
-    /// The version in use, which every member supports. 0 means 1.
+    /// The version in use, which every member supports.
     #[prost(uint32, tag = "30")]
     pub version: u32,
     /// The epoch from which `ringkeep recover` started the current era. `None` in the first era.
@@ -128,7 +128,7 @@ pub struct Member {
     pub capacity: f64,
     #[prost(bool, tag = "5")]
     pub durable: bool,
-    /// The oldest supported version. 0 means 1.
+    /// The oldest supported version.
     #[prost(uint32, tag = "6")]
     pub version_least: u32,
     #[prost(uint32, tag = "7")]
