@@ -8,7 +8,7 @@ use ringkeep_base::env::Deadline;
 use ringkeep_base::error::Result;
 use ringkeep_base::ids::{Epoch, Time};
 use ringkeep_causality::encoding;
-use ringkeep_wire::{PageItem, Request, Response};
+use ringkeep_wire::{PageItem, Request, Response, ScanPageRequest};
 
 impl Router {
     /// Reads one page of a scan through any member.
@@ -51,7 +51,7 @@ impl Router {
 }
 
 fn scan_of(request: &ScanRequest, epoch: Epoch, deadline: Deadline) -> Request {
-    Request::Scan {
+    Request::Scan(ScanPageRequest {
         bucket: request.bucket,
         epoch,
         trace: request.trace,
@@ -65,7 +65,7 @@ fn scan_of(request: &ScanRequest, epoch: Epoch, deadline: Deadline) -> Request {
         timeout_ms: timeout_ms(deadline),
         values: true,
         sloppy: request.sloppy,
-    }
+    })
 }
 
 fn decode_page(items: Vec<PageItem>, more: bool, now: Time) -> Result<ScannedPage> {

@@ -3,8 +3,8 @@
 
 use bytes::{BufMut, Bytes};
 
-use super::codec::{Reader, flag, put_short_bytes, read_flags};
-use super::merkle::{put_count, read_list};
+use super::codec::{Reader, flag, put_count, put_short_bytes, read_flags, read_list};
+use super::layout::Layout;
 use super::message::KEY_BYTES_MAX;
 use super::strong::{BatchInfo, Position, UPDATE_PARTS_MAX, put_batches, put_keys, read_batches, read_keys};
 use ringkeep_base::error::{Error, Result};

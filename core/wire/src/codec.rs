@@ -97,6 +97,10 @@ impl Reader {
         self.u64().map(TraceId)
     }
 
+    pub(super) fn node(&mut self) -> Result<NodeNumber> {
+        self.u32().map(NodeNumber)
+    }
+
     pub(super) fn bucket(&mut self) -> Result<BucketId> {
         self.u32().map(BucketId)
     }
@@ -195,21 +199,31 @@ pub(super) fn read_flags(reader: &mut Reader, known: u8) -> Result<u8> {
     }
 }
 
-/// Returns an optional number. Its field must be 0 if its flag is not set.
-pub(super) fn flagged<T: Default + PartialEq + std::fmt::Display>(
-    number: T,
-    there: bool,
-) -> Result<Option<T>> {
-    if there {
-        Ok(Some(number))
-    } else if number == T::default() {
-        Ok(None)
-    } else {
-        Err(Error::corrupt(format!("message has {number} in a field that its flags exclude")))
-    }
-}
-
 /// The length of bytes that follow, as `put_long_bytes` writes it.
 pub(super) fn put_length(out: &mut Vec<u8>, bytes: &[u8]) {
     out.put_u32_le(u32::try_from(bytes.len()).expect("contents are below 4 GiB"));
+}
+
+pub(super) fn put_count(head: &mut Vec<u8>, count: usize) {
+    head.put_u32_le(u32::try_from(count).expect("a frame holds fewer than 2^32 items"));
+}
+
+/// Reads a list with a length prefix. Rejects a length that cannot fit into the message before it allocates.
+pub(super) fn read_list<T>(
+    reader: &mut Reader,
+    items_max: usize,
+    item_bytes_min: usize,
+    mut item: impl FnMut(&mut Reader) -> Result<T>,
+) -> Result<Vec<T>> {
+    let count = reader.u32()?;
+    let most = items_max.min(reader.left() / item_bytes_min);
+    let count = usize::try_from(count)
+        .ok()
+        .filter(|count| *count <= most)
+        .ok_or_else(|| Error::corrupt(format!("message has {count} items, more than {most}")))?;
+    let mut items = Vec::with_capacity(count);
+    for _ in 0..count {
+        items.push(item(reader)?);
+    }
+    Ok(items)
 }

@@ -1,8 +1,7 @@
-//! The messages with which the owners of a shard elect its leader. docs/FORMATS.md has the layouts.
+//! The messages with which the owners of a shard elect its leader.
 
-use bytes::BufMut;
-
-use super::codec::{Reader, put_epoch};
+use super::layout::layout;
+use super::read_lease::LEASE_HOLDERS_MAX;
 use super::strong::{LeaseHolder, Position, ShardId, Term};
 use ringkeep_base::error::{Error, Result};
 use ringkeep_base::ids::Epoch;
@@ -60,25 +59,20 @@ pub struct Vote {
     pub holders: Vec<LeaseHolder>,
 }
 
-impl Ballot {
-    pub(super) fn put(&self, out: &mut Vec<u8>) {
-        put_epoch(out, self.epoch);
-        self.shard.put(out);
-        self.term.put(out);
-        self.position.put(out);
-        out.put_u8(u8::from(self.trial));
-    }
-
-    pub(super) fn read(reader: &mut Reader) -> Result<Self> {
-        Ok(Self {
-            epoch: reader.epoch()?,
-            shard: ShardId::read(reader)?,
-            term: Term::read(reader)?,
-            position: Position::read(reader)?,
-            trial: reader.bool()?,
-        })
-    }
-}
+layout!(Ballot { epoch, shard, term, position, trial });
+layout!(enum ReplicaState { 0 => Whole, 1 => Doubted, 2 => Incomplete });
+layout!(Vote {
+    granted,
+    leads,
+    replica_state,
+    is_partial,
+    has_space,
+    can_lead,
+    reaches_majority,
+    current_term,
+    position,
+    holders: (LEASE_HOLDERS_MAX, ())
+});
 
 impl ReplicaState {
     /// Decodes `replica_state as u8`.
@@ -89,38 +83,5 @@ impl ReplicaState {
         let known = [Self::Whole, Self::Doubted, Self::Incomplete];
         let found = known.into_iter().find(|replica_state| *replica_state as u8 == byte);
         found.ok_or_else(|| Error::corrupt(format!("a replica has the unknown state {byte}")))
-    }
-}
-
-impl Vote {
-    pub(super) fn put(&self, out: &mut Vec<u8>) {
-        let flags = [
-            u8::from(self.granted),
-            u8::from(self.leads),
-            self.replica_state as u8,
-            u8::from(self.is_partial),
-            u8::from(self.has_space),
-            u8::from(self.can_lead),
-            u8::from(self.reaches_majority),
-        ];
-        out.put_slice(&flags);
-        self.current_term.put(out);
-        self.position.put(out);
-        LeaseHolder::put_all(&self.holders, out);
-    }
-
-    pub(super) fn read(reader: &mut Reader) -> Result<Self> {
-        Ok(Self {
-            granted: reader.bool()?,
-            leads: reader.bool()?,
-            replica_state: ReplicaState::decode(reader.u8()?)?,
-            is_partial: reader.bool()?,
-            has_space: reader.bool()?,
-            can_lead: reader.bool()?,
-            reaches_majority: reader.bool()?,
-            current_term: Term::read(reader)?,
-            position: Position::read(reader)?,
-            holders: LeaseHolder::read_all(reader)?,
-        })
     }
 }

@@ -60,16 +60,8 @@ kinds! {
     Read = 0x14,
     /// Asks a node to coordinate one page of a scan.
     Scan = 0x15,
-    /// Anti-entropy: asks a node to compare the Merkle roots of many partitions with its own.
-    Roots = 0x16,
-    /// Anti-entropy: asks for the roots of all Merkle trees of one partition.
-    Trees = 0x17,
-    /// Anti-entropy: asks for the sums of inner nodes of a Merkle tree.
-    Sums = 0x18,
-    /// Anti-entropy: asks for the keys in parts of a Merkle tree.
-    Leaves = 0x19,
-    /// Asks for several records.
-    Records = 0x1a,
+    /// Anti-entropy: asks about Merkle trees, or for the keys and records below them.
+    Merkle = 0x16,
     /// Sends records to another data centre, where the receiver merges and forwards them.
     Ship = 0x1b,
     /// Asks an owner to store many records of one partition.
@@ -96,7 +88,7 @@ kinds! {
     Record = 0x91,
     /// Response to `Fetch` with a hash.
     Digest = 0x92,
-    /// Response to `Page`, `Scan` or `Records`.
+    /// Response to `Page`, `Scan`, or `Merkle` with records.
     PageReply = 0x93,
     /// Response to `Write`.
     Written = 0x94,
@@ -106,14 +98,8 @@ kinds! {
     NotOwner = 0x96,
     /// Response to `Apply` or `Ingest`: the record was captured too long ago.
     StaleRecord = 0x97,
-    /// Response to `Roots`.
-    RootsReply = 0x98,
-    /// Response to `Trees`.
-    TreesReply = 0x99,
-    /// Response to `Sums`.
-    SumsReply = 0x9a,
-    /// Response to `Leaves`.
-    LeavesReply = 0x9b,
+    /// Response to `Merkle`.
+    MerkleReply = 0x98,
     /// Response to `Ship` or `Ingest`.
     Shipped = 0x9c,
     /// Response to `Collect`.

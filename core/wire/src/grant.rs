@@ -12,6 +12,7 @@ use super::frame;
 use super::hello::{Hello, Role};
 use super::origin::principal_id;
 use super::request::Request;
+use crate::ScanPageRequest;
 use ringkeep_base::account::Principal;
 use ringkeep_base::error::{Error, ErrorKind, Result};
 use ringkeep_base::ids::BucketId;
@@ -217,7 +218,7 @@ fn touched(request: &Request, message: Option<&Kind>) -> Result<Touched> {
     Ok(match (request, message) {
         (Request::Read { route, .. } | Request::Write { route, .. }, _) => Touched::Bucket(route.bucket),
         (Request::Transact(batch), _) => Touched::Bucket(batch.bucket),
-        (Request::Scan { bucket, .. }, _) => Touched::Bucket(*bucket),
+        (Request::Scan(ScanPageRequest { bucket, .. }), _) => Touched::Bucket(*bucket),
         (_, Some(Kind::Explain(explain))) => Touched::Bucket(BucketId(explain.bucket)),
         (_, Some(Kind::StartJob(start))) => {
             let operation = AdminOperation::try_from(start)?;

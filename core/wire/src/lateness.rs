@@ -6,6 +6,7 @@ use std::time::Duration;
 
 use super::request::Request;
 use super::response::Response;
+use crate::ScanPageRequest;
 use ringkeep_base::error::{Error, ErrorKind, Result};
 
 /// The lower bits of a request id identify the request. The bits above them are the time stamp.
@@ -77,7 +78,7 @@ pub(super) fn spend(request: &mut Request, late: Duration, patience: Duration) -
     let left = match request {
         Request::Read { timeout_ms, .. }
         | Request::Write { timeout_ms, .. }
-        | Request::Scan { timeout_ms, .. } => {
+        | Request::Scan(ScanPageRequest { timeout_ms, .. }) => {
             let waited = std::mem::replace(timeout_ms, 0);
             *timeout_ms = waited.saturating_sub(u32::try_from(late.as_millis()).unwrap_or(u32::MAX));
             late.is_zero() || *timeout_ms > 0

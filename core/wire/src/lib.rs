@@ -1,5 +1,6 @@
 //! The wire protocol of nodes and clients: frames, messages, connections and transports. Frequent messages
-//! have a hand-written layout that decodes without copying. Input is checked against limits before memory is
+//! have a hand-written layout, and `layout` derives those of the others. Both decode without copying.
+//! Input is checked against limits before memory is
 //! allocated for it. An invalid frame closes its connection and affects no other.
 
 mod access_level;
@@ -18,6 +19,7 @@ mod handler;
 mod hello;
 mod ingest;
 mod lateness;
+mod layout;
 mod limits;
 pub mod listing;
 mod memory;
@@ -56,7 +58,7 @@ pub use message::{
     SettledItem, VALUE_BYTES_MAX, position,
 };
 pub use origin::principal_at;
-pub use request::Request;
+pub use request::{GcRequest, PageRequest, Request, ScanPageRequest};
 pub use response::Response;
 pub use secret::certificates;
 pub use server::{Serving, serve};

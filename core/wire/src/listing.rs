@@ -2,8 +2,8 @@
 
 use bytes::{BufMut, Bytes};
 
-use super::codec::{Reader, put_epoch, put_short_bytes};
-use super::merkle::{put_count, read_list};
+use super::codec::{Reader, put_count, put_short_bytes, read_list};
+use super::layout::layout;
 use super::message::{EMPTY, KEY_BYTES_MAX};
 use super::transaction::{put_found, read_found};
 use ringkeep_base::account::is_left_out;
@@ -67,31 +67,17 @@ pub struct Listed {
     pub now: Time,
 }
 
-impl Listing {
-    pub(super) fn put(&self, head: &mut Vec<u8>) {
-        put_epoch(head, self.epoch);
-        head.put_u64_le(self.trace.0);
-        head.put_u32_le(self.bucket.0);
-        head.put_u8(u8::from(self.inclusive));
-        head.put_u32_le(self.items_max);
-        head.put_u32_le(self.bytes_max);
-        [&self.after, &self.end, &self.prefix].into_iter().for_each(|bytes| put_short_bytes(head, bytes));
-    }
-
-    pub(super) fn read(reader: &mut Reader) -> Result<Self> {
-        Ok(Self {
-            epoch: reader.epoch()?,
-            trace: reader.trace()?,
-            bucket: reader.bucket()?,
-            inclusive: reader.bool()?,
-            items_max: reader.u32()?,
-            bytes_max: reader.u32()?,
-            after: reader.short_bytes(KEY_BYTES_MAX)?,
-            end: reader.short_bytes(KEY_BYTES_MAX)?,
-            prefix: reader.short_bytes(KEY_BYTES_MAX)?,
-        })
-    }
-}
+layout!(Listing {
+    epoch,
+    trace,
+    bucket,
+    inclusive,
+    items_max,
+    bytes_max,
+    after: KEY_BYTES_MAX,
+    end: KEY_BYTES_MAX,
+    prefix: KEY_BYTES_MAX
+});
 
 impl Listed {
     /// Ends the list at the first value that the coordinator has to read by itself, and gives it the version 0.

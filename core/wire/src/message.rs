@@ -2,7 +2,8 @@
 
 use bytes::{BufMut, Bytes};
 
-use super::codec::{Reader, put_epoch, put_short_bytes};
+use super::codec::Reader;
+use super::layout::{Layout, layout};
 use ringkeep_base::error::{Error, Result};
 use ringkeep_base::ids::{BucketId, Epoch, PartitionId, TraceId};
 pub use ringkeep_commands::Expiry;
@@ -37,25 +38,7 @@ pub struct Route {
     pub trace: TraceId,
 }
 
-impl Route {
-    pub(super) fn put(self, out: &mut Vec<u8>) {
-        out.put_u32_le(self.bucket.0);
-        out.put_u16_le(self.partition.0);
-        put_epoch(out, self.epoch);
-        out.put_u8(u8::from(self.sloppy));
-        out.put_u64_le(self.trace.0);
-    }
-
-    pub(super) fn read(reader: &mut Reader) -> Result<Self> {
-        Ok(Self {
-            bucket: reader.bucket()?,
-            partition: reader.partition()?,
-            epoch: reader.epoch()?,
-            sloppy: reader.bool()?,
-            trace: reader.trace()?,
-        })
-    }
-}
+layout!(Route { bucket, partition, epoch, sloppy, trace });
 
 /// Encodes a position in a copy: the bucket id in big-endian, then the key.
 #[must_use]
@@ -77,9 +60,9 @@ pub enum RequestedLevel {
     Level(u8),
 }
 
-impl RequestedLevel {
-    pub(super) fn put(self, out: &mut Vec<u8>) {
-        let (tag, number) = match self {
+impl Layout for RequestedLevel {
+    fn put(&self, out: &mut Vec<u8>) {
+        let (tag, number) = match *self {
             Self::Default => (0, 0),
             Self::Count(count) => (1, count),
             Self::Level(level) => (2, level),
@@ -87,7 +70,7 @@ impl RequestedLevel {
         out.put_slice(&[tag, number]);
     }
 
-    pub(super) fn read(reader: &mut Reader) -> Result<Self> {
+    fn read(reader: &mut Reader) -> Result<Self> {
         match (reader.u8()?, reader.u8()?) {
             (0, 0) => Ok(Self::Default),
             (1, count) => Ok(Self::Count(count)),
@@ -162,24 +145,7 @@ pub enum Confirmation {
     Differs,
 }
 
-impl Confirmation {
-    pub(super) fn code(self) -> u8 {
-        match self {
-            Self::No => 0,
-            Self::Yes => 1,
-            Self::Differs => 2,
-        }
-    }
-
-    pub(super) fn read(reader: &mut Reader) -> Result<Self> {
-        match reader.u8()? {
-            0 => Ok(Self::No),
-            1 => Ok(Self::Yes),
-            2 => Ok(Self::Differs),
-            code => Err(Error::corrupt(format!("message has the unknown confirmation {code}"))),
-        }
-    }
-}
+layout!(enum Confirmation { 0 => No, 1 => Yes, 2 => Differs });
 
 /// A key that may be ready for garbage collection, because all owners seem to hold the same record.
 #[derive(Clone, PartialEq, Eq, Debug)]
@@ -192,26 +158,4 @@ pub struct SettledItem {
     pub truncate: bool,
 }
 
-impl SettledItem {
-    /// Minimum size of an encoded item in bytes: hash, flag and key length.
-    const BYTES_MIN: usize = 16 + 1 + 2;
-
-    pub(super) fn put(&self, out: &mut Vec<u8>) {
-        out.put_u128_le(self.hash);
-        out.put_u8(u8::from(self.truncate));
-        put_short_bytes(out, &self.key);
-    }
-
-    pub(super) fn read_all(reader: &mut Reader) -> Result<Vec<Self>> {
-        let count = usize::from(reader.u16()?);
-        let most = (reader.left() / Self::BYTES_MIN).min(SETTLED_ITEMS_MAX);
-        if count > most {
-            return Err(Error::corrupt(format!("message has {count} keys, more than {most}")));
-        }
-        let read = |reader: &mut Reader| {
-            let (hash, truncate) = (reader.u128()?, reader.bool()?);
-            Ok(Self { hash, truncate, key: reader.short_bytes(KEY_BYTES_MAX)? })
-        };
-        (0..count).map(|_| read(reader)).collect()
-    }
-}
+layout!(SettledItem { hash, truncate, key: KEY_BYTES_MAX });

@@ -1,14 +1,18 @@
 //! The requests that one side of a connection can send to the other.
 
-mod layout;
+mod encoding;
 
 use bytes::Bytes;
 
 use super::frame::Kind;
 use super::ingest::Ingest;
+use super::layout::layout;
 use super::listing::Listing;
 use super::merkle::MerkleRequest;
-use super::message::{Expiry, Mutation, RequestedLevel, Route, SettledItem};
+use super::message::{
+    Expiry, KEY_BYTES_MAX, Mutation, POSITION_BYTES_MAX, RequestedLevel, Route, SETTLED_ITEMS_MAX,
+    SettledItem,
+};
 use super::shipment::Shipment;
 use super::strong::{Ballot, LeaseRequest, Update};
 use super::transaction::Transact;
@@ -38,34 +42,7 @@ pub enum Request {
         full: bool,
     },
     /// Asks a node to list what its copies hold, ordered by bucket and key.
-    Page {
-        /// The sender's epoch.
-        epoch: Epoch,
-        /// The trace id of the operation.
-        trace: TraceId,
-        /// The partition to list. `None` lists all copies that the node owns.
-        partition: Option<PartitionId>,
-        /// The bucket to list. `None` lists all buckets.
-        bucket: Option<BucketId>,
-        /// The position to continue from: bucket id in big-endian, then key. Empty for the beginning.
-        after: Bytes,
-        /// Whether the page may include a key at `after` itself.
-        inclusive: bool,
-        /// The position at which to stop, exclusive. Empty for no limit.
-        end: Bytes,
-        /// Lists only keys with this prefix.
-        prefix: Bytes,
-        /// Maximum number of items in the response.
-        items_max: u32,
-        /// Size in bytes after which the response ends.
-        bytes_max: u32,
-        /// Whether to return records instead of hashes.
-        records: bool,
-        /// If all copies are listed: whether to include fallback copies.
-        sloppy: bool,
-        /// If one partition is listed: whether the sender's own copy counts towards quorums.
-        counts: bool,
-    },
+    Page(PageRequest),
     /// Asks a node to coordinate a write.
     Write {
         /// The bucket and partition of the key.
@@ -97,49 +74,9 @@ pub enum Request {
         timeout_ms: u32,
     },
     /// Asks a node to coordinate one page of a bucket scan.
-    Scan {
-        /// The bucket.
-        bucket: BucketId,
-        /// The sender's epoch.
-        epoch: Epoch,
-        /// The trace id of the operation.
-        trace: TraceId,
-        /// The key to continue from. Empty to start from the beginning.
-        after: Bytes,
-        /// Whether the page may include `after` itself.
-        inclusive: bool,
-        /// The key at which to stop, exclusive. Empty for no limit.
-        end: Bytes,
-        /// Lists only keys with this prefix.
-        prefix: Bytes,
-        /// Maximum number of items in the response.
-        items_max: u32,
-        /// Size in bytes after which the response ends.
-        bytes_max: u32,
-        /// The read consistency level, for each partition.
-        need: RequestedLevel,
-        /// Timeout of the coordinator in milliseconds.
-        timeout_ms: u32,
-        /// Whether to return records instead of only keys.
-        values: bool,
-        /// Whether fallback nodes count towards the quorum, and their records are listed.
-        sloppy: bool,
-    },
+    Scan(ScanPageRequest),
     /// Tombstone garbage collection: asks a node whether keys are settled there, or orders their collection.
-    Collect {
-        /// The sender's epoch. A receiver in another epoch refuses.
-        epoch: Epoch,
-        /// The partition.
-        partition: PartitionId,
-        /// The bucket.
-        bucket: BucketId,
-        /// The latest clock of the confirming nodes. Receivers wait until older records expire.
-        confirmed: Option<Time>,
-        /// Orders the receiver to collect the keys, unless its clock is past this time.
-        order: Option<Time>,
-        /// The keys and the hashes of their records.
-        items: Vec<SettledItem>,
-    },
+    Collect(GcRequest),
     /// Asks another owner about its Merkle trees, or for the keys and records below them.
     Merkle(MerkleRequest),
     /// Asks a member of another data centre to merge records and forward them to the other owners there.
@@ -165,6 +102,117 @@ pub enum Request {
     Lease(LeaseRequest),
 }
 
+/// Asks a node to list what its copies hold, ordered by bucket and key.
+#[derive(Clone, PartialEq, Eq, Debug)]
+pub struct PageRequest {
+    /// The sender's epoch.
+    pub epoch: Epoch,
+    /// The trace id of the operation.
+    pub trace: TraceId,
+    /// The partition to list. `None` lists all copies that the node owns.
+    pub partition: Option<PartitionId>,
+    /// The bucket to list. `None` lists all buckets.
+    pub bucket: Option<BucketId>,
+    /// The position to continue from: bucket id in big-endian, then key. Empty for the beginning.
+    pub after: Bytes,
+    /// Whether the page may include a key at `after` itself.
+    pub inclusive: bool,
+    /// The position at which to stop, exclusive. Empty for no limit.
+    pub end: Bytes,
+    /// Lists only keys with this prefix.
+    pub prefix: Bytes,
+    /// Maximum number of items in the response.
+    pub items_max: u32,
+    /// Size in bytes after which the response ends.
+    pub bytes_max: u32,
+    /// Whether to return records instead of hashes.
+    pub records: bool,
+    /// If all copies are listed: whether to include fallback copies.
+    pub sloppy: bool,
+    /// If one partition is listed: whether the sender's own copy counts towards quorums.
+    pub counts: bool,
+}
+
+/// Asks a node to coordinate one page of a bucket scan.
+#[derive(Clone, PartialEq, Eq, Debug)]
+pub struct ScanPageRequest {
+    /// The bucket.
+    pub bucket: BucketId,
+    /// The sender's epoch.
+    pub epoch: Epoch,
+    /// The trace id of the operation.
+    pub trace: TraceId,
+    /// The key to continue from. Empty to start from the beginning.
+    pub after: Bytes,
+    /// Whether the page may include `after` itself.
+    pub inclusive: bool,
+    /// The key at which to stop, exclusive. Empty for no limit.
+    pub end: Bytes,
+    /// Lists only keys with this prefix.
+    pub prefix: Bytes,
+    /// Maximum number of items in the response.
+    pub items_max: u32,
+    /// Size in bytes after which the response ends.
+    pub bytes_max: u32,
+    /// The read consistency level, for each partition.
+    pub need: RequestedLevel,
+    /// Timeout of the coordinator in milliseconds.
+    pub timeout_ms: u32,
+    /// Whether to return records instead of only keys.
+    pub values: bool,
+    /// Whether fallback nodes count towards the quorum, and their records are listed.
+    pub sloppy: bool,
+}
+
+/// Tombstone garbage collection: asks a node whether keys are settled there, or orders their collection.
+#[derive(Clone, PartialEq, Eq, Debug)]
+pub struct GcRequest {
+    /// The sender's epoch. A receiver in another epoch refuses.
+    pub epoch: Epoch,
+    /// The partition.
+    pub partition: PartitionId,
+    /// The bucket.
+    pub bucket: BucketId,
+    /// The latest clock of the confirming nodes. Receivers wait until older records expire.
+    pub confirmed: Option<Time>,
+    /// Orders the receiver to collect the keys, unless its clock is past this time.
+    pub order: Option<Time>,
+    /// The keys and the hashes of their records.
+    pub items: Vec<SettledItem>,
+}
+
+layout!(PageRequest {
+    epoch,
+    trace,
+    partition,
+    bucket,
+    after: POSITION_BYTES_MAX,
+    inclusive,
+    end: POSITION_BYTES_MAX,
+    prefix: KEY_BYTES_MAX,
+    items_max,
+    bytes_max,
+    records,
+    sloppy,
+    counts,
+});
+layout!(ScanPageRequest {
+    bucket,
+    epoch,
+    trace,
+    after: KEY_BYTES_MAX,
+    inclusive,
+    end: KEY_BYTES_MAX,
+    prefix: KEY_BYTES_MAX,
+    items_max,
+    bytes_max,
+    need,
+    timeout_ms,
+    values,
+    sloppy,
+});
+layout!(GcRequest { epoch, partition, bucket, confirmed, order, items: (SETTLED_ITEMS_MAX, ()) });
+
 impl Request {
     /// The frame kind of this request.
     #[must_use]
@@ -177,7 +225,7 @@ impl Request {
             Self::Read { .. } => Kind::Read,
             Self::Scan { .. } => Kind::Scan,
             Self::Collect { .. } => Kind::Collect,
-            Self::Merkle(request) => request.kind(),
+            Self::Merkle(_) => Kind::Merkle,
             Self::Ship(_) => Kind::Ship,
             Self::Ingest(_) => Kind::Ingest,
             Self::Control(_) => Kind::ControlRequest,
@@ -197,7 +245,7 @@ impl Request {
             | Self::Write { route, .. }
             | Self::Read { route, .. } => Some(&mut route.trace),
             Self::Transact(batch) => Some(&mut batch.trace),
-            Self::Page { trace, .. } | Self::Scan { trace, .. } => Some(trace),
+            Self::Page(PageRequest { trace, .. }) | Self::Scan(ScanPageRequest { trace, .. }) => Some(trace),
             Self::Collect { .. }
             | Self::Merkle(_)
             | Self::Ship(_)

@@ -5,9 +5,11 @@ use bytes::{BufMut, Bytes};
 use super::codec::{Reader, put_dot, put_epoch, put_length, put_short_bytes};
 use super::failure;
 use super::frame::Kind;
+use super::layout::{Field, Layout};
 use super::listing::Listed;
 use super::merkle::MerkleResponse;
-use super::message::{Confirmation, EMPTY, KEY_BYTES_MAX, PageItem};
+use super::message::{Confirmation, EMPTY, KEY_BYTES_MAX, PageItem, SETTLED_ITEMS_MAX};
+use super::read_lease::LEASED_SHARDS_MAX;
 use super::strong::{LeaseAnswer, Updated, Vote, put_updated, read_updated};
 use super::transaction::{Answer, Answers, Transacted, put_answers, read_answers};
 use ringkeep_base::account::ITEM_BYTES;
@@ -134,7 +136,7 @@ impl Response {
             Self::StaleEpoch { .. } => Kind::StaleEpoch,
             Self::NotOwner { .. } => Kind::NotOwner,
             Self::StaleRecord { .. } => Kind::StaleRecord,
-            Self::Merkle(response) => response.kind(),
+            Self::Merkle(_) => Kind::MerkleReply,
             Self::Shipped { .. } => Kind::Shipped,
             Self::Collected { .. } => Kind::Collected,
             Self::Control(_) => Kind::ControlResponse,
@@ -248,8 +250,7 @@ impl Response {
             }
             Self::Collected { answers, now } => {
                 head.put_u64_le(now.0);
-                head.put_u16_le(u16::try_from(answers.len()).expect("a request has few items"));
-                answers.iter().for_each(|answer| head.put_u8(answer.code()));
+                answers.put_field(head);
             }
             Self::Control(bytes) => return bytes,
             Self::Failed(error) => failure::encode(head, error),
@@ -257,7 +258,7 @@ impl Response {
             Self::Transacted(answers) => return put_answers(head, answers),
             Self::Replicated(answers) => put_updated(head, answers),
             Self::Vote(vote) => vote.put(head),
-            Self::Leased(answers) => LeaseAnswer::put_all(answers, head),
+            Self::Leased(answers) => answers.put_field(head),
             Self::Listed(listed) => return listed.put(head),
         }
         &EMPTY
@@ -297,30 +298,23 @@ impl Response {
             Kind::StaleEpoch => Self::StaleEpoch { epoch: reader.epoch()? },
             Kind::NotOwner => Self::NotOwner { epoch: reader.epoch()? },
             Kind::StaleRecord => Self::StaleRecord { now: reader.time()? },
-            Kind::RootsReply | Kind::TreesReply | Kind::SumsReply | Kind::LeavesReply => {
-                Self::Merkle(MerkleResponse::read(kind, &mut reader)?)
-            }
+            Kind::MerkleReply => Self::Merkle(MerkleResponse::read(&mut reader)?),
             Kind::Shipped => Self::Shipped {
                 now: reader.time()?,
                 epoch: reader.epoch()?,
                 confirmed: reader.rest(usize::MAX)?.to_vec(),
             },
-            Kind::Collected => {
-                let (now, count) = (reader.time()?, reader.u16()?);
-                if usize::from(count) > reader.left() {
-                    let left = reader.left();
-                    return Err(Error::corrupt(format!("{count} answers do not fit in {left} bytes")));
-                }
-                let answers = (0..count).map(|_| Confirmation::read(&mut reader)).collect::<Result<_>>()?;
-                Self::Collected { answers, now }
-            }
+            Kind::Collected => Self::Collected {
+                now: reader.time()?,
+                answers: Field::read_field(&mut reader, (SETTLED_ITEMS_MAX, ()))?,
+            },
             Kind::ControlResponse => Self::Control(reader.rest(usize::MAX)?),
             Kind::Failed => Self::Failed(failure::decode(&mut reader)?),
             Kind::Late => Self::Late { ms: reader.u32()? },
             Kind::Transacted => Self::Transacted(read_answers(&mut reader)?),
             Kind::Replicated => Self::Replicated(read_updated(&mut reader)?),
             Kind::Vote => Self::Vote(Vote::read(&mut reader)?),
-            Kind::Leased => Self::Leased(LeaseAnswer::read_all(&mut reader)?),
+            Kind::Leased => Self::Leased(Field::read_field(&mut reader, (LEASED_SHARDS_MAX, ()))?),
             Kind::Listed => Self::Listed(Listed::read(&mut reader)?),
             other => return Err(Error::corrupt(format!("{other:?} is not a response"))),
         };

@@ -5,6 +5,7 @@ use bytes::{BufMut, Bytes};
 use lz4_flex::block;
 
 use super::codec::{Reader, put_long_bytes, put_short_bytes};
+use super::layout::Layout;
 use super::message::{KEY_BYTES_MAX, Route};
 use ringkeep_base::error::{Error, Result};
 use ringkeep_base::ids::{NodeNumber, Time};

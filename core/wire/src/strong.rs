@@ -5,8 +5,10 @@
 use bytes::{Buf, BufMut, Bytes};
 use smallvec::SmallVec;
 
-use super::codec::{Reader, flag, put_epoch, put_length, put_long_bytes, put_short_bytes, read_flags};
-use super::merkle::{put_count, read_list};
+use super::codec::{
+    Reader, flag, put_count, put_length, put_long_bytes, put_short_bytes, read_flags, read_list,
+};
+use super::layout::{Layout, layout};
 use super::message::{EMPTY, KEY_BYTES_MAX};
 use super::scratch::with_scratch;
 use super::transaction::FLAG_TOKEN;
@@ -141,31 +143,14 @@ const FLAG_LATEST: u8 = 4;
 const FLAG_RESERVE: u8 = 8;
 const FLAG_OUTCOMES: u8 = 16;
 
-impl ShardId {
-    pub(super) fn put(self, out: &mut Vec<u8>) {
-        out.put_u16_le(self.partition.0);
-        out.put_u32_le(self.bucket.0);
-    }
-
-    pub(super) fn read(reader: &mut Reader) -> Result<Self> {
-        Ok(Self { partition: reader.partition()?, bucket: reader.bucket()? })
-    }
-}
+layout!(ShardId { partition, bucket });
+layout!(Term { epoch, round, leader });
+layout!(Position { term, version });
 
 impl Term {
     /// While the owners change, leaders from this round on commit with a majority of both sets. In earlier
     /// rounds the new owners are learners.
     pub const JOINT_ROUND: u32 = 1 << 31;
-
-    pub(super) fn put(self, out: &mut Vec<u8>) {
-        put_epoch(out, self.epoch);
-        out.put_u32_le(self.round);
-        out.put_u32_le(self.leader.0);
-    }
-
-    pub(super) fn read(reader: &mut Reader) -> Result<Self> {
-        Ok(Self { epoch: reader.epoch()?, round: reader.u32()?, leader: NodeNumber(reader.u32()?) })
-    }
 }
 
 impl Position {
@@ -188,15 +173,6 @@ impl Position {
 
     fn read_all(reader: &mut Reader) -> Result<Vec<Self>> {
         read_list(reader, UPDATE_PARTS_MAX, 28, Self::read)
-    }
-
-    pub(super) fn put(self, out: &mut Vec<u8>) {
-        self.term.put(out);
-        out.put_u64_le(self.version.0);
-    }
-
-    pub(super) fn read(reader: &mut Reader) -> Result<Self> {
-        Ok(Self { term: Term::read(reader)?, version: reader.time()? })
     }
 }
 

@@ -6,9 +6,8 @@ use bytes::{BufMut, Bytes};
 use smallvec::SmallVec;
 use xxhash_rust::xxh3::xxh3_64;
 
-use super::codec::{Reader, flag, put_epoch, put_length, put_long_bytes, put_trace, read_flags};
+use super::codec::{Reader, flag, put_count, put_epoch, put_length, put_long_bytes, read_flags, read_list};
 use super::failure;
-use super::merkle::{put_count, read_list};
 use super::message::{EMPTY, put_expiry, read_expiry};
 use super::strong::Term;
 use ringkeep_base::error::{Error, Result};
@@ -243,7 +242,7 @@ impl Transact {
     pub(super) fn put(&self, out: &mut Vec<u8>) -> &Bytes {
         out.put_u32_le(self.bucket.0);
         put_epoch(out, self.epoch);
-        put_trace(out, self.trace);
+        out.put_u64_le(self.trace.0);
         out.put_u8(flag(self.stale, FLAG_STALE) | flag(self.forward, FLAG_FORWARD));
         out.put_u32_le(self.timeout_ms);
         out.put_u32_le(self.reply_bytes_max);

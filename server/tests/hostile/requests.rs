@@ -17,7 +17,7 @@ use ringkeep_ring::Topology;
 use ringkeep_server::redis::command::{COMMANDS, Keys};
 use ringkeep_wire::control::{self, proto};
 use ringkeep_wire::strong::{Transact, Transaction};
-use ringkeep_wire::{FrameDecoder, Kind, Request, RequestedLevel, Route};
+use ringkeep_wire::{FrameDecoder, Kind, Request, RequestedLevel, Route, ScanPageRequest};
 
 use crate::attack::{Attack, Message};
 
@@ -192,9 +192,18 @@ impl Generator {
                     (self.route("eventual"), self.key(), RequestedLevel::Default, 60_000);
             }
             Request::Write { change, .. } => *change = ringkeep_wire::Mutation::Value(self.argument()),
-            Request::Scan {
-                bucket, epoch, after, end, prefix, items_max, need, timeout_ms, sloppy, ..
-            } => {
+            Request::Scan(ScanPageRequest {
+                bucket,
+                epoch,
+                after,
+                end,
+                prefix,
+                items_max,
+                need,
+                timeout_ms,
+                sloppy,
+                ..
+            }) => {
                 (*bucket, *epoch, *need, *sloppy) =
                     (self.bucket(name), latest, RequestedLevel::Default, false);
                 (*after, *end, *prefix) =
@@ -283,7 +292,7 @@ impl Generator {
             frame(&Request::Read { route, key, need, timeout_ms })
         };
         let scan = |bucket, after: &str| {
-            frame(&Request::Scan {
+            frame(&Request::Scan(ScanPageRequest {
                 bucket: self.bucket(bucket),
                 epoch,
                 trace: TraceId(1),
@@ -297,7 +306,7 @@ impl Generator {
                 need,
                 timeout_ms,
                 sloppy: false,
-            })
+            }))
         };
         let attack = |port, messages: &[Message], reads| {
             let messages = messages.iter().cycle().take(30).cloned().collect();

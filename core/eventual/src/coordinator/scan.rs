@@ -24,7 +24,7 @@ use ringkeep_ring::Topology;
 use ringkeep_ring::preference::Nodes;
 use ringkeep_storage::NextKeys;
 use ringkeep_wire::listing::share;
-use ringkeep_wire::{Request, Response, position};
+use ringkeep_wire::{PageRequest, Request, Response, position};
 
 /// Most bytes of one member's list, so that the lists of all members fit in memory.
 const PAGE_BYTES_MAX: u32 = 4 << 20;
@@ -201,7 +201,7 @@ impl Coordinator {
         coverage: Coverage,
         request: &ScanRequest,
     ) -> Result<Lists, (Error, Epoch)> {
-        let page = Request::Page {
+        let page = Request::Page(PageRequest {
             epoch: topology.epoch,
             trace: request.trace,
             partition: None,
@@ -215,7 +215,7 @@ impl Coordinator {
             records: true,
             sloppy: request.sloppy,
             counts: false,
-        };
+        });
         let accept = |response| match response {
             Response::Page { items, more, .. } => Ok((items, more)),
             other => Err(other),

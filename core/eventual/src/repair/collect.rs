@@ -9,7 +9,7 @@ use std::time::Duration;
 
 use parking_lot::Mutex;
 
-use super::gc_participant::{GcParticipant, GcReplies, GcRequest};
+use super::gc_participant::{GcParticipant, GcReplies, keep_confirmed};
 use crate::Context;
 use crate::replica::{PageQuery, ReplicaItem};
 use ringkeep_base::error::{Error, ErrorKind, Result};
@@ -19,7 +19,7 @@ use ringkeep_causality::{Collect, collectable, decode};
 use ringkeep_peers::current;
 use ringkeep_ring::preference::Nodes;
 use ringkeep_ring::{BucketSettings, HolderSet, Resolver, Topology};
-use ringkeep_wire::{Confirmation, Response, SettledItem};
+use ringkeep_wire::{Confirmation, GcRequest, Request, Response, SettledItem};
 
 /// How often a node checks for records to collect.
 const POLL_INTERVAL: Duration = Duration::from_millis(500);
@@ -287,7 +287,7 @@ impl Collector {
             // The records differ, so one side lacks a write. Add a hint, so that the node gets this node's
             // record.
             self.add_hints(&request, &answers, Confirmation::Differs, &[node]);
-            if request.keep(&answers) > 0 {
+            if keep_confirmed(&mut request, &answers) > 0 {
                 // Written meanwhile, or a write is in flight: try again later.
                 *due_ms = (*due_ms).min(self.context.env.unix_ms() + self.retry_ms);
             }
@@ -321,7 +321,7 @@ impl Collector {
             self.gc_participant.answer(request).await?
         } else {
             let deadline = self.context.env.deadline(self.peer_timeout);
-            self.context.peers.call(node, request.message(), deadline).await?.into_result()?
+            self.context.peers.call(node, Request::Collect(request.clone()), deadline).await?.into_result()?
         };
         match response {
             Response::Collected { answers, now } if answers.len() == request.items.len() => {
@@ -379,7 +379,7 @@ impl Collector {
                 continue;
             }
             match self.ask(node, &request).await {
-                Ok(GcReplies { answers, .. }) => drop(request.keep(&answers)),
+                Ok(GcReplies { answers, .. }) => drop(keep_confirmed(&mut request, &answers)),
                 Err(_) => return false,
             }
         }
@@ -399,7 +399,7 @@ impl Collector {
                 }
             };
             self.add_hints(&request, &answers, Confirmation::No, &collected);
-            request.keep(&answers);
+            keep_confirmed(&mut request, &answers);
             collected.push(owner);
         }
         let mut state = self.state.lock();

@@ -4,29 +4,12 @@
 use crate::Context;
 use crate::replica::{CopyRole, Settled};
 use ringkeep_base::error::{Error, ErrorKind, Result};
-use ringkeep_base::ids::{BucketId, Epoch, PartitionId, Time};
+use ringkeep_base::ids::Time;
 use ringkeep_causality::{Collect, RecordHash};
 use ringkeep_peers::current;
 use ringkeep_ring::{Resolver, Topology};
 use ringkeep_storage::Batch;
-use ringkeep_wire::{Confirmation, Request, Response, SettledItem};
-
-/// A request about keys of one bucket in one partition: to confirm them, or to collect them.
-#[derive(Clone, Debug)]
-pub struct GcRequest {
-    /// The sender's epoch.
-    pub epoch: Epoch,
-    /// The partition.
-    pub partition: PartitionId,
-    /// The bucket.
-    pub bucket: BucketId,
-    /// The greatest clock among the confirmations, once all nodes have confirmed.
-    pub confirmed: Option<Time>,
-    /// An order to collect the keys. It expires when the receiver's clock passes this time.
-    pub order: Option<Time>,
-    /// The keys.
-    pub items: Vec<SettledItem>,
-}
+use ringkeep_wire::{Confirmation, GcRequest, Response, SettledItem};
 
 /// One node's answer for each key, and its clock after it looked.
 pub(super) struct GcReplies {
@@ -34,29 +17,22 @@ pub(super) struct GcReplies {
     pub(super) now: Time,
 }
 
-impl GcRequest {
-    pub(super) fn message(&self) -> Request {
-        let Self { epoch, partition, bucket, confirmed, order, items } = self.clone();
-        Request::Collect { epoch, partition, bucket, confirmed, order, items }
-    }
+/// Keeps the keys of a request that were confirmed. Returns how many were not.
+pub(super) fn keep_confirmed(request: &mut GcRequest, answers: &[Confirmation]) -> usize {
+    let before = request.items.len();
+    let mut answers = answers.iter();
+    request.items.retain(|_| answers.next() == Some(&Confirmation::Yes));
+    before - request.items.len()
+}
 
-    /// Keeps the keys that were confirmed. Returns how many were not.
-    pub(super) fn keep(&mut self, answers: &[Confirmation]) -> usize {
-        let before = self.items.len();
-        let mut answers = answers.iter();
-        self.items.retain(|_| answers.next() == Some(&Confirmation::Yes));
-        before - self.items.len()
-    }
-
-    fn settled(&self, item: &SettledItem, lww: bool) -> Settled {
-        Settled {
-            partition: self.partition,
-            bucket: self.bucket,
-            key: item.key.clone(),
-            hash: RecordHash(item.hash),
-            collect: if item.truncate { Collect::Truncate } else { Collect::Remove },
-            lww,
-        }
+fn settled(request: &GcRequest, item: &SettledItem, lww: bool) -> Settled {
+    Settled {
+        partition: request.partition,
+        bucket: request.bucket,
+        key: item.key.clone(),
+        hash: RecordHash(item.hash),
+        collect: if item.truncate { Collect::Truncate } else { Collect::Remove },
+        lww,
     }
 }
 
@@ -109,7 +85,7 @@ impl GcParticipant {
         }
         let mut answers = Vec::with_capacity(request.items.len());
         for item in &request.items {
-            let settled = request.settled(item, settings.resolver == Resolver::Lww);
+            let settled = settled(request, item, settings.resolver == Resolver::Lww);
             answers.push(self.answer_one(role, request, &settled).await?);
         }
         // Taken after the look, so that it is later than every record that this node has read or sent before.

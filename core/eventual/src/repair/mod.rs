@@ -27,7 +27,7 @@ pub use collect::{Collected, Collector};
 pub use cross_dc::{CrossDcReplicator, Shipped};
 pub use drain::Drain;
 pub use exchange::{Exchange, Exchanged};
-pub use gc_participant::{GcParticipant, GcRequest};
+pub use gc_participant::GcParticipant;
 pub use handoff::{Handoff, Round};
 pub use handoff_scheduler::{Comparison, HandoffScheduler};
 pub use ingest::{Batcher, Delivery};

@@ -11,7 +11,7 @@ use crate::replica::{CopyId, PageQuery};
 use ringkeep_base::error::{Error, ErrorKind, Result};
 use ringkeep_base::ids::{BucketId, NodeNumber, PartitionId, TraceId};
 use ringkeep_causality::encoding;
-use ringkeep_wire::{Request, Response, position};
+use ringkeep_wire::{PageRequest, Request, Response, position};
 
 /// Keys per page: enough to make the round trip worthwhile, few enough not to delay other requests.
 const PAGE_ITEMS: u32 = 256;
@@ -136,7 +136,7 @@ impl Exchange {
         inclusive: bool,
         exchanged: &mut Exchanged,
     ) -> Result<Side> {
-        let request = Request::Page {
+        let request = Request::Page(PageRequest {
             epoch: self.topology()?.epoch,
             trace: TraceId::default(),
             partition: Some(partition),
@@ -150,7 +150,7 @@ impl Exchange {
             records: false,
             sloppy: false,
             counts: !inclusive && self.context.replica.counts(partition),
-        };
+        });
         let Response::Page { items, more, counts, .. } = self.ask(peer, request, exchanged).await? else {
             return Err(Error::corrupt("unexpected answer to a request for a page"));
         };

@@ -9,7 +9,7 @@ use ringkeep_base::error::{Error, Result};
 use ringkeep_base::ids::{BucketId, NodeNumber, PartitionId, Time, TraceId};
 use ringkeep_peers::current;
 use ringkeep_storage::{Batch, Engine};
-use ringkeep_wire::{Request, Response, position};
+use ringkeep_wire::{PageRequest, Request, Response, position};
 
 /// Records per page.
 const PAGE_ITEMS: u32 = 256;
@@ -33,7 +33,7 @@ impl Exchange {
             let topology = self.topology()?;
             self.wait_for_rate_limit(peer, 0).await;
             let pending = self.context.replica.begin_fetches();
-            let request = Request::Page {
+            let request = Request::Page(PageRequest {
                 epoch: topology.epoch,
                 trace: TraceId::default(),
                 partition: Some(partition),
@@ -47,7 +47,7 @@ impl Exchange {
                 records: true,
                 sloppy: false,
                 counts: false,
-            };
+            });
             let Response::Page { mut items, more, counts, .. } = self.ask(peer, request, exchanged).await?
             else {
                 return Err(Error::corrupt("unexpected answer to a request for a page"));

@@ -11,7 +11,7 @@ use std::sync::Arc;
 use bytes::Bytes;
 
 use crate::Context;
-use crate::repair::{Delivery, Exchange, GcParticipant, GcRequest, HandoffScheduler};
+use crate::repair::{Delivery, Exchange, GcParticipant, HandoffScheduler};
 use crate::replica::{CopyId, CopyRole, Merged, Refusal, Replica};
 use ringkeep_base::account;
 use ringkeep_base::error::{Error, ErrorKind, Result};
@@ -22,7 +22,7 @@ use ringkeep_engines::{Rejections, RequestChecks, check_kind};
 use ringkeep_peers::no_cluster;
 use ringkeep_ring::{BucketSettings, Kind, Topology};
 use ringkeep_storage::{Batch, Lsn};
-use ringkeep_wire::{Ingest, Request, Response, Route};
+use ringkeep_wire::{GcRequest, Ingest, Response, Route};
 
 /// Serves this node's copies to other members. The caller has checked who may ask, and has fetched the topology
 /// of the request.
@@ -237,11 +237,7 @@ impl ReplicaService {
     }
 
     /// Answers a request to confirm settled keys, or carries out an order to collect them.
-    pub async fn collect(&self, request: Request) -> Result<Response> {
-        let Request::Collect { epoch, partition, bucket, confirmed, order, items } = request else {
-            return Err(Error::invalid("not a request to collect deleted keys"));
-        };
-        let request = GcRequest { epoch, partition, bucket, confirmed, order, items };
+    pub async fn collect(&self, request: GcRequest) -> Result<Response> {
         self.gc_participant.answer(&request).await
     }
 }

@@ -8,7 +8,7 @@ use crate::replica::{CopySet, PageQuery, ReplicaItem};
 use ringkeep_base::error::{Error, ErrorKind, Result};
 use ringkeep_base::ids::{BucketId, NodeNumber};
 use ringkeep_causality::encoding;
-use ringkeep_wire::{PageItem, Request, Response};
+use ringkeep_wire::{PageItem, PageRequest, Response};
 
 /// Maximum number of items in a page.
 pub const PAGE_ITEMS_MAX: u32 = 16_384;
@@ -17,25 +17,9 @@ pub const PAGE_BYTES_MAX: u32 = 4 << 20;
 
 impl ReplicaService {
     /// Answers a request for a page. `peer` is the sender, if its connection identifies it.
-    pub async fn page(&self, request: Request, peer: Option<NodeNumber>) -> Result<Response> {
-        let Request::Page {
-            epoch,
-            partition,
-            bucket,
-            after,
-            inclusive,
-            end,
-            prefix,
-            items_max,
-            bytes_max,
-            records,
-            sloppy,
-            counts,
-            ..
-        } = request
-        else {
-            return Err(Error::invalid("not a page"));
-        };
+    pub async fn page(&self, request: PageRequest, peer: Option<NodeNumber>) -> Result<Response> {
+        let PageRequest { epoch, partition, bucket, after, inclusive, end, prefix, .. } = request;
+        let PageRequest { items_max, bytes_max, records, sloppy, counts, .. } = request;
         if let Some(stale) = self.checks.stale(epoch, partition) {
             return Ok(stale);
         }

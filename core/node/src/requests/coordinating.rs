@@ -25,7 +25,7 @@ use ringkeep_peers::{
     level_of,
 };
 use ringkeep_ring::Kind;
-use ringkeep_wire::{Connection, Request, Response, Role, Route};
+use ringkeep_wire::{Connection, Request, Response, Role, Route, ScanPageRequest};
 
 impl NodeCore {
     /// Coordinates a read, or forwards it to an owner. A fallback coordinates a read from a member, which has
@@ -262,24 +262,9 @@ impl NodeCore {
         Ok(Response::Record { record, now })
     }
 
-    pub(crate) async fn coordinate_scan(self: &Arc<Self>, request: Request) -> Result<Response> {
-        let Request::Scan {
-            bucket,
-            epoch,
-            trace,
-            after,
-            inclusive,
-            end,
-            prefix,
-            items_max,
-            need,
-            timeout_ms,
-            sloppy,
-            ..
-        } = request
-        else {
-            return Err(Error::invalid("not a scan"));
-        };
+    pub(crate) async fn coordinate_scan(self: &Arc<Self>, request: ScanPageRequest) -> Result<Response> {
+        let ScanPageRequest { bucket, epoch, trace, after, inclusive, end, prefix, .. } = request;
+        let ScanPageRequest { items_max, need, timeout_ms, sloppy, .. } = request;
         self.topology.catch_up_or_refuse(epoch).await?;
         if let Some(stale) = self.checks.stale(epoch, None) {
             return Ok(stale);

@@ -153,18 +153,18 @@ impl NodeCore {
                 self.topology.catch_up(latest.unwrap_or_default()).await;
                 Box::pin(self.replicas()?.take_shipment(records)).await
             }
-            page @ Request::Page { epoch, .. } => {
-                self.topology.catch_up(epoch).await;
+            Request::Page(page) => {
+                self.topology.catch_up(page.epoch).await;
                 self.handshakes.check_asker(hello)?;
                 let replicas = self.replicas()?;
                 let list = || replicas.page(page.clone(), self.handshakes.speaker(hello));
                 Box::pin(account::attempt(self.env.deadline(self.settings.timeout()), list)).await
             }
-            collect @ Request::Collect { epoch, .. } => {
+            Request::Collect(collect) => {
                 if !from_member {
                     return Err(Error::invalid("only members may send this request"));
                 }
-                self.topology.catch_up(epoch).await;
+                self.topology.catch_up(collect.epoch).await;
                 self.handshakes.check_sender(true, self.handshakes.speaker(hello))?;
                 Box::pin(self.replicas()?.collect(collect)).await
             }
@@ -186,7 +186,7 @@ impl NodeCore {
                 let deadline = self.limit(timeout_ms);
                 Box::pin(self.coordinate_read((route, key, need), deadline, from_member)).await
             }
-            scan @ Request::Scan { .. } => {
+            Request::Scan(scan) => {
                 let _guard = self.gate.enter()?;
                 Box::pin(self.coordinate_scan(scan)).await
             }

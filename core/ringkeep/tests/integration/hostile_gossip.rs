@@ -13,8 +13,8 @@ use ringkeep_testing::{Cluster, Logged, stranger};
 use ringkeep_wire::control::{self, Kind, proto};
 use ringkeep_wire::merkle::MerkleRequest;
 use ringkeep_wire::{
-    Connection, Expiry, Hello, Ingest, Limits, Mutation, Request, RequestedLevel, Response, Role, Route,
-    Shipment, ShippedRecord, TcpTransport,
+    Connection, Expiry, GcRequest, Hello, Ingest, Limits, Mutation, PageRequest, Request, RequestedLevel,
+    Response, Role, Route, ScanPageRequest, Shipment, ShippedRecord, TcpTransport,
 };
 
 const CENTURY_MS: u64 = 100 * 365 * 86_400_000;
@@ -256,7 +256,7 @@ fn asked_under(epoch: Epoch, topology: &Topology, now: Time) -> [Vec<Request>; 2
             floor: now,
             timeout_ms,
         },
-        Request::Scan {
+        Request::Scan(ScanPageRequest {
             bucket,
             epoch,
             trace,
@@ -270,7 +270,7 @@ fn asked_under(epoch: Epoch, topology: &Topology, now: Time) -> [Vec<Request>; 2
             timeout_ms,
             values: true,
             sloppy: false,
-        },
+        }),
     ];
     let record = stranger::record(1, none.clone());
     let owners = vec![NodeNumber(1)];
@@ -279,7 +279,7 @@ fn asked_under(epoch: Epoch, topology: &Topology, now: Time) -> [Vec<Request>; 2
         Request::Fetch { route, key: key.clone(), full: true },
         Request::Ingest(Ingest { route, captured: now, records: vec![(key.clone(), record.clone())] }),
         Request::Apply { route, key, captured: now, record },
-        Request::Page {
+        Request::Page(PageRequest {
             epoch,
             trace,
             partition: Some(partition),
@@ -293,9 +293,16 @@ fn asked_under(epoch: Epoch, topology: &Topology, now: Time) -> [Vec<Request>; 2
             records: true,
             sloppy: false,
             counts: true,
-        },
+        }),
         Request::Merkle(MerkleRequest::Trees { epoch, partition }),
-        Request::Collect { epoch, partition, bucket, confirmed: None, order: None, items: Vec::new() },
+        Request::Collect(GcRequest {
+            epoch,
+            partition,
+            bucket,
+            confirmed: None,
+            order: None,
+            items: Vec::new(),
+        }),
         Request::Ship(Shipment::pack(&[shipped]).unwrap()),
     ];
     [of_clients, of_members]

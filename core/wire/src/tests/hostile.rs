@@ -13,6 +13,7 @@ use crate::{
     AccessLevel, Arriving, Duplex, FIRST_BYTES_MAX, FrameDecoder, Grant, HEADER_BYTES, Hello, Kind, Limits,
     Listener, Request, Response, Role, TcpTransport, Transport, serve,
 };
+use crate::{GcRequest, PageRequest, ScanPageRequest};
 use ringkeep_base::env::{BoxFuture, Env};
 use ringkeep_base::error::{ErrorKind, Result};
 use ringkeep_base::ids::TraceId;
@@ -91,11 +92,13 @@ fn keys_values_and_times_over_their_limits_are_refused() {
                 captured.0 = 1 << 63;
                 true
             }
-            Request::Fetch { key, .. } | Request::Read { key, .. } | Request::Scan { after: key, .. } => {
+            Request::Fetch { key, .. }
+            | Request::Read { key, .. }
+            | Request::Scan(ScanPageRequest { after: key, .. }) => {
                 *key = vec![0; 4_097].into();
                 true
             }
-            Request::Page { after, .. } => {
+            Request::Page(PageRequest { after, .. }) => {
                 *after = vec![0; 4_101].into();
                 true
             }
@@ -103,11 +106,11 @@ fn keys_values_and_times_over_their_limits_are_refused() {
                 *value = vec![0; (8 << 20) + 1].into();
                 true
             }
-            Request::Collect { confirmed, order: Some(_), .. } => {
+            Request::Collect(GcRequest { confirmed, order: Some(_), .. }) => {
                 *confirmed = None;
                 true
             }
-            Request::Collect { items, .. } => {
+            Request::Collect(GcRequest { items, .. }) => {
                 *items = vec![items[0].clone(); crate::SETTLED_ITEMS_MAX + 1];
                 true
             }

@@ -13,6 +13,7 @@ use crate::{
     Confirmation, Expiry, Hello, Ingest, KEY_BYTES_MAX, Mutation, PageItem, Request, RequestedLevel,
     Response, Role, Route, SettledItem, Shipment, ShippedRecord,
 };
+use crate::{GcRequest, PageRequest, ScanPageRequest};
 use ringkeep_base::error::{Detail, Error, ErrorKind};
 use ringkeep_base::ids::{
     Actor, BucketId, ClusterId, CopyNumber, Dot, Epoch, NodeNumber, PartitionId, Time, TraceId,
@@ -60,7 +61,7 @@ fn collect(confirmed: Option<Time>, order: Option<Time>) -> Request {
     let settled = |key, truncate| SettledItem { key: bytes(key), hash, truncate };
     let items = vec![settled("user:1", false), settled("user:2", true)];
     let Route { epoch, partition, bucket, .. } = ROUTE;
-    Request::Collect { epoch, partition, bucket, confirmed, order, items }
+    Request::Collect(GcRequest { epoch, partition, bucket, confirmed, order, items })
 }
 
 fn settled_requests() -> [(&'static str, Request); 2] {
@@ -103,22 +104,24 @@ pub(super) fn requests(trace: TraceId) -> Vec<(&'static str, Request)> {
         floor: Time(77),
         timeout_ms: 5_000,
     };
-    let page = |partition, bucket, inclusive, records| Request::Page {
-        epoch: ROUTE.epoch,
-        trace,
-        partition,
-        bucket,
-        after: bytes("\0\0\0\u{7}user:1"),
-        inclusive,
-        end: Bytes::new(),
-        prefix: bytes("user:"),
-        items_max: 256,
-        bytes_max: 1 << 20,
-        records,
-        sloppy: records,
-        counts: inclusive,
+    let page = |partition, bucket, inclusive, records| {
+        Request::Page(PageRequest {
+            epoch: ROUTE.epoch,
+            trace,
+            partition,
+            bucket,
+            after: bytes("\0\0\0\u{7}user:1"),
+            inclusive,
+            end: Bytes::new(),
+            prefix: bytes("user:"),
+            items_max: 256,
+            bytes_max: 1 << 20,
+            records,
+            sloppy: records,
+            counts: inclusive,
+        })
     };
-    let scan = Request::Scan {
+    let scan = Request::Scan(ScanPageRequest {
         bucket: BucketId(7),
         epoch: ROUTE.epoch,
         trace,
@@ -132,7 +135,7 @@ pub(super) fn requests(trace: TraceId) -> Vec<(&'static str, Request)> {
         timeout_ms: 5_000,
         values: true,
         sloppy: true,
-    };
+    });
     let route = Route { trace, ..ROUTE };
     let some = (Expiry::AfterMs(60_000), Some(bytes("clock")));
     vec![
@@ -286,7 +289,7 @@ fn any_page() -> impl Strategy<Value = Request> {
             (after, inclusive, end, prefix),
             (items_max, bytes_max, records, sloppy, counts),
         )| {
-            Request::Page {
+            Request::Page(PageRequest {
                 epoch,
                 trace,
                 partition: partition.map(PartitionId),
@@ -300,7 +303,7 @@ fn any_page() -> impl Strategy<Value = Request> {
                 records,
                 sloppy,
                 counts,
-            }
+            })
         },
     )
 }
@@ -316,7 +319,7 @@ fn any_scan() -> impl Strategy<Value = Request> {
                 need,
                 (items_max, bytes_max, timeout_ms, values, sloppy),
             )| {
-                Request::Scan {
+                Request::Scan(ScanPageRequest {
                     bucket: BucketId(bucket),
                     epoch,
                     trace,
@@ -330,7 +333,7 @@ fn any_scan() -> impl Strategy<Value = Request> {
                     timeout_ms,
                     values,
                     sloppy,
-                }
+                })
             },
         )
 }
@@ -343,13 +346,15 @@ fn any_collect() -> impl Strategy<Value = Request> {
     });
     let place = (any_epoch(), any::<u16>(), any::<u32>());
     (place, option::of((any_time(), option::of(any_time()))), vec(item, 0..6)).prop_map(
-        |((epoch, partition, bucket), times, items)| Request::Collect {
-            epoch,
-            partition: PartitionId(partition),
-            bucket: BucketId(bucket),
-            confirmed: times.map(|(confirmed, _)| confirmed),
-            order: times.and_then(|(_, order)| order),
-            items,
+        |((epoch, partition, bucket), times, items)| {
+            Request::Collect(GcRequest {
+                epoch,
+                partition: PartitionId(partition),
+                bucket: BucketId(bucket),
+                confirmed: times.map(|(confirmed, _)| confirmed),
+                order: times.and_then(|(_, order)| order),
+                items,
+            })
         },
     )
 }
