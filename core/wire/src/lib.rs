@@ -62,7 +62,7 @@ pub use request::{GcRequest, PageRequest, Request, ScanPageRequest};
 pub use response::Response;
 pub use secret::certificates;
 pub use server::{Serving, serve};
-pub use shipment::{SHIPMENT_OWNERS_MAX, Shipment, ShippedRecord};
+pub use shipment::{SHIPMENT_OWNERS_MAX, Shipment, ShippedBatch};
 pub use tcp::{
     LocalTransport, SecurePort, SecureStream, SocketPath, TcpTransport, close_in_children, close_inherited,
     configure, leaves_descriptors,

@@ -103,7 +103,7 @@ pub enum Request {
 }
 
 /// Asks a node to list what its copies hold, ordered by bucket and key.
-#[derive(Clone, PartialEq, Eq, Debug)]
+#[derive(Clone, PartialEq, Eq, Default, Debug)]
 pub struct PageRequest {
     /// The sender's epoch.
     pub epoch: Epoch,
@@ -129,8 +129,6 @@ pub struct PageRequest {
     pub records: bool,
     /// If all copies are listed: whether to include fallback copies.
     pub sloppy: bool,
-    /// If one partition is listed: whether the sender's own copy counts towards quorums.
-    pub counts: bool,
 }
 
 /// Asks a node to coordinate one page of a bucket scan.
@@ -194,7 +192,6 @@ layout!(PageRequest {
     bytes_max,
     records,
     sloppy,
-    counts,
 });
 layout!(ScanPageRequest {
     bucket,

@@ -1,14 +1,14 @@
-//! Shipments replicate many records to another data centre in one compressed message. The receiver merges the
-//! records that it owns and forwards the others, so that each write crosses the link only once.
+//! A shipment carries batches of `Ingest` to another data centre, in one compressed message. The receiver passes
+//! each to its owners there, so that a write crosses the link only once.
 
-use bytes::{BufMut, Bytes};
+use bytes::Bytes;
 use lz4_flex::block;
 
-use super::codec::{Reader, put_long_bytes, put_short_bytes};
-use super::layout::Layout;
-use super::message::{KEY_BYTES_MAX, Route};
+use super::codec::Reader;
+use super::ingest::Ingest;
+use super::layout::{Layout, layout};
 use ringkeep_base::error::{Error, Result};
-use ringkeep_base::ids::{NodeNumber, Time};
+use ringkeep_base::ids::NodeNumber;
 
 /// Maximum size of an uncompressed shipment in bytes.
 pub(super) const SHIPMENT_BYTES_MAX: usize = 17 << 20;
@@ -17,22 +17,18 @@ pub const SHIPMENT_OWNERS_MAX: usize = 7;
 /// The maximum compression ratio of the LZ4 format.
 const EXPANSION_MAX: usize = 255;
 
-/// A record in a shipment.
+/// A batch in a shipment.
 #[derive(Clone, PartialEq, Eq, Debug)]
-pub struct ShippedRecord {
-    /// The bucket and partition of the key.
-    pub route: Route,
-    /// When the sender read the record.
-    pub captured: Time,
-    /// The owners in the receiver's data centre that should get the record, 1 to 7.
+pub struct ShippedBatch {
+    /// The owners in the receiver's data centre that should get the records, at most 7.
     pub owners: Vec<NodeNumber>,
-    /// The key.
-    pub key: Bytes,
-    /// The encoded record.
-    pub record: Bytes,
+    /// The records.
+    pub batch: Ingest,
 }
 
-/// A compressed list of records.
+layout!(ShippedBatch { owners: (SHIPMENT_OWNERS_MAX, ()), batch });
+
+/// A compressed list of batches.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct Shipment {
     /// Size before compression in bytes.
@@ -45,16 +41,9 @@ impl Shipment {
     ///
     /// # Errors
     /// `InvalidArgument` if the records are too large for one shipment.
-    pub fn pack(records: &[ShippedRecord]) -> Result<Self> {
+    pub fn pack(batches: &[ShippedBatch]) -> Result<Self> {
         let mut raw = Vec::new();
-        for shipped in records {
-            shipped.route.put(&mut raw);
-            raw.put_u64_le(shipped.captured.0);
-            raw.put_u8(u8::try_from(shipped.owners.len()).unwrap_or(u8::MAX));
-            shipped.owners.iter().for_each(|owner| raw.put_u32_le(owner.0));
-            put_short_bytes(&mut raw, &shipped.key);
-            put_long_bytes(&mut raw, &shipped.record);
-        }
+        batches.iter().for_each(|batch| batch.put(&mut raw));
         match u32::try_from(raw.len()) {
             Ok(raw_bytes) if raw.len() <= SHIPMENT_BYTES_MAX => {
                 Ok(Self { raw_bytes, packed: block::compress(&raw).into() })
@@ -76,7 +65,7 @@ impl Shipment {
     ///
     /// # Errors
     /// `Corruption` if the shipment is invalid.
-    pub fn unpack(&self) -> Result<Vec<ShippedRecord>> {
+    pub fn unpack(&self) -> Result<Vec<ShippedBatch>> {
         let raw_bytes = usize::try_from(self.raw_bytes).unwrap_or(usize::MAX);
         if raw_bytes > SHIPMENT_BYTES_MAX.min(self.packed.len().saturating_mul(EXPANSION_MAX)) {
             let packed = self.packed.len();
@@ -90,34 +79,17 @@ impl Shipment {
             return Err(Error::corrupt(format!("a shipment of {} bytes, not {raw_bytes}", raw.len())));
         }
         let mut reader = Reader::new(raw.into());
-        let mut records = Vec::new();
-        while reader.left() > 0 {
-            records.push(ShippedRecord {
-                route: Route::read(&mut reader)?,
-                captured: reader.time()?,
-                owners: read_owners(&mut reader)?,
-                key: reader.short_bytes(KEY_BYTES_MAX)?,
-                record: reader.long_bytes(usize::MAX)?,
-            });
-        }
-        Ok(records)
+        std::iter::from_fn(|| (reader.left() > 0).then(|| ShippedBatch::read(&mut reader))).collect()
     }
-}
-
-fn read_owners(reader: &mut Reader) -> Result<Vec<NodeNumber>> {
-    let count = usize::from(reader.u8()?);
-    if count == 0 || count > SHIPMENT_OWNERS_MAX {
-        return Err(Error::corrupt(format!("a record for {count} owners, not 1 to {SHIPMENT_OWNERS_MAX}")));
-    }
-    (0..count).map(|_| reader.u32().map(NodeNumber)).collect()
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
-    use ringkeep_base::ids::{BucketId, Epoch, PartitionId, TraceId};
+    use crate::Route;
+    use ringkeep_base::ids::{BucketId, Epoch, PartitionId, Time, TraceId};
 
-    fn records() -> Vec<ShippedRecord> {
+    fn records() -> Vec<ShippedBatch> {
         let route = Route {
             bucket: BucketId(3),
             partition: PartitionId(9),
@@ -125,12 +97,13 @@ mod tests {
             sloppy: false,
             trace: TraceId::default(),
         };
-        let record = |number: u32| ShippedRecord {
-            route,
-            captured: Time(u64::from(number)),
+        let record = |number: u32| ShippedBatch {
             owners: vec![NodeNumber(number), NodeNumber(number + 1)],
-            key: Bytes::from(format!("k{number}")),
-            record: Bytes::from(vec![7; 1_000]),
+            batch: Ingest {
+                route,
+                captured: Time(u64::from(number)),
+                records: vec![(format!("k{number}").into(), vec![7; 1_000].into())],
+            },
         };
         (1..=20).map(record).collect()
     }

@@ -214,7 +214,6 @@ impl Coordinator {
             bytes_max: list_bytes(topology),
             records: true,
             sloppy: request.sloppy,
-            counts: false,
         });
         let accept = |response| match response {
             Response::Page { items, more, .. } => Ok((items, more)),

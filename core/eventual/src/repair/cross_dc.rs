@@ -13,13 +13,14 @@ use tokio::time::Instant;
 
 use super::handoff::Round;
 use super::hint_state::HintState;
+use super::ingest::BATCH_RECORDS;
 use super::pace::Pace;
 use crate::Context;
 use crate::replica::{Hint, Noted};
 use ringkeep_base::error::{Error, ErrorKind, Result};
 use ringkeep_base::ids::{BucketId, Epoch, NodeNumber, PartitionId, Time};
 use ringkeep_peers::current;
-use ringkeep_wire::{Request, Response, SHIPMENT_OWNERS_MAX, Shipment, ShippedRecord};
+use ringkeep_wire::{Ingest, Request, Response, SHIPMENT_OWNERS_MAX, Shipment, ShippedBatch};
 
 /// Hints read per owner and page.
 const PAGE: usize = 256;
@@ -77,15 +78,16 @@ type RecordKey = (PartitionId, BucketId, Bytes);
 /// The hints for one key, one per owner.
 type KeyHints = Vec<(Hint, Noted)>;
 
-/// A batch of records to ship. `hints` has the hints of each record, in the order of its owners.
-struct RecordBatch {
-    records: Vec<ShippedRecord>,
+/// The content of a shipment. `hints` has the hints of each record, in the order of its owners.
+#[derive(Default)]
+struct Cargo {
+    batches: Vec<ShippedBatch>,
     hints: Vec<KeyHints>,
     raw_bytes: usize,
 }
 
 /// A shipment in flight.
-struct InFlightBatch {
+struct InFlightShipment {
     relay: NodeNumber,
     hints: Vec<KeyHints>,
     reply: oneshot::Receiver<Result<Response>>,
@@ -188,14 +190,14 @@ impl CrossDcReplicator {
     async fn ship(&self, dc: &str) -> Round {
         let refused = self.with(dc, |dc| !dc.refusing.is_empty()).unwrap_or_default();
         let mut round = if refused { Round::Refused } else { Round::Delivered };
-        let mut in_flight: VecDeque<InFlightBatch> = VecDeque::new();
+        let mut in_flight: VecDeque<InFlightShipment> = VecDeque::new();
         let mut after: Option<RecordKey> = None;
         loop {
             // Chosen again for each page, so that an owner that has recovered takes part.
             let owners = self.owners(dc);
             let Some(relay) = self.relay(dc, &owners) else { break };
             let (pending, last) = self.pending_keys(&owners, after.as_ref());
-            for batch in self.batches(dc, pending, &mut round) {
+            for cargo in self.pack(dc, pending, &mut round) {
                 if in_flight.len() == WINDOW
                     && let Some(first) = in_flight.pop_front()
                 {
@@ -204,7 +206,7 @@ impl CrossDcReplicator {
                 if round == Round::Halted {
                     break;
                 }
-                match self.send(relay, batch) {
+                match self.send(relay, cargo) {
                     Ok((bytes, sent)) => {
                         in_flight.push_back(sent);
                         self.keep_pace(dc, bytes).await;
@@ -259,15 +261,10 @@ impl CrossDcReplicator {
         (pending, bound)
     }
 
-    /// Reads the records and splits them into batches.
-    fn batches(
-        &self,
-        dc: &str,
-        pending: BTreeMap<RecordKey, KeyHints>,
-        round: &mut Round,
-    ) -> Vec<RecordBatch> {
+    /// Reads the records and splits them into shipments.
+    fn pack(&self, dc: &str, pending: BTreeMap<RecordKey, KeyHints>, round: &mut Round) -> Vec<Cargo> {
         let heard = self.with(dc, |dc| dc.heard).unwrap_or_default();
-        let mut batches: Vec<RecordBatch> = Vec::new();
+        let mut shipments: Vec<Cargo> = Vec::new();
         for ((_, _, key), hints) in pending {
             let mut due = KeyHints::new();
             let mut found = None;
@@ -283,38 +280,43 @@ impl CrossDcReplicator {
             }
             let Some((route, captured, record)) = found else { continue };
             let bytes = key.len() + record.len();
-            let owners = due.iter().map(|(hint, _)| hint.owner).collect();
-            let shipped = ShippedRecord { route, captured, owners, key, record };
-            match batches.last_mut().filter(|batch| batch.raw_bytes + bytes <= SHIPMENT_BYTES) {
-                Some(batch) => {
-                    batch.raw_bytes += bytes;
-                    batch.records.push(shipped);
-                    batch.hints.push(due);
-                }
+            let owners: Vec<_> = due.iter().map(|(hint, _)| hint.owner).collect();
+            if shipments.last().is_none_or(|last| last.raw_bytes + bytes > SHIPMENT_BYTES) {
+                shipments.push(Cargo::default());
+            }
+            let cargo = shipments.last_mut().expect("there is a shipment with room");
+            let fits = |last: &&mut ShippedBatch| {
+                last.owners == owners && last.batch.route == route && last.batch.records.len() < BATCH_RECORDS
+            };
+            match cargo.batches.last_mut().filter(fits) {
+                Some(last) => last.batch.records.push((key, record)),
                 None => {
-                    batches.push(RecordBatch { records: vec![shipped], hints: vec![due], raw_bytes: bytes });
+                    let batch = Ingest { route, captured, records: vec![(key, record)] };
+                    cargo.batches.push(ShippedBatch { owners, batch });
                 }
             }
+            cargo.raw_bytes += bytes;
+            cargo.hints.push(due);
         }
-        batches
+        shipments
     }
 
-    fn send(&self, relay: NodeNumber, batch: RecordBatch) -> Result<(usize, InFlightBatch)> {
-        let shipment = Shipment::pack(&batch.records)?;
+    fn send(&self, relay: NodeNumber, cargo: Cargo) -> Result<(usize, InFlightShipment)> {
+        let shipment = Shipment::pack(&cargo.batches)?;
         let bytes = shipment.packed_bytes();
-        self.records.fetch_add(batch.records.len() as u64, Ordering::Relaxed);
+        self.records.fetch_add(cargo.hints.len() as u64, Ordering::Relaxed);
         self.bytes.fetch_add(bytes as u64, Ordering::Relaxed);
-        self.raw_bytes.fetch_add(batch.raw_bytes as u64, Ordering::Relaxed);
+        self.raw_bytes.fetch_add(cargo.raw_bytes as u64, Ordering::Relaxed);
         let (sender, reply) = oneshot::channel();
         // Twice the timeout, as the relay waits one timeout for the other owners.
         let deadline = self.context.env.deadline(self.peer_timeout * 2);
         let done = Box::new(move |reply| drop(sender.send(reply)));
         self.context.peers.submit(relay, Request::Ship(shipment), deadline, done);
-        Ok((bytes, InFlightBatch { relay, hints: batch.hints, reply }))
+        Ok((bytes, InFlightShipment { relay, hints: cargo.hints, reply }))
     }
 
     /// Waits for the answer to a shipment and removes the confirmed hints.
-    async fn finish(&self, dc: &str, sent: InFlightBatch, round: Round) -> Round {
+    async fn finish(&self, dc: &str, sent: InFlightShipment, round: Round) -> Round {
         let closed = || Error::new(ErrorKind::Closed, "the request was dropped");
         let reply = sent.reply.await.unwrap_or_else(|_| Err(closed())).and_then(Response::into_result);
         let (confirmed, epoch, now) = match reply {

@@ -134,7 +134,7 @@ impl Drain {
         let before = self.exchange.persist(owner).await?;
         let mut taken = Vec::with_capacity(partitions.len());
         for partition in partitions {
-            match self.exchange.hand_over(*partition, owner).await {
+            match self.exchange.hand_over(CopyId::fallback(*partition), None, owner).await {
                 Ok(sent) => taken.push((*partition, sent)),
                 Err(error) if !self.context.peers.is_healthy(owner) => return Err(error),
                 // Other copies may still succeed.

@@ -1,5 +1,5 @@
 //! Compares one partition's copy here with another owner's and repairs both: by Merkle trees where both sides
-//! have them, else by an ordered listing. Differing records are pulled, merged and pushed back; a fallback
+//! have them, else by listing all keys. Differing records are pulled, merged and pushed back; a fallback
 //! copy is only pushed. Writes may continue meanwhile, as merging is always safe.
 
 use std::collections::{BTreeMap, BTreeSet};
@@ -127,7 +127,7 @@ impl Exchange {
     pub async fn run(&self, partition: PartitionId, peer: NodeNumber) -> Result<Exchanged> {
         let mut exchanged = Exchanged::default();
         if !self.by_trees(partition, peer, &mut exchanged).await? {
-            self.by_order(partition, peer, &mut exchanged).await?;
+            self.by_keys(partition, peer, &mut exchanged).await?;
         }
         Ok(exchanged)
     }

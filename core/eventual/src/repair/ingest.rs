@@ -1,5 +1,5 @@
-//! The path of all bulk transfers of records: moves, anti-entropy, hinted handoff and restore. Records travel in
-//! sorted batches. The receiver stores those of new keys as one engine batch, and merges only the others.
+//! The path of all bulk transfers of records: moves, anti-entropy, hinted handoff, shipments and restore. Records
+//! travel in sorted batches. The receiver stores those of new keys as one engine batch, and merges only the others.
 
 use bytes::Bytes;
 use futures_util::future::join_all;
@@ -12,7 +12,7 @@ use ringkeep_storage::Lsn;
 use ringkeep_wire::{Ingest, Request, Response, Route};
 
 /// The most records in a batch.
-const BATCH_RECORDS: usize = 128;
+pub(super) const BATCH_RECORDS: usize = 128;
 /// The most bytes in a batch, unless a single record is larger.
 const BATCH_BYTES: usize = 128 << 10;
 /// Records that are looked up one by one between two rests.

@@ -10,7 +10,7 @@ use crate::replica::TreeSummary;
 use crate::replica::merkle::{BITS_MAX, LEVEL_BITS, Region, differing};
 use ringkeep_base::error::{Error, Result};
 use ringkeep_base::ids::{BucketId, NodeNumber, PartitionId};
-use ringkeep_ring::Topology;
+use ringkeep_ring::{Kind, Topology};
 use ringkeep_wire::merkle::{MerkleRequest, MerkleResponse, Regions, Root, RootState, TreeRoot};
 use ringkeep_wire::{Request, Response};
 
@@ -66,7 +66,7 @@ impl Exchange {
         Ok(asked.into_iter().zip(states).collect())
     }
 
-    /// The local root. Missing trees are built by a scan, which costs less than an ordered listing.
+    /// The local root. Missing trees are built by a scan, which costs less than listing all keys.
     async fn root_here(&self, partition: PartitionId, shared: &BTreeSet<BucketId>) -> Result<Option<u128>> {
         loop {
             let root = self.context.replica.tree_root(partition, |bucket| shared.contains(&bucket));
@@ -128,8 +128,11 @@ impl Exchange {
         exchanged: &mut Exchanged,
     ) -> Result<bool> {
         let states = self.roots(peer, &[partition], exchanged).await?;
-        let Some((_, state)) = states.first().filter(|(_, state)| state.known) else { return Ok(false) };
+        let Some((_, state)) = states.first() else { return Ok(false) };
         exchanged.unsound += u64::from(!state.counts);
+        if !state.known {
+            return Ok(false);
+        }
         if state.equal {
             return Ok(true);
         }
@@ -156,6 +159,22 @@ impl Exchange {
             }
         }
         Ok(true)
+    }
+
+    /// Compares and repairs without trees, by listing all keys. It costs as much as the copies hold.
+    pub(super) async fn by_keys(
+        &self,
+        partition: PartitionId,
+        peer: NodeNumber,
+        exchanged: &mut Exchanged,
+    ) -> Result<()> {
+        let topology = self.topology()?;
+        let is_eventual =
+            |id: &BucketId| topology.buckets.get(id).is_some_and(|bucket| bucket.kind == Kind::Eventual);
+        for bucket in self.shared(&topology, partition, peer).into_iter().filter(is_eventual) {
+            self.list(Pair { partition, peer }, bucket, &[Region::WHOLE], exchanged).await?;
+        }
+        Ok(())
     }
 
     /// Both sides' trees of the shared buckets. `None` if either side has no trees.

@@ -1,6 +1,6 @@
 //! Repair: brings the copies of a partition back into agreement. Hinted handoff delivers missed writes,
 //! and fallback copies are drained to the owners. Anti-entropy compares copies in the background by
-//! Merkle trees, or by an ordered listing where no trees are known. Tombstones that every owner holds are
+//! Merkle trees, or by listing all keys where no trees are known. Tombstones that every owner holds are
 //! collected.
 
 mod anti_entropy;
@@ -14,13 +14,12 @@ mod handoff_scheduler;
 mod hint_state;
 mod ingest;
 mod merkle;
-mod ordered;
 mod pace;
-mod pull;
 mod quarantine;
 mod rebalance;
 mod sweep;
 mod transfer;
+mod whole;
 
 pub use anti_entropy::AntiEntropy;
 pub use collect::{Collected, Collector};

@@ -356,7 +356,7 @@ impl Rebalance {
             let _turns = (self.copying.acquire().await, self.turn_with(*owner).await);
             for bucket in &buckets {
                 if !self.exchange.owner_has_equal_copy(*owner, partition, *bucket).await? {
-                    sent += self.exchange.hand_over_copy(partition.into(), *bucket, *owner).await?;
+                    sent += self.exchange.hand_over(partition.into(), *bucket, *owner).await?;
                 }
             }
         }

@@ -12,10 +12,10 @@ use bytes::Bytes;
 
 use crate::Context;
 use crate::repair::{Delivery, Exchange, GcParticipant, HandoffScheduler};
-use crate::replica::{CopyId, CopyRole, Merged, Refusal, Replica};
+use crate::replica::{CopyId, CopyRole, Refusal, Replica};
 use ringkeep_base::account;
 use ringkeep_base::error::{Error, ErrorKind, Result};
-use ringkeep_base::ids::{Dot, Time, TraceId};
+use ringkeep_base::ids::{Dot, Time};
 use ringkeep_base::settings::Durability;
 use ringkeep_causality::encoding;
 use ringkeep_engines::{Rejections, RequestChecks, check_kind};
@@ -64,17 +64,25 @@ impl ReplicaService {
     pub async fn apply(&self, route: Route, key: &Bytes, captured: Time, record: &Bytes) -> Result<Response> {
         self.checks.key(key)?;
         self.checks.record(record)?;
-        let began = self.context.env.now();
-        let merged = match self.merge(route, key, captured, record).await? {
-            Ok(merged) => merged,
+        let (replica, copy) = match self.held(route, key) {
+            Ok(held) => held,
             Err(response) => return Ok(response),
         };
-        // Records from another data centre are forwarded without a trace id.
-        if route.trace == TraceId::default() {
-            Box::pin(self.context.throttle.rest(began)).await;
-        }
+        self.check_disk()?;
+        replica.prefetch(copy, route.bucket, key).await;
+        let merged = loop {
+            match replica.merge(copy, route.bucket, key, record, captured) {
+                Ok(merged) => break merged,
+                Err(refusal @ Refusal::Stale { now, .. }) => {
+                    let reason = refusal.lease().err().map(|error| error.to_string());
+                    self.rejections.report("stale_record", None, &reason.unwrap_or_default());
+                    return Ok(Response::StaleRecord { now });
+                }
+                Err(refusal) => Box::pin(self.context.lease.extend(refusal.lease()?)).await?,
+            }
+        };
         self.stored(merged.lsn).await?;
-        self.applied(route, merged.winner)
+        Ok(self.applied(route, merged.winner))
     }
 
     /// Waits until a merged record may be acknowledged. Records that arrive together share a write to the log.
@@ -89,11 +97,11 @@ impl ReplicaService {
 
     /// The response to a stored record. It does not count if its partition has entered a
     /// later stage of its move.
-    fn applied(&self, route: Route, winner: Dot) -> Result<Response> {
+    fn applied(&self, route: Route, winner: Dot) -> Response {
         if let Err(stale) = self.checks.current(route) {
             // A node that has copied the partition since may lack the record. The sender must send it
             // again under the new epoch.
-            return Ok(stale);
+            return stale;
         }
         let now = self.context.replica.now();
         let ahead_ms = winner.time.unix_ms().saturating_sub(now.unix_ms());
@@ -104,38 +112,7 @@ impl ReplicaService {
             // Names no node: the writer may have copied the time from another node.
             self.rejections.report("record_clock", None, &reason);
         }
-        Ok(Response::Applied { winner, now })
-    }
-
-    /// Merges a record into this node's copy. The inner error is the response to send.
-    async fn merge(
-        &self,
-        route: Route,
-        key: &Bytes,
-        captured: Time,
-        record: &Bytes,
-    ) -> Result<Result<Merged, Response>> {
-        let (replica, copy) = match self.held(route, key) {
-            Ok(held) => held,
-            Err(response) => return Ok(Err(response)),
-        };
-        self.check_disk()?;
-        replica.prefetch(copy, route.bucket, key).await;
-        loop {
-            match replica.merge(copy, route.bucket, key, record, captured) {
-                Ok(merged) => {
-                    // A node that has copied the partition since may lack the record, so it counts only
-                    // under the current epoch.
-                    return Ok(self.checks.current(route).map(|_| merged));
-                }
-                Err(refusal @ Refusal::Stale { now, .. }) => {
-                    let reason = refusal.lease().err().map(|error| error.to_string());
-                    self.rejections.report("stale_record", None, &reason.unwrap_or_default());
-                    return Ok(Err(Response::StaleRecord { now }));
-                }
-                Err(refusal) => Box::pin(self.context.lease.extend(refusal.lease()?)).await?,
-            }
-        }
+        Response::Applied { winner, now }
     }
 
     /// Refuses records while the disk hangs, because they would only fill the memory. Their sender keeps hints.

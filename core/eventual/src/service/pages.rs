@@ -1,4 +1,4 @@
-//! Lists records or hashes for peers, page by page: of one copy for a comparison, or
+//! Lists records or hashes for peers, page by page: of one copy for a move, or
 //! of all copies for a scan.
 
 use bytes::Bytes;
@@ -6,7 +6,7 @@ use bytes::Bytes;
 use super::ReplicaService;
 use crate::replica::{CopySet, PageQuery, ReplicaItem};
 use ringkeep_base::error::{Error, ErrorKind, Result};
-use ringkeep_base::ids::{BucketId, NodeNumber};
+use ringkeep_base::ids::BucketId;
 use ringkeep_causality::encoding;
 use ringkeep_wire::{PageItem, PageRequest, Response};
 
@@ -16,10 +16,10 @@ pub const PAGE_ITEMS_MAX: u32 = 16_384;
 pub const PAGE_BYTES_MAX: u32 = 4 << 20;
 
 impl ReplicaService {
-    /// Answers a request for a page. `peer` is the sender, if its connection identifies it.
-    pub async fn page(&self, request: PageRequest, peer: Option<NodeNumber>) -> Result<Response> {
+    /// Answers a request for a page.
+    pub async fn page(&self, request: PageRequest) -> Result<Response> {
         let PageRequest { epoch, partition, bucket, after, inclusive, end, prefix, .. } = request;
-        let PageRequest { items_max, bytes_max, records, sloppy, counts, .. } = request;
+        let PageRequest { items_max, bytes_max, records, sloppy, .. } = request;
         if let Some(stale) = self.checks.stale(epoch, partition) {
             return Ok(stale);
         }
@@ -44,9 +44,6 @@ impl ReplicaService {
             items_max: items_max.clamp(1, PAGE_ITEMS_MAX) as usize,
             bytes_max: bytes_max.clamp(1, PAGE_BYTES_MAX) as usize,
         };
-        if let (Some(partition), Some(peer), true) = (partition, peer, counts && after.is_empty()) {
-            self.scheduler.heard_of_sound_copy(partition, peer);
-        }
         // Read before the listing: if the copy recovers in between, it is reported as not recovered.
         let counts = match partition {
             Some(partition) => replica.counts(partition),

@@ -148,16 +148,16 @@ impl NodeCore {
             }
             Request::Ship(shipment) => {
                 self.handshakes.check_sender(from_member, self.handshakes.speaker(hello))?;
-                let records = shipment.unpack()?;
-                let latest = records.iter().map(|shipped| shipped.route.epoch).max();
+                let batches = shipment.unpack()?;
+                let latest = batches.iter().map(|shipped| shipped.batch.route.epoch).max();
                 self.topology.catch_up(latest.unwrap_or_default()).await;
-                Box::pin(self.replicas()?.take_shipment(records)).await
+                Box::pin(self.replicas()?.take_shipment(&batches)).await
             }
             Request::Page(page) => {
                 self.topology.catch_up(page.epoch).await;
                 self.handshakes.check_asker(hello)?;
                 let replicas = self.replicas()?;
-                let list = || replicas.page(page.clone(), self.handshakes.speaker(hello));
+                let list = || replicas.page(page.clone());
                 Box::pin(account::attempt(self.env.deadline(self.settings.timeout()), list)).await
             }
             Request::Collect(collect) => {

@@ -14,7 +14,7 @@ use ringkeep_wire::control::{self, Kind, proto};
 use ringkeep_wire::merkle::MerkleRequest;
 use ringkeep_wire::{
     Connection, Expiry, GcRequest, Hello, Ingest, Limits, Mutation, PageRequest, Request, RequestedLevel,
-    Response, Role, Route, ScanPageRequest, Shipment, ShippedRecord, TcpTransport,
+    Response, Role, Route, ScanPageRequest, Shipment, ShippedBatch, TcpTransport,
 };
 
 const CENTURY_MS: u64 = 100 * 365 * 86_400_000;
@@ -274,10 +274,11 @@ fn asked_under(epoch: Epoch, topology: &Topology, now: Time) -> [Vec<Request>; 2
     ];
     let record = stranger::record(1, none.clone());
     let owners = vec![NodeNumber(1)];
-    let shipped = ShippedRecord { route, captured: now, owners, key: key.clone(), record: record.clone() };
+    let batch = Ingest { route, captured: now, records: vec![(key.clone(), record.clone())] };
+    let shipped = ShippedBatch { owners, batch: batch.clone() };
     let of_members = vec![
         Request::Fetch { route, key: key.clone(), full: true },
-        Request::Ingest(Ingest { route, captured: now, records: vec![(key.clone(), record.clone())] }),
+        Request::Ingest(batch),
         Request::Apply { route, key, captured: now, record },
         Request::Page(PageRequest {
             epoch,
@@ -292,7 +293,6 @@ fn asked_under(epoch: Epoch, topology: &Topology, now: Time) -> [Vec<Request>; 2
             bytes_max: 1_000,
             records: true,
             sloppy: false,
-            counts: true,
         }),
         Request::Merkle(MerkleRequest::Trees { epoch, partition }),
         Request::Collect(GcRequest {
@@ -452,7 +452,8 @@ async fn a_record_shipped_for_an_unknown_member_is_not_confirmed() {
     let key = Bytes::from_static(b"k");
     let route = route_of(&topology, topology.epoch, &key);
     let (owners, record) = (vec![NodeNumber(99)], stranger::record(1, Bytes::from_static(b"foreign")));
-    let shipped = ShippedRecord { route, captured: now, owners, key, record };
+    let shipped =
+        ShippedBatch { owners, batch: Ingest { route, captured: now, records: vec![(key, record)] } };
     let ship = Request::Ship(Shipment::pack(&[shipped]).unwrap());
     let answer = member.connection.call(&ship, env.deadline(TIMEOUT)).await.unwrap();
     let Response::Shipped { confirmed, .. } = answer else { panic!("{answer:?}") };

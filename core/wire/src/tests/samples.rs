@@ -11,7 +11,7 @@ use super::merkle_samples as merkle;
 use super::strong_samples as strong;
 use crate::{
     Confirmation, Expiry, Hello, Ingest, KEY_BYTES_MAX, Mutation, PageItem, Request, RequestedLevel,
-    Response, Role, Route, SettledItem, Shipment, ShippedRecord,
+    Response, Role, Route, SettledItem, Shipment, ShippedBatch,
 };
 use crate::{GcRequest, PageRequest, ScanPageRequest};
 use ringkeep_base::error::{Detail, Error, ErrorKind};
@@ -70,14 +70,8 @@ fn settled_requests() -> [(&'static str, Request); 2] {
 }
 
 fn shipment() -> Shipment {
-    let record = |key: &'static str| ShippedRecord {
-        route: ROUTE,
-        captured: Time(77),
-        owners: vec![NodeNumber(4), NodeNumber(5)],
-        key: bytes(key),
-        record: bytes("record"),
-    };
-    Shipment::pack(&[record("user:1"), record("user:2")]).expect("two siblings are below the limit")
+    let shipped = ShippedBatch { owners: vec![NodeNumber(4), NodeNumber(5)], batch: ingest() };
+    Shipment::pack(&[shipped]).expect("two siblings are below the limit")
 }
 
 fn ingest() -> Ingest {
@@ -118,7 +112,6 @@ pub(super) fn requests(trace: TraceId) -> Vec<(&'static str, Request)> {
             bytes_max: 1 << 20,
             records,
             sloppy: records,
-            counts: inclusive,
         })
     };
     let scan = Request::Scan(ScanPageRequest {
@@ -282,12 +275,12 @@ fn any_write() -> impl Strategy<Value = Request> {
 fn any_page() -> impl Strategy<Value = Request> {
     let scope = (option::of(any::<u16>()), option::of(any::<u32>()));
     let range = (any_key(), any::<bool>(), any_key(), any_key());
-    ((any_epoch(), any_trace()), scope, range, any::<(u32, u32, bool, bool, bool)>()).prop_map(
+    ((any_epoch(), any_trace()), scope, range, any::<(u32, u32, bool, bool)>()).prop_map(
         |(
             (epoch, trace),
             (partition, bucket),
             (after, inclusive, end, prefix),
-            (items_max, bytes_max, records, sloppy, counts),
+            (items_max, bytes_max, records, sloppy),
         )| {
             Request::Page(PageRequest {
                 epoch,
@@ -302,7 +295,6 @@ fn any_page() -> impl Strategy<Value = Request> {
                 bytes_max,
                 records,
                 sloppy,
-                counts,
             })
         },
     )
@@ -378,7 +370,10 @@ pub(super) fn any_request() -> impl Strategy<Value = Request> {
         (any_epoch(), any::<u64>())
             .prop_map(|(epoch, seed)| Request::Merkle(merkle::any_request(epoch, seed))),
         (any_route(), any_key(), any_time(), any_bytes(300)).prop_map(|(route, key, captured, record)| {
-            let shipped = ShippedRecord { route, captured, owners: vec![NodeNumber(9)], key, record };
+            let shipped = ShippedBatch {
+                owners: vec![NodeNumber(9)],
+                batch: Ingest { route, captured, records: vec![(key, record)] },
+            };
             Request::Ship(Shipment::pack(&[shipped]).expect("one sibling is below the limit"))
         }),
         (any_route(), any_time(), prop::collection::vec((any_key(), any_bytes(300)), 0..4))

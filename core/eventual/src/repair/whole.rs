@@ -1,0 +1,186 @@
+//! Transfers whole copies page by page: a new owner pulls them, and a former owner or a fallback hands them over.
+
+use std::collections::BTreeMap;
+
+use bytes::Bytes;
+
+use super::exchange::{Exchange, Exchanged, Position};
+use crate::replica::{CopyId, PageQuery};
+use ringkeep_base::error::{Error, ErrorKind, Result};
+use ringkeep_base::ids::{BucketId, NodeNumber, PartitionId, Time};
+use ringkeep_causality::encoding;
+use ringkeep_peers::current;
+use ringkeep_ring::Topology;
+use ringkeep_storage::{Batch, Engine};
+use ringkeep_wire::{PageItem, PageRequest, Request, Response, position};
+
+/// Records per page.
+const PAGE_ITEMS: u32 = 256;
+/// Most bytes per page: enough to make the round trip worthwhile, few enough not to delay other requests.
+const PAGE_BYTES: u32 = 128 << 10;
+
+impl Exchange {
+    /// Pulls and merges a peer's records of a partition that this node owns: those of one bucket, or of all.
+    ///
+    /// # Errors
+    /// The error of the first request that failed. Records merged before it stay merged.
+    pub(super) async fn pull_pages(
+        &self,
+        partition: PartitionId,
+        peer: NodeNumber,
+        bucket: Option<BucketId>,
+        exchanged: &mut Exchanged,
+    ) -> Result<()> {
+        let mut after: Option<Position> = None;
+        loop {
+            let topology = self.topology()?;
+            self.wait_for_rate_limit(peer, 0).await;
+            let pending = self.context.replica.begin_fetches();
+            let request =
+                PageRequest { bucket, records: true, ..page_request(&topology, partition, after.as_ref()) };
+            let (mut items, last) = self.ask_page(peer, request, exchanged).await?;
+            exchanged.compared += items.len() as u64;
+            let owned = self.shared(&topology, partition, self.context.replica.number());
+            items.retain(|item| {
+                owned.contains(&item.bucket) && topology.partition_of(item.bucket, &item.key) == partition
+            });
+            self.merge_all(partition, peer, &items, &pending, exchanged).await?;
+            if last.is_none() {
+                return Ok(());
+            }
+            after = last;
+        }
+    }
+
+    /// Sends a copy of this node, or one bucket of it, to an owner. Records that the owner has are skipped. On
+    /// success the owner has confirmed every record that the copy held at the start. Returns the number of
+    /// records sent.
+    ///
+    /// # Errors
+    /// The error of the first request that failed. Records sent before it stay there.
+    pub async fn hand_over(&self, copy: CopyId, bucket: Option<BucketId>, owner: NodeNumber) -> Result<u64> {
+        let (mut exchanged, mut after) = (Exchanged::default(), None);
+        loop {
+            let began = self.context.env.now();
+            let query =
+                PageQuery { bucket, ..PageQuery::of(copy, after, PAGE_ITEMS as usize, PAGE_BYTES as usize) };
+            let page = self.context.replica.page(&query)?;
+            let mut ours = Vec::with_capacity(page.items.len());
+            for item in page.items {
+                ours.push(((item.bucket, item.key), encoding::hash_of(&item.record)?.0.to_be_bytes()));
+            }
+            self.rest(began).await;
+            let Some((first, _)) = ours.first() else { return Ok(exchanged.pushed) };
+            // Start at this copy's first key; earlier keys of the owner do not matter.
+            let request = page_request(&*self.topology()?, copy.partition, Some(first));
+            let request = PageRequest { bucket, inclusive: true, ..request };
+            let (theirs, their_last) = self.ask_page(owner, request, &mut exchanged).await?;
+            let theirs: BTreeMap<Position, Bytes> =
+                theirs.into_iter().map(|item| ((item.bucket, item.key), item.content)).collect();
+            // The last position that both pages cover, or `None` for the end.
+            let our_last = ours.last().filter(|_| page.more).map(|(last, _)| last.clone());
+            after = our_last.into_iter().chain(their_last).min();
+            let topology = self.topology()?;
+            let is_lacking = |(position, hash): &(Position, [u8; 16])| {
+                let owns = |settings| topology.owners(copy.partition, settings).contains(&owner);
+                after.as_ref().is_none_or(|last| position <= last)
+                    && topology.buckets.get(&position.0).is_some_and(owns)
+                    && theirs.get(position).is_none_or(|theirs| theirs[..] != hash[..])
+            };
+            let lacking: Vec<_> =
+                ours.into_iter().filter(is_lacking).map(|(position, _)| (position, None)).collect();
+            self.push(copy, owner, &lacking, &mut exchanged).await?;
+            if exchanged.left_out > 0 {
+                // The owner ignores this record during the collection. If the collection fails, it accepts
+                // the record in a later round.
+                let text = format!("n{owner} has just removed a deleted key that this node still stores");
+                return Err(Error::new(ErrorKind::QuorumUnavailable, text));
+            }
+            if after.is_none() {
+                return Ok(exchanged.pushed);
+            }
+        }
+    }
+
+    /// Returns the items of a peer's page, and its last position if more follow.
+    async fn ask_page(
+        &self,
+        peer: NodeNumber,
+        request: PageRequest,
+        exchanged: &mut Exchanged,
+    ) -> Result<(Vec<PageItem>, Option<Position>)> {
+        let (from, inclusive) = (request.after.clone(), request.inclusive);
+        let Response::Page { items, more, counts, .. } =
+            self.ask(peer, Request::Page(request), exchanged).await?
+        else {
+            return Err(Error::corrupt("unexpected answer to a request for a page"));
+        };
+        exchanged.unsound += u64::from(!counts);
+        let last = items.last().filter(|_| more).map(|item| (item.bucket, item.key.clone()));
+        let reached = last.as_ref().map(|(bucket, key)| position(*bucket, key));
+        if more && !reached.is_some_and(|reached| reached > from || inclusive && reached == from) {
+            return Err(Error::corrupt("a page that makes no progress"));
+        }
+        Ok((items, last))
+    }
+
+    /// Merges this node's fallback copy of a partition into its own copy and syncs it to disk. Used when a
+    /// fallback node becomes an owner. Returns the number of records merged.
+    ///
+    /// # Errors
+    /// Errors of the engine.
+    pub async fn keep(&self, partition: PartitionId) -> Result<u64> {
+        let (mut kept, mut after) = (0, None);
+        loop {
+            let topology = current(self.context.source.as_ref())?;
+            let read = self.context.replica.now();
+            let copy = CopyId::fallback(partition);
+            let query = PageQuery::of(copy, after, PAGE_ITEMS as usize, PAGE_BYTES as usize);
+            let page = self.context.replica.page(&query)?;
+            after = page.items.last().map(|item| (item.bucket, item.key.clone()));
+            for item in page.items {
+                let owns = topology.buckets.get(&item.bucket).is_some_and(|settings| {
+                    topology.owners(partition, settings).contains(&self.context.replica.number())
+                });
+                if owns {
+                    self.take_over(partition, item.bucket, &item.key, &item.record, read).await?;
+                    kept += 1;
+                }
+            }
+            if !page.more {
+                let engine: &dyn Engine = self.context.replica.engine().as_ref();
+                let barrier = engine.apply(Batch::new())?;
+                engine.synced(barrier).await?;
+                return Ok(kept);
+            }
+        }
+    }
+
+    async fn take_over(
+        &self,
+        partition: PartitionId,
+        bucket: BucketId,
+        key: &[u8],
+        record: &Bytes,
+        since: Time,
+    ) -> Result<()> {
+        loop {
+            match self.context.replica.merge(partition, bucket, key, record, since) {
+                Ok(_) => return Ok(()),
+                Err(refusal) => self.context.lease.extend(refusal.lease()?).await?,
+            }
+        }
+    }
+}
+
+/// Asks for the hashes of all buckets of a partition, after a position.
+fn page_request(topology: &Topology, partition: PartitionId, after: Option<&Position>) -> PageRequest {
+    PageRequest {
+        epoch: topology.epoch,
+        partition: Some(partition),
+        after: after.map(|(bucket, key)| position(*bucket, key)).unwrap_or_default(),
+        items_max: PAGE_ITEMS,
+        bytes_max: PAGE_BYTES,
+        ..PageRequest::default()
+    }
+}
