@@ -2,6 +2,7 @@
 //! provides time, randomness and tasks. Nothing here depends on the ring or on replicas.
 
 pub mod account;
+mod backoff;
 pub mod env;
 pub mod error;
 pub mod events;
@@ -24,6 +25,7 @@ pub mod variables;
 pub mod versions;
 pub mod watched;
 
+pub use backoff::Backoff;
 pub use env::{Deadline, Env};
 pub use error::{Error, ErrorKind, Result};
 pub use events::{Event, EventKind, EventPage, Events};

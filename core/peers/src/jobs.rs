@@ -7,6 +7,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use super::peers::Peers;
+use ringkeep_base::Backoff;
 use ringkeep_base::env::{Deadline, Env};
 use ringkeep_base::error::{Error, ErrorKind, Result};
 use ringkeep_base::ids::NodeNumber;
@@ -16,10 +17,8 @@ use ringkeep_wire::{Request, Response};
 
 /// Maximum length of a detail or kind in bytes.
 const TEXT_BYTES_MAX: usize = 1_024;
-/// First pause between polls. It doubles up to `PAUSE_MAX`.
-const PAUSE: Duration = Duration::from_millis(10);
-/// Longest pause between polls, short enough for a live progress display.
-const PAUSE_MAX: Duration = Duration::from_secs(1);
+/// Pauses between polls, short enough for a live progress display.
+const BACKOFF: Backoff = Backoff::from_ms(10, 1_000);
 /// Timeout of one poll. Members answer from memory.
 const POLL_TIMEOUT: Duration = Duration::from_secs(2);
 /// How long a member may be unreachable before its job counts as lost. Brief stalls are shorter.
@@ -174,11 +173,10 @@ pub fn follow(env: &Env, peers: &Arc<Peers>, first: JobReport) -> JobWatch {
     let watch = Arc::new(Watched::new(first));
     let (watched, world, peers) = (Arc::downgrade(&watch), env.clone(), Arc::clone(peers));
     env.spawn(async move {
-        let mut pause = PAUSE;
+        let mut backoff = BACKOFF;
         let mut silent: Option<Deadline> = None;
         while watched.upgrade().is_some_and(|watch| watch.look(|report| report.outcome.is_none())) {
-            world.sleep(pause).await;
-            pause = (pause * 2).min(PAUSE_MAX);
+            world.sleep(backoff.pause()).await;
             let status = Kind::JobStatus(proto::JobStatus { id: id.number });
             let asked = ask_about_job(&peers, id.node, status, world.deadline(POLL_TIMEOUT)).await;
             let Some(watch) = watched.upgrade() else { return };

@@ -10,6 +10,7 @@ use super::request::{KeyRequest, KeyTarget};
 use super::session::Session;
 use super::source::{TopologySource, current};
 use super::transactions::goes_elsewhere;
+use ringkeep_base::Backoff;
 use ringkeep_base::account;
 use ringkeep_base::env::Deadline;
 use ringkeep_base::error::{Error, ErrorKind, Result};
@@ -22,10 +23,8 @@ use ringkeep_wire::{Response, Route};
 const ROUNDS: usize = 4;
 /// Overloaded members after which a round ends. Asking the rest too would add to the load.
 pub(super) const REFUSALS_MAX: usize = 2;
-/// First pause after an overload. It doubles each time, and jitter spreads out the retries.
-const OVERLOAD_PAUSE: Duration = Duration::from_millis(8);
-/// Longest pause after an overload.
-const OVERLOAD_PAUSE_MAX: Duration = Duration::from_millis(256);
+/// Pauses after an overload.
+const OVERLOAD_BACKOFF: Backoff = Backoff::from_ms(8, 256);
 /// Pause between rounds: enough for a restarted member to listen again, too short for a user to notice.
 const ROUND_PAUSE: Duration = Duration::from_millis(20);
 
@@ -58,12 +57,12 @@ enum HedgeTarget<F> {
 /// Remaining rounds, and the next pause after an overload.
 pub(super) struct RetryBackoff {
     pub(super) rounds: usize,
-    pause: Duration,
+    overload: Backoff,
 }
 
 impl Default for RetryBackoff {
     fn default() -> Self {
-        Self { rounds: ROUNDS, pause: OVERLOAD_PAUSE }
+        Self { rounds: ROUNDS, overload: OVERLOAD_BACKOFF }
     }
 }
 
@@ -163,8 +162,7 @@ impl Router {
                 // If the account of a client lacks room, the operation waits in its queue instead.
                 account::check_room()?;
                 // An overload applies nothing and passes. Retry until the deadline; this uses up no round.
-                self.env.sleep(self.jittered(backoff.pause).min(deadline.remaining())).await;
-                backoff.pause = (backoff.pause * 2).min(OVERLOAD_PAUSE_MAX);
+                self.env.sleep(backoff.overload.jittered(&self.env).min(deadline.remaining())).await;
                 backoff.rounds += 1;
             }
             _ if backoff.rounds > 0 => self.pause(ROUND_PAUSE, deadline).await,
@@ -182,14 +180,6 @@ impl Router {
             // The old addresses remain if nobody answers.
             let _asked = self.source.refresh(Epoch { era: 0, number: 1 }, limit).await;
         }
-    }
-
-    /// Returns a random duration between half of the pause and all of it.
-    pub(super) fn jittered(&self, pause: Duration) -> Duration {
-        let half = pause / 2;
-        half + Duration::from_micros(
-            self.env.random_below(u64::try_from(half.as_micros()).unwrap_or(u64::MAX).max(1)),
-        )
     }
 
     /// Hedges a read: if the member takes longer than usual, asks the next one too and returns the first

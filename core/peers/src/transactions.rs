@@ -3,7 +3,6 @@
 //! is executed twice.
 
 use std::collections::BTreeMap;
-use std::time::Duration;
 
 use futures_util::{StreamExt, stream};
 use smallvec::{SmallVec, smallvec};
@@ -13,6 +12,7 @@ use super::request::Caller;
 use super::retry;
 use super::router::{REFUSALS_MAX, Router, behind, gone, timeout_ms, unexpected, unreachable_member};
 use super::source::current;
+use ringkeep_base::Backoff;
 use ringkeep_base::account;
 use ringkeep_base::env::{BoxFuture, Deadline};
 use ringkeep_base::error::{Error, ErrorKind, Result};
@@ -32,8 +32,8 @@ const BATCH: (usize, usize) = (512, 512 << 10);
 const CONCURRENCY: (usize, usize) = (16, 64);
 /// Rounds over all owners before a transaction fails. An election fits into this time.
 const ROUNDS: u32 = 8;
-/// The first and the longest pause between rounds. The pause doubles each time.
-const PAUSES: (Duration, Duration) = (Duration::from_millis(20), Duration::from_millis(256));
+/// Pauses between rounds.
+const BACKOFF: Backoff = Backoff::from_ms(20, 256);
 /// Maximum number of nodes to ask in one round, because each may name another leader.
 const HOPS: usize = 8;
 
@@ -479,7 +479,7 @@ impl Router {
         mut first: Option<Asked>,
     ) -> Result<Transacted> {
         let Sending { request, local } = sending;
-        let (mut failures, mut pause, mut rounds) = (Failures::default(), PAUSES.0, ROUNDS);
+        let (mut failures, mut pause, mut rounds) = (Failures::default(), BACKOFF, ROUNDS);
         loop {
             let topology = current(self.source.as_ref())?;
             let bucket = topology.buckets.get(&request.bucket).ok_or_else(|| gone(request.bucket))?;
@@ -633,7 +633,7 @@ impl Router {
         request: &TransactRequest,
         known: Epoch,
         failures: &mut Failures,
-        pause: &mut Duration,
+        pause: &mut Backoff,
         rounds: &mut u32,
     ) -> Result<()> {
         // If the account of a client lacks room, the operation waits in its queue instead.
@@ -651,12 +651,11 @@ impl Router {
         if let Some(newer) = newer {
             return self.source.refresh(newer, request.deadline).await;
         }
-        let next = self.jittered(*pause);
+        let next = pause.jittered(&self.env);
         match overloaded {
             true => self.env.sleep(next.min(request.deadline.remaining())).await,
             false => self.pause(next, request.deadline).await,
         }
-        *pause = (*pause * 2).min(PAUSES.1);
         Ok(())
     }
 }

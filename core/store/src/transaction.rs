@@ -13,6 +13,7 @@ use super::entry::Entry;
 use super::options::{Ttl, after_retry, expiry};
 use super::strong::{entry, transact};
 use super::version::Version;
+use ringkeep_base::Backoff;
 use ringkeep_base::env::Deadline;
 use ringkeep_base::error::{Error, ErrorKind, Result};
 use ringkeep_base::ids::Time;
@@ -21,9 +22,8 @@ use ringkeep_commands::{Call, Expected, FoundValue};
 use ringkeep_peers::{Caller, TransactRequest};
 use ringkeep_ring::hash::tag;
 
-/// The first and the longest pause after a conflict with another transaction. The pause doubles
-/// each time and has random jitter.
-const PAUSES: (Duration, Duration) = (Duration::from_millis(1), Duration::from_millis(64));
+/// Pauses after conflicts with other transactions.
+const BACKOFF: Backoff = Backoff::from_ms(1, 64);
 /// Up to this many earlier reads are checked with each read. With more, a read first tries to do without.
 const CHECKED_AT_ONCE: usize = 8;
 
@@ -70,7 +70,7 @@ impl Bucket {
             bucket: self.clone(),
             deadline: self.deadline(timeout)?,
             operation: "transaction",
-            steps: Mutex::new(Steps::new(PAUSES.0, Duration::ZERO)),
+            steps: Mutex::new(Steps::new(BACKOFF, Duration::ZERO)),
             repeated: Mutex::default(),
             turn: tokio::sync::Mutex::default(),
         })
@@ -112,8 +112,8 @@ struct Steps {
     /// Whether a read has found that the snapshot is outdated.
     conflicted: bool,
     ended: bool,
-    /// Pause after the next conflict.
-    pause: Duration,
+    /// Pauses after the next conflicts.
+    backoff: Backoff,
     /// The time that earlier runs have taken.
     earlier: Duration,
     /// The time that this run has waited for the cluster.
@@ -130,9 +130,9 @@ struct StagedWrite {
 }
 
 impl Steps {
-    fn new(pause: Duration, earlier: Duration) -> Self {
+    fn new(backoff: Backoff, earlier: Duration) -> Self {
         let (seen, changes) = (BTreeMap::new(), BTreeMap::new());
-        Self { seen, changes, conflicted: false, ended: false, pause, earlier, waited: Duration::ZERO }
+        Self { seen, changes, conflicted: false, ended: false, backoff, earlier, waited: Duration::ZERO }
     }
 
     /// The commands which check that the snapshot is still current.
@@ -423,13 +423,12 @@ impl Transaction {
 
     /// Pauses, then empties the transaction for another attempt.
     async fn after_conflict(&self) -> Result<()> {
-        let (env, pause) = (self.bucket.env(), self.steps.lock().pause);
-        let micros = env.random_below(u64::try_from(pause.as_micros()).unwrap_or(1));
-        env.sleep(Duration::from_micros(micros).min(self.deadline.remaining())).await;
+        let (env, mut backoff) = (self.bucket.env(), self.steps.lock().backoff);
+        env.sleep(backoff.jittered(env).min(self.deadline.remaining())).await;
         if self.deadline.passed() {
             return Err(Error::new(ErrorKind::Timeout, CONFLICTS));
         }
-        *self.steps.lock() = Steps::new((pause * 2).min(PAUSES.1), self.deadline.age());
+        *self.steps.lock() = Steps::new(backoff, self.deadline.age());
         Ok(())
     }
 }

@@ -20,6 +20,7 @@ use super::channel::{Channel, Lane, Queued};
 use super::keys;
 use super::leading::{Follower, Leading, Mode};
 use super::shard::{Shard, State, has_space};
+use ringkeep_base::Backoff;
 use ringkeep_base::error::Result;
 use ringkeep_base::ids::{NodeNumber, Time};
 use ringkeep_base::planted;
@@ -35,8 +36,8 @@ const UPDATES_MAX: usize = 4_096;
 pub(crate) const MESSAGE_BYTES: usize = 256 << 10;
 /// How long a page waits for the commit of its records.
 const COMMIT_WAIT: Duration = Duration::from_millis(100);
-/// The first and the longest pause after a peer failed to answer. The pause doubles each time.
-const PAUSES: (Duration, Duration) = (Duration::from_millis(20), Duration::from_secs(1));
+/// Pauses after a peer failed to answer.
+const BACKOFF: Backoff = Backoff::from_ms(20, 1_000);
 
 /// An update in flight.
 struct Sent {
@@ -81,16 +82,15 @@ impl Strong {
 
     /// Sends updates to one peer for as long as the node runs.
     async fn send(self: Arc<Self>, node: NodeNumber, lane: Lane, channel: Arc<Channel>) {
-        let mut pause = PAUSES.0;
+        let mut backoff = BACKOFF;
         let most = if lane == Lane::Pages { 1 } else { UPDATES_MAX };
         loop {
             let taken = channel.take(most).await;
             let failed = self.send_message(node, lane, taken, &channel).await;
             if failed.is_empty() {
-                pause = PAUSES.0;
+                backoff = BACKOFF;
             } else {
-                self.deps.env.sleep(pause).await;
-                pause = (pause * 2).min(PAUSES.1);
+                self.deps.env.sleep(backoff.pause()).await;
                 failed.into_iter().for_each(|(shard, term)| channel.push(shard, term));
             }
         }

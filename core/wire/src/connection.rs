@@ -32,6 +32,7 @@ use super::transport::{Duplex, FrameReceiver, FrameSender, Transport};
 use answering::Answers;
 use charging::{Admitted, NoRoom, REFUSAL, charging, writes};
 use ending::EndOnDrop;
+use ringkeep_base::Backoff;
 use ringkeep_base::account::{Account, Scope};
 use ringkeep_base::env::{Deadline, Env};
 use ringkeep_base::error::{Error, ErrorKind, Result};
@@ -46,10 +47,9 @@ const SWEEP_INTERVAL: Duration = Duration::from_millis(2);
 
 /// Number of requests that a connection handles before it yields to other tasks.
 const REQUESTS_PER_TURN: usize = 32;
-/// Pauses in reading from a client that overloads the node: the first, and the longest after doubling.
+/// Pauses in reading from a client that overloads the node.
 /// Requests that arrive meanwhile are refused together, which is much cheaper.
-const READ_PAUSE_MIN: Duration = Duration::from_millis(4);
-const READ_PAUSE_MAX: Duration = Duration::from_millis(64);
+const READ_BACKOFF: Backoff = Backoff::from_ms(4, 64);
 
 /// One end of a connection. It stays open until a side closes it, a frame is invalid, or `env` stops.
 pub struct Connection {
@@ -324,7 +324,7 @@ impl Connection {
         let (mut frames, connection) = (Vec::new(), Arc::clone(self));
         receiver.ask_before_responses(Box::new(move |id, bytes| connection.admit_response(id, bytes)));
         let mut closing = pin!(self.closing.wait());
-        let (mut deaf, mut arrivals) = (READ_PAUSE_MIN, Arrivals::default());
+        let (mut backoff, mut arrivals) = (READ_BACKOFF, Arrivals::default());
         let mut rights = Rights::new(self.grant.clone(), self.theirs.token.clone());
         loop {
             let received = tokio::select! {
@@ -361,10 +361,9 @@ impl Connection {
             match received {
                 // Pause only clients. Members also send responses and writes that others have accepted.
                 Ok(true) if refused && self.theirs.role == Role::Client => {
-                    self.answer_during(answers, self.env.sleep(deaf)).await;
-                    deaf = (deaf * 2).min(READ_PAUSE_MAX);
+                    self.answer_during(answers, self.env.sleep(backoff.pause())).await;
                 }
-                Ok(true) => deaf = READ_PAUSE_MIN,
+                Ok(true) => backoff = READ_BACKOFF,
                 Ok(false) => return self.end(None),
                 Err(error) => return self.end(Some(error)),
             }

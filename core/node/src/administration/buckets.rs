@@ -8,6 +8,7 @@ use std::time::Duration;
 use super::Administration;
 use super::jobs::{Body, Progress, body};
 use super::repairing::{no_bucket_named, share};
+use ringkeep_base::Backoff;
 use ringkeep_base::env::Deadline;
 use ringkeep_base::error::Result;
 use ringkeep_base::ids::{Epoch, NodeNumber};
@@ -16,10 +17,8 @@ use ringkeep_peers::{TopologySource, ask_member, no_cluster};
 use ringkeep_ring::BucketSettings;
 use ringkeep_wire::control::{self, Kind, proto};
 
-/// First pause between two rounds of questions. It doubles up to `PAUSE_MAX`.
-const PAUSE: Duration = Duration::from_millis(10);
-/// Longest pause between two rounds.
-const PAUSE_MAX: Duration = Duration::from_secs(1);
+/// Pauses between two rounds of questions.
+const BACKOFF: Backoff = Backoff::from_ms(10, 1_000);
 
 impl Administration {
     /// Finds a bucket by name. Asks other members before it reports that there is none.
@@ -55,7 +54,7 @@ impl Administration {
     /// Waits until every member has deleted the buckets that were dropped up to an epoch.
     async fn await_sweeps(self: &Arc<Self>, epoch: Epoch, progress: &Progress) -> Result<()> {
         let mut swept = BTreeSet::new();
-        let mut pause = PAUSE;
+        let mut backoff = BACKOFF;
         loop {
             let topology = self.topology.current().ok_or_else(no_cluster)?;
             let mut first_reason = None;
@@ -84,8 +83,7 @@ impl Administration {
             }
             let reason = first_reason.map(|reason| format!(": {reason}")).unwrap_or_default();
             progress.set(share(done, all), format!("{done} of {all} members have deleted it{reason}"));
-            self.env.sleep(pause).await;
-            pause = (pause * 2).min(PAUSE_MAX);
+            self.env.sleep(backoff.pause()).await;
         }
     }
 

@@ -7,6 +7,7 @@ use std::time::Duration;
 
 use super::Administration;
 use super::jobs::{Body, Progress, body};
+use ringkeep_base::Backoff;
 use ringkeep_base::env::Deadline;
 use ringkeep_base::error::{Error, ErrorKind, Result};
 use ringkeep_base::ids::{BucketId, NodeNumber, PartitionId};
@@ -15,10 +16,8 @@ use ringkeep_peers::{AdminOperation, JobReport, TopologySource, ask_about_job};
 use ringkeep_ring::{Kind as BucketKind, Topology};
 use ringkeep_wire::control::{Kind, proto};
 
-/// First pause between two progress checks. It doubles up to `PAUSE_MAX`.
-const PAUSE: Duration = Duration::from_millis(10);
-/// Longest pause between two progress checks.
-const PAUSE_MAX: Duration = Duration::from_secs(1);
+/// Pauses between two progress checks.
+const BACKOFF: Backoff = Backoff::from_ms(10, 1_000);
 
 /// One member's part of a repair.
 #[derive(Clone, Debug, Default)]
@@ -68,7 +67,7 @@ impl Administration {
         Ok(body(async move |progress: Progress| {
             let operation = AdminOperation::Compare { bucket };
             let mut repairs = MemberRepairs { admin: Arc::clone(&admin), by_member: BTreeMap::new() };
-            let mut pause = PAUSE;
+            let mut backoff = BACKOFF;
             loop {
                 let topology = admin.topology.current().ok_or_else(ringkeep_peers::no_cluster)?;
                 // Members may have left or joined since the last check.
@@ -83,8 +82,7 @@ impl Administration {
                     return admin.accept_loss(&lost).await;
                 }
                 progress.set(mean(&repairs.by_member), waits_for(&repairs.by_member));
-                admin.env.sleep(pause).await;
-                pause = (pause * 2).min(PAUSE_MAX);
+                admin.env.sleep(backoff.pause()).await;
             }
         }))
     }
@@ -177,7 +175,7 @@ impl Administration {
         let env = self.env.clone();
         Ok(body(async move |progress: Progress| {
             let noted = scheduler.note(bucket)?;
-            let mut pause = PAUSE;
+            let mut backoff = Backoff::from_ms(10, 250);
             loop {
                 let left = scheduler.left_of(&noted);
                 if left.is_empty() {
@@ -185,8 +183,7 @@ impl Administration {
                 }
                 let detail = scheduler.why_left(&left);
                 progress.set(share(noted.len() - left.len(), noted.len()), detail);
-                env.sleep(pause).await;
-                pause = (pause * 2).min(PAUSE_MAX / 4);
+                env.sleep(backoff.pause()).await;
             }
         }))
     }

@@ -10,6 +10,7 @@ use tokio::time::Instant;
 
 use super::{Agreement, NodeTopology};
 use crate::lifecycle::{NodeContext, ShutdownGate};
+use ringkeep_base::Backoff;
 use ringkeep_base::env::Env;
 use ringkeep_base::error::{Error, ErrorKind, Result};
 use ringkeep_base::ids::{Epoch, NodeNumber, PartitionId};
@@ -19,8 +20,8 @@ use ringkeep_ring::moves::{Report, Reports};
 use ringkeep_ring::{Departure, Topology};
 use ringkeep_wire::control::{self, Kind, proto};
 
-/// First pause after a step of the moves. It doubles up to `POLL_INTERVAL`, because small partitions are copied at once.
-const POLL_INTERVAL_MIN: Duration = Duration::from_millis(5);
+/// Pauses after a step of the moves. They begin short, because small partitions are copied at once.
+const BACKOFF: Backoff = Backoff::from_ms(5, 50);
 /// Polling interval while partitions move.
 const POLL_INTERVAL: Duration = Duration::from_millis(50);
 /// Minimum time between steps while other partitions are still being copied, or while any member has requests.
@@ -95,7 +96,7 @@ impl Moves {
     /// Drives the moves while it is this node's turn. Runs until the node closes.
     pub(crate) async fn run(self: Arc<Self>) {
         let (mut proposed, mut seen) = (self.env.now(), (Epoch::default(), self.env.now()));
-        let (mut awaited, mut pause) = (Awaited::default(), POLL_INTERVAL_MIN);
+        let (mut awaited, mut backoff) = (Awaited::default(), BACKOFF);
         while !self.gate.is_closed() {
             let topology = self.topology.current();
             let Some(topology) = topology.filter(|topology| !self.must_stop(topology)) else {
@@ -124,12 +125,12 @@ impl Moves {
             let is_recent = self.env.now().saturating_duration_since(proposed) < STEP_INTERVAL_MIN;
             let gathers = is_recent && !is_due && advance.abandon.is_empty();
             if advance.is_empty() || gathers {
+                let pause = backoff.pause();
                 self.env.sleep(if turn == Some(0) { pause } else { BACKUP_POLL_INTERVAL }).await;
-                pause = POLL_INTERVAL.min(pause * 2);
                 continue;
             }
             let step = topology.with_advance(&advance);
-            (proposed, pause) = (self.env.now(), POLL_INTERVAL_MIN);
+            (proposed, backoff) = (self.env.now(), BACKOFF);
             let deadline = self.env.deadline(self.timeout);
             match self.agreement.propose(&TopologyChange::Advance(advance), deadline).await {
                 // A voter that took over continues until another one makes progress.

@@ -10,10 +10,11 @@ use std::collections::VecDeque;
 use std::time::Duration;
 
 use crate::version::Version;
+use ringkeep_base::Backoff;
 use ringkeep_base::planted;
 
-/// The first and the longest pause after a failed request. The pause doubles each time.
-const PAUSES: (Duration, Duration) = (Duration::from_millis(20), Duration::from_secs(1));
+/// Pauses after failed requests.
+const BACKOFF: Backoff = Backoff::from_ms(20, 1_000);
 /// The cleanup goes on for the ttl, and at least this long. A lock does not run down while its shard has no leader.
 const CLEANUP_MIN: Duration = Duration::from_secs(120);
 /// The most unanswered attempts to remember. The older ones have arrived or were dropped long ago.
@@ -94,14 +95,14 @@ pub(super) struct Life {
     unanswered: VecDeque<String>,
     /// When the background task sends its next request.
     due: Duration,
-    /// The pause after the last request. Zero if that did not fail.
-    pause: Duration,
+    /// Equals `BACKOFF` unless the last request has failed.
+    backoff: Backoff,
 }
 
 impl Life {
     pub(super) fn new(ttl: Duration) -> Self {
         let (phase, unanswered) = (Phase::Acquiring, VecDeque::new());
-        Self { ttl, phase, stored: None, unanswered, due: Duration::ZERO, pause: Duration::ZERO }
+        Self { ttl, phase, stored: None, unanswered, due: Duration::ZERO, backoff: BACKOFF }
     }
 
     pub(super) fn status(&mut self, now: Duration) -> Status {
@@ -159,7 +160,7 @@ impl Life {
     /// Takes the reply to a request that was sent at `sent`.
     pub(super) fn reply(&mut self, request: &Request, sent: Duration, reply: Reply, now: Duration) {
         self.status(now);
-        let pause = std::mem::take(&mut self.pause);
+        let backoff = std::mem::replace(&mut self.backoff, BACKOFF);
         match (request, reply) {
             (Request::Take | Request::Renew(_), Reply::Done(version)) => self.stored_at(version, sent, now),
             (Request::Delete(_), Reply::Done(_)) => self.stored = None,
@@ -173,7 +174,7 @@ impl Life {
                 match &mut self.phase {
                     Phase::Held { .. } => self.phase = Phase::Lost(reason),
                     // After a failed release, the key may be gone because of that release.
-                    Phase::Ended { loss: loss @ None, .. } if was_known && pause.is_zero() => {
+                    Phase::Ended { loss: loss @ None, .. } if was_known && backoff == BACKOFF => {
                         *loss = Some(reason);
                     }
                     _ => {}
@@ -181,8 +182,8 @@ impl Life {
             }
             (request, Reply::Failed { retryable, maybe_applied, name }) => {
                 // Several attempts must fit between a renewal that fails and the end of the lock.
-                self.pause = (pause * 2).clamp(PAUSES.0, PAUSES.1).min(self.ttl / 10);
-                self.due = now + self.pause;
+                self.backoff = backoff;
+                self.due = now + self.backoff.pause().min(self.ttl / 10);
                 planted!(FailedReleaseRenews if matches!(request, Request::Delete(_)) =>
                     self.phase = Phase::Held { until: now + self.ttl });
                 self.failed(request, maybe_applied, name);

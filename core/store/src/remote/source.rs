@@ -91,19 +91,19 @@ impl FetchedTopology {
     /// Asks one address after another until one answers. The timeout per address starts low, and doubles in
     /// each round. Only for requests that can be repeated.
     async fn ask(&self, kind: &Kind, deadline: Deadline) -> Result<Kind> {
-        let mut moment = match kind {
+        let mut timeout = match kind {
             Kind::Explain(_) => deadline.remaining() / 2,
             _ => FIRST_TIMEOUT,
         };
         let mut reason = Reason::default();
         loop {
             let began = self.env.now();
-            let limit = || deadline.min(self.env.deadline(moment));
+            let limit = || deadline.min(self.env.deadline(timeout));
             let answer = self.ask_each(self.addresses(), kind, limit).await;
-            let nobody_was_late = self.env.now().saturating_duration_since(began) < moment;
+            let nobody_was_late = self.env.now().saturating_duration_since(began) < timeout;
             match answer {
                 Err(error) if error.retryable() && !nobody_was_late && !deadline.passed() => {
-                    moment *= 2;
+                    timeout *= 2;
                     reason.add(error);
                 }
                 answer => return answer.map_err(|error| reason.after(error)),
