@@ -245,8 +245,8 @@ impl BucketEngine for Eventual {
             ("cross_dc_records", shipped.records),
             ("cross_dc_bytes", shipped.bytes),
             ("cross_dc_raw_bytes", shipped.raw_bytes),
-            ("merkle_trees_wanted", replica.trees_wanted().len() as u64),
-            ("merkle_trees_built", replica.trees_built()),
+            ("merkle_trees_wanted", replica.trees.wanted().len() as u64),
+            ("merkle_trees_built", replica.trees.built()),
             ("siblings_written", replica.sibling_stats().writes()),
             ("siblings_max", replica.sibling_stats().max()),
             ("tombstone_gc_removed", collected.removed),
@@ -265,7 +265,7 @@ impl BucketEngine for Eventual {
         // If this fails, no hint is lost: the next start compares whole copies.
         let _stored = self.context.hints.store();
         // If this fails, the trees are rebuilt.
-        let _stored = self.replica.store_trees();
+        let _stored = self.replica.trees.store(self.replica.engine().as_ref());
     }
 }
 
@@ -302,7 +302,8 @@ impl Context {
     fn may_lack_writes(&self, bucket: BucketId) -> bool {
         let Some(topology) = self.source.current() else { return true };
         let Some(settings) = topology.buckets.get(&bucket) else { return true };
-        let newcomer = |partition| topology.is_newcomer(self.replica.number(), partition, settings);
+        let newcomer =
+            |partition| topology.replica_set(partition, settings).is_newcomer(self.replica.number());
         let copies = self.replica.copies().all();
         copies.iter().any(|(partition, copy)| copy.recovering && !newcomer(*partition))
     }

@@ -116,49 +116,55 @@ impl TopologyChange {
             {
                 Ok(None)
             }
-            Self::Join(member) => Ok(Some(topology.with_member(member.clone())?.0)),
-            Self::Replace(member, lost) => Ok(Some(topology.with_replacement(member.clone(), lost)?.0)),
+            Self::Join(member) => Ok(Some(topology.next().with_member(member.clone())?.0)),
+            Self::Replace(member, lost) => {
+                Ok(Some(topology.next().with_replacement(member.clone(), lost)?.0))
+            }
             Self::Leave(id) | Self::Remove(id) if topology.member_with_id(id).is_none() => Ok(None),
             Self::Leave(id) if topology.departure(id).is_some() => Ok(None),
-            Self::Leave(id) => topology.with_leave(id).map(Some),
+            Self::Leave(id) => topology.next().with_leave(id).map(Some),
             Self::Remove(id) if topology.departure(id) == Some(Departure::Removed) => Ok(None),
-            Self::Remove(id) => topology.with_removal(id).map(Some),
+            Self::Remove(id) => topology.next().with_removal(id).map(Some),
             Self::RemoveAt(_, epoch) if *epoch != topology.epoch => Ok(None),
-            Self::RemoveAt(id, _) => topology.with_removal(id).map(Some),
-            Self::Restart(id, ephemeral) => Ok(topology.with_restart(id, *ephemeral)),
+            Self::RemoveAt(id, _) => topology.next().with_removal(id).map(Some),
+            Self::Restart(id, ephemeral) => Ok(topology.next().with_restart(id, *ephemeral)),
             Self::AcceptLoss if topology.lost.is_empty() => Ok(None),
-            Self::AcceptLoss => Ok(Some(topology.with_loss_accepted())),
+            Self::AcceptLoss => Ok(Some(topology.next().with_loss_accepted())),
             Self::Restoring(backups, _) if topology.restoring == *backups => Ok(None),
-            Self::Restoring(backups, floor) => Ok(Some(topology.with_restoring(*backups, *floor))),
+            Self::Restoring(backups, floor) => Ok(Some(topology.next().with_restoring(*backups, *floor))),
             Self::Alter(id, capacity, location) => {
-                let next = topology.with_altered(id, *capacity, location.clone())?;
+                let next = topology.next().with_altered(id, *capacity, location.clone())?;
                 let same = next.members == topology.members && next.relocating == topology.relocating;
                 Ok((!same).then_some(next))
             }
             Self::Upgrade(id, versions) => {
-                let next = topology.with_versions(id, *versions)?;
+                let next = topology.next().with_versions(id, *versions)?;
                 Ok((next.members != topology.members).then_some(next))
             }
             Self::Vote(up) => Ok(topology.with_seats_taken(&|node| up.contains(&node))),
-            Self::Advance(advance) => Ok(topology.with_advance(advance)),
+            Self::Advance(advance) => Ok(topology.next().with_advance(advance)),
             Self::Seal if topology.sealed => Ok(None),
-            Self::Seal => Ok(Some(topology.with_seal())),
+            Self::Seal => Ok(Some(topology.next().with_seal())),
             Self::CreateBucket(settings) => match topology.bucket_named(&settings.name) {
                 Some(known) if known.same_as(settings) => Ok(None),
                 Some(_) => {
                     Err(Error::invalid(format!("bucket {:?} exists with other settings", settings.name)))
                 }
-                None => Ok(Some(topology.with_bucket(settings.clone())?)),
+                None => Ok(Some(topology.next().with_bucket(settings.clone())?)),
             },
             Self::AlterBucket { name, changes } => {
                 let known = topology.bucket_named(name).ok_or_else(|| {
                     Error::new(ErrorKind::NoSuchBucket, format!("bucket {name:?} does not exist"))
                 })?;
                 let altered = known.altered(changes)?;
-                if altered == *known { Ok(None) } else { topology.with_altered_bucket(altered).map(Some) }
+                if altered == *known {
+                    Ok(None)
+                } else {
+                    topology.next().with_altered_bucket(altered).map(Some)
+                }
             }
             Self::DropBucket(bucket) if topology.has_dropped(*bucket) => Ok(None),
-            Self::DropBucket(bucket) => topology.without_bucket(*bucket).map(Some),
+            Self::DropBucket(bucket) => topology.next().without_bucket(*bucket).map(Some),
         }
     }
 }

@@ -73,20 +73,20 @@ impl Backend for NodeCore {
     }
 
     fn unready(&self) -> String {
-        self.check_ready().map_or_else(|error| error.message().to_owned(), |()| self.unready.lock().clone())
+        self.health.unready()
     }
 
     fn ready(self: Arc<Self>) -> BoxFuture<'static, Result<()>> {
-        Box::pin(
-            async move { self.wait_until(READY_INTERVAL, || std::future::ready(self.check_ready())).await },
-        )
+        Box::pin(async move {
+            self.wait_until(READY_INTERVAL, || std::future::ready(self.health.check_ready())).await
+        })
     }
 
     fn started(self: Arc<Self>) -> BoxFuture<'static, Result<()>> {
         if !self.settings.ephemeral {
             return self.ready();
         }
-        Box::pin(async move { self.wait_until(STARTED_INTERVAL, || self.check_started()).await })
+        Box::pin(async move { self.wait_until(STARTED_INTERVAL, || self.health.check_started()).await })
     }
 
     fn read(self: Arc<Self>, request: ReadRequest) -> BoxFuture<'static, Result<(Option<Bytes>, Time)>> {
@@ -194,7 +194,7 @@ impl Backend for NodeCore {
     fn status(self: Arc<Self>, _deadline: Deadline) -> BoxFuture<'static, Result<Status>> {
         Box::pin(async move {
             let _guard = self.gate.enter()?;
-            Ok(self.status_now())
+            Ok(self.health.status())
         })
     }
 
@@ -222,7 +222,7 @@ impl Backend for NodeCore {
     }
 
     fn abandon(&self) {
-        self.stop();
+        self.shutdown.stop();
     }
 }
 

@@ -25,12 +25,10 @@ pub use health::{Operation, OperationLatency, PeerLoad};
 use std::ops::Deref;
 use std::sync::{Arc, OnceLock};
 
-use parking_lot::Mutex;
-
 use administration::{Administration, AuditLog};
 use ephemeral::{Departures, Incarnation, Incarnations};
-use health::{Latencies, NodeClock, ProblemMonitor};
-use lifecycle::{Identity, Serving, ShutdownGate};
+use health::{Health, Latencies, NodeClock, ProblemMonitor};
+use lifecycle::{Identity, Serving, Shutdown, ShutdownGate};
 use requests::Service;
 use ringkeep_base::account::Accounts;
 use ringkeep_base::env::{BoxFuture, Env};
@@ -129,7 +127,7 @@ impl Node {
     /// Repairs and moves in progress, plus pending hints and fallback copies. 0 if all is settled.
     #[must_use]
     pub fn unsettled(&self) -> usize {
-        self.core().unsettled()
+        self.core().health.unsettled()
     }
 
     /// The number of eventual writes that this node has sent, and that an owner has not answered yet.
@@ -220,8 +218,7 @@ pub(crate) struct NodeCore {
     incarnation: Incarnation,
     /// Empty until this node is a member.
     serving: Arc<OnceLock<Serving>>,
-    /// The listeners through which clients and other members connect.
-    listeners: Mutex<Vec<ringkeep_wire::Serving>>,
+    shutdown: Shutdown,
 
     // Requests.
     checks: Arc<RequestChecks>,
@@ -249,8 +246,7 @@ pub(crate) struct NodeCore {
     /// Sets the pace of all background work.
     throttle: Arc<Throttle>,
     problems: Arc<ProblemMonitor>,
-    /// Why the last check has found that no other member may stop.
-    unready: Mutex<String>,
+    health: Health,
 }
 
 impl std::fmt::Debug for NodeCore {
@@ -264,7 +260,7 @@ impl NodeCore {
     async fn serve_at_socket(self: &Arc<Self>, path: &str) -> Result<()> {
         let limits = Limits::of(&self.settings);
         let listener = LocalTransport::new(&self.env, limits).listen(path).await?;
-        self.listeners.lock().push(serve(&self.env, listener, Service::of(self), limits));
+        self.shutdown.keep(serve(&self.env, listener, Service::of(self), limits));
         Ok(())
     }
 

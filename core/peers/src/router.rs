@@ -288,7 +288,7 @@ impl Router {
         let in_order = |nodes: Nodes| self.in_order(topology, nodes.into_iter(), home, repeatable);
         let mut nodes = in_order(topology.owners(route.partition, bucket));
         if route.sloppy {
-            nodes.extend(in_order(topology.fallbacks(route.partition, bucket)));
+            nodes.extend(in_order(topology.replica_set(route.partition, bucket).fallbacks()));
             nodes.sort_by_key(|node| Some(*node) != me && !self.peers.is_healthy(*node));
         }
         nodes

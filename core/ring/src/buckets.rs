@@ -2,6 +2,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
+use super::next_epoch::NextEpoch;
 use ringkeep_base::{BucketId, Error, ErrorKind, PartitionId, Result};
 
 use super::bucket::{BucketSettings, Replicas};
@@ -13,19 +14,13 @@ pub const BUCKETS_MAX: usize = 1_024;
 /// Maximum number of earlier replica counts in effect, over all buckets. Each is a list of partitions.
 pub const RESIZES_MAX: usize = 64;
 
-impl Topology {
-    /// Returns the bucket with this name.
-    #[must_use]
-    pub fn bucket_named(&self, name: &str) -> Option<&BucketSettings> {
-        self.buckets.values().find(|bucket| bucket.name == name)
-    }
-
+impl NextEpoch {
     /// Returns the next epoch with one more bucket, which gets the next free number.
     ///
     /// # Errors
     /// `InvalidArgument` for values out of range, a name in use, replicas in a data centre without members,
     /// or too many buckets.
-    pub fn with_bucket(&self, bucket: BucketSettings) -> Result<Self> {
+    pub fn with_bucket(self, bucket: BucketSettings) -> Result<Topology> {
         bucket.validate()?;
         if self.bucket_named(&bucket.name).is_some() {
             return Err(Error::invalid(format!("bucket {:?} exists already", bucket.name)));
@@ -36,11 +31,11 @@ impl Topology {
         self.check_places(&bucket)?;
         let id = BucketId(self.next_bucket);
         let following = self.next_bucket.checked_add(1);
-        let mut next = self.next();
+        let mut next = self;
         next.next_bucket = following.ok_or_else(|| Error::invalid("every bucket number has been used"))?;
         let (changed, earlier, has_had_local_reads) = (next.epoch, BTreeMap::new(), bucket.local_reads);
         next.buckets.insert(id, BucketSettings { id, changed, earlier, has_had_local_reads, ..bucket });
-        Ok(next)
+        Ok(next.0)
     }
 
     /// Returns the next epoch with changed settings for the bucket with this number. A new replica count
@@ -49,9 +44,9 @@ impl Topology {
     /// # Errors
     /// `NoSuchBucket` for an unknown number. `InvalidArgument` for values out of range, replicas in a data
     /// centre without members, or too many pending changes of replica counts.
-    pub fn with_altered_bucket(&self, bucket: BucketSettings) -> Result<Self> {
+    pub fn with_altered_bucket(self, bucket: BucketSettings) -> Result<Topology> {
         bucket.validate()?;
-        let mut next = self.next();
+        let mut next = self;
         let known = next.buckets.get(&bucket.id).ok_or_else(|| no_such_bucket(bucket.id))?;
         let (id, wanted) = (bucket.id, bucket.n.clone());
         let (n, earlier) = (known.n.clone(), known.earlier.clone());
@@ -59,26 +54,35 @@ impl Topology {
         if n != wanted {
             next.check_places(&bucket)?;
         }
-        next.buckets
-            .insert(id, BucketSettings { changed: next.epoch, n, earlier, has_had_local_reads, ..bucket });
+        next.0
+            .buckets
+            .insert(id, BucketSettings { changed: next.0.epoch, n, earlier, has_had_local_reads, ..bucket });
         next.resize(id, &wanted);
         next.check_buckets()?;
-        Ok(next)
+        Ok(next.0)
     }
 
     /// Returns the next epoch without this bucket. Its number is never reused, so its data never reappears.
     ///
     /// # Errors
     /// `NoSuchBucket` for an unknown number, `InvalidArgument` for the default bucket.
-    pub fn without_bucket(&self, bucket: BucketId) -> Result<Self> {
+    pub fn without_bucket(self, bucket: BucketId) -> Result<Topology> {
         if bucket == BucketId(0) {
             return Err(Error::invalid("the default bucket cannot be dropped: clear it instead"));
         }
-        let mut next = self.next();
+        let mut next = self;
         next.buckets.remove(&bucket).ok_or_else(|| no_such_bucket(bucket))?;
         // Cancel moves that only this bucket needed.
         next.take_over();
-        Ok(next)
+        Ok(next.0)
+    }
+}
+
+impl Topology {
+    /// Returns the bucket with this name.
+    #[must_use]
+    pub fn bucket_named(&self, name: &str) -> Option<&BucketSettings> {
+        self.buckets.values().find(|bucket| bucket.name == name)
     }
 
     /// Refuses replicas in data centres without members.
@@ -161,22 +165,23 @@ mod tests {
     #[test]
     fn a_bucket_is_altered_and_dropped_and_its_number_never_comes_back() {
         let first = founded();
-        let two = first.with_bucket(BucketSettings::eventual("carts", Replicas::Count(3))).unwrap();
+        let two = first.next().with_bucket(BucketSettings::eventual("carts", Replicas::Count(3))).unwrap();
         let carts = two.bucket_named("carts").unwrap().clone();
         assert_eq!((carts.id, carts.changed), (BucketId(1), two.epoch));
-        let three = two.with_altered_bucket(BucketSettings { ttl_ms: Some(9), ..carts.clone() }).unwrap();
+        let three =
+            two.next().with_altered_bucket(BucketSettings { ttl_ms: Some(9), ..carts.clone() }).unwrap();
         let altered = three.bucket_named("carts").unwrap();
         assert_eq!((altered.ttl_ms, altered.changed), (Some(9), three.epoch));
         assert_eq!(three.changed, two.changed, "no partition changes its owners");
         let renamed = BucketSettings { name: "default".to_owned(), ..carts.clone() };
-        assert!(three.with_altered_bucket(renamed).is_err(), "another bucket has this name");
-        let four = three.without_bucket(carts.id).unwrap();
+        assert!(three.next().with_altered_bucket(renamed).is_err(), "another bucket has this name");
+        let four = three.next().without_bucket(carts.id).unwrap();
         assert!(four.has_dropped(carts.id) && !three.has_dropped(carts.id) && !four.has_dropped(BucketId(2)));
         assert_eq!((three.dropped_buckets(), four.dropped_buckets()), (0, 1));
-        assert_eq!(four.without_bucket(carts.id).unwrap_err().kind(), ErrorKind::NoSuchBucket);
-        assert_eq!(four.with_altered_bucket(carts).unwrap_err().kind(), ErrorKind::NoSuchBucket);
-        assert_eq!(four.without_bucket(BucketId(0)).unwrap_err().kind(), ErrorKind::InvalidArgument);
-        let five = four.with_bucket(BucketSettings::eventual("carts", Replicas::Count(3))).unwrap();
+        assert_eq!(four.next().without_bucket(carts.id).unwrap_err().kind(), ErrorKind::NoSuchBucket);
+        assert_eq!(four.next().with_altered_bucket(carts).unwrap_err().kind(), ErrorKind::NoSuchBucket);
+        assert_eq!(four.next().without_bucket(BucketId(0)).unwrap_err().kind(), ErrorKind::InvalidArgument);
+        let five = four.next().with_bucket(BucketSettings::eventual("carts", Replicas::Count(3))).unwrap();
         assert_eq!(five.bucket_named("carts").unwrap().id, BucketId(2));
         for topology in [three, four, five] {
             topology.validate().unwrap();

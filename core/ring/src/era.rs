@@ -85,7 +85,7 @@ impl Topology {
         }
         let mut next = self.next();
         next.choose_voters();
-        let next = next.with_voters_up(self, is_up);
+        let next = next.0.with_voters_up(self, is_up);
         (next.voters.len() > self.voters.len()).then_some(next)
     }
 
@@ -126,7 +126,7 @@ mod tests {
         assert!(after.epoch > Epoch { number: u64::MAX, ..before.epoch });
         assert!(after.changed.iter().all(|changed| *changed == after.epoch));
         // Changes continue in the new era, and the next era is later still.
-        let without = after.with_removal("node2").unwrap();
+        let without = after.next().with_removal("node2").unwrap();
         assert_eq!(without.epoch.era, after.epoch.era);
         assert!(without.with_era(NodeNumber(4), &nodes(&[4])).unwrap().epoch > without.epoch);
     }
@@ -134,7 +134,7 @@ mod tests {
     #[test]
     fn voters_are_chosen_so_that_a_majority_can_answer() {
         let before = five().with_era(NodeNumber(1), &nodes(&[1, 4])).unwrap();
-        let after = before.with_removal("node2").unwrap();
+        let after = before.next().with_removal("node2").unwrap();
         assert_eq!(after.voters.len(), 3, "only four members remain");
         let up = |node: NodeNumber| [1, 4].contains(&node.0);
         assert_eq!(after.clone().with_voters_up(&before, &up), after, "two of three can answer");
@@ -144,7 +144,7 @@ mod tests {
         let back = before.with_seats_taken(&|_| true).unwrap();
         assert_eq!((back.voters.len(), back.with_seats_taken(&|_| true)), (5, None));
         let joiner = Member { id: "new".to_owned(), ..before.members[&NodeNumber(1)].clone() };
-        let joined = before.with_member(joiner).unwrap().0.with_voters_up(&before, &up);
+        let joined = before.next().with_member(joiner).unwrap().0.with_voters_up(&before, &up);
         assert_eq!(
             (joined.voters.len(), joined.voters[..2].to_vec()),
             (3, vec![NodeNumber(1), NodeNumber(4)])
@@ -155,10 +155,10 @@ mod tests {
     fn a_leaving_voter_is_replaced_by_a_reachable_member() {
         let up = |node: NodeNumber| node.0 > 2;
         let before = five();
-        let after = before.with_leave("node5").unwrap().with_voters_up(&before, &up);
+        let after = before.next().with_leave("node5").unwrap().with_voters_up(&before, &up);
         assert_eq!(after.voters, [1, 3, 4].map(NodeNumber));
         let three = Topology { voters: vec![NodeNumber(2), NodeNumber(3)], ..five() };
-        let after = three.with_leave("node3").unwrap().with_voters_up(&three, &up);
+        let after = three.next().with_leave("node3").unwrap().with_voters_up(&three, &up);
         assert!(after.voters.iter().filter(|voter| up(**voter)).count() * 2 > after.voters.len());
     }
 
@@ -171,7 +171,7 @@ mod tests {
         assert!(other.gave_up(&one), "decisions of the smaller era are discarded");
         let bucket = |topology: &Topology| {
             let settings = BucketSettings::eventual("new", Replicas::Count(3));
-            topology.with_bucket(settings).unwrap().bucket_named("new").unwrap().id
+            topology.next().with_bucket(settings).unwrap().bucket_named("new").unwrap().id
         };
         assert!(bucket(&before) != bucket(&one) && bucket(&one) != bucket(&other));
         assert!(other.has_dropped(bucket(&one)), "buckets of a discarded era do not exist");
@@ -181,9 +181,9 @@ mod tests {
     fn a_node_of_a_discarded_era_detects_that() {
         let before = five();
         let after = before.with_era(NodeNumber(1), &nodes(&[1, 4])).unwrap();
-        assert!(!after.gave_up(&before) && !after.with_removal("node2").unwrap().gave_up(&before));
-        assert!(after.gave_up(&before.with_removal("node1").unwrap()));
-        assert!(!after.with_removal("node2").unwrap().gave_up(&after));
+        assert!(!after.gave_up(&before) && !after.next().with_removal("node2").unwrap().gave_up(&before));
+        assert!(after.gave_up(&before.next().with_removal("node1").unwrap()));
+        assert!(!after.next().with_removal("node2").unwrap().gave_up(&after));
         let second = after.with_era(NodeNumber(4), &nodes(&[4])).unwrap();
         assert!(second.gave_up(&before), "the missed epochs are unknown");
     }

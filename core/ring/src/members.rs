@@ -9,6 +9,7 @@ use super::bucket::Replicas;
 use super::level::{Consistency, Level};
 use super::location::Location;
 use super::moves::Departure;
+use super::next_epoch::NextEpoch;
 use super::placement::place;
 use super::topology::{MEMBERS_MAX, Member, Topology, check_data_centres};
 use super::voters;
@@ -22,15 +23,15 @@ pub(super) fn id_hash(id: &str) -> u64 {
     xxh3_64(id.as_bytes())
 }
 
-impl Topology {
+impl NextEpoch {
     /// Returns the next epoch with a new member, and its number. Partition moves give it its share later.
     ///
     /// # Errors
     /// `InvalidArgument` for values out of range, the id of a current or former member, or too many members.
-    pub fn with_member(&self, member: Member) -> Result<(Self, NodeNumber)> {
+    pub fn with_member(self, member: Member) -> Result<(Topology, NodeNumber)> {
         let (mut next, number) = self.admitted(member)?;
         next.replan();
-        Ok((next, number))
+        Ok((next.0, number))
     }
 
     /// Returns the next epoch with a new member that takes over the partitions of a dead one, and its number.
@@ -38,7 +39,7 @@ impl Topology {
     ///
     /// # Errors
     /// The same as for `with_member`, and if `lost` is no member or is in another data centre.
-    pub fn with_replacement(&self, member: Member, lost: &str) -> Result<(Self, NodeNumber)> {
+    pub fn with_replacement(self, member: Member, lost: &str) -> Result<(Topology, NodeNumber)> {
         let old = self.known(lost)?;
         let (from, to) = (old.location.data_centre(), member.location.data_centre());
         if from != to {
@@ -61,7 +62,7 @@ impl Topology {
             }
             next.aim(&target);
         }
-        Ok((next, number))
+        Ok((next.0, number))
     }
 
     /// Returns the next epoch, in which a member starts to hand over its data and leave.
@@ -69,30 +70,30 @@ impl Topology {
     /// # Errors
     /// `InvalidArgument` if the member is unknown, already departing or the last one, or if a bucket's r or w
     /// could not be met without it.
-    pub fn with_leave(&self, id: &str) -> Result<Self> {
+    pub fn with_leave(self, id: &str) -> Result<Topology> {
         let number = self.remaining(id)?;
         let mut next = self.without(number, Departure::Leaving)?;
         next.replan();
-        Ok(next)
+        Ok(next.0)
     }
 
     /// Returns the next epoch with a member's new setting `ephemeral`, or `None` if nothing changes. An ephemeral
     /// member that has started again no longer leaves.
     #[must_use]
-    pub fn with_restart(&self, id: &str, ephemeral: bool) -> Option<Self> {
-        let member = self.member_with_id(id)?;
+    pub fn with_restart(self, id: &str, ephemeral: bool) -> Option<Topology> {
+        let member = self.member_with_id(id)?.clone();
         let stays = ephemeral && self.departure(id) == Some(Departure::Leaving);
         if !stays && member.ephemeral == ephemeral {
             return None;
         }
-        let mut next = self.next();
+        let mut next = self;
         next.members.insert(member.number, Member { ephemeral, ..member.clone() });
         if stays {
             next.departing.remove(&member.number);
             next.choose_voters();
             next.replan();
         }
-        Some(next)
+        Some(next.0)
     }
 
     /// Returns the next epoch, in which a member is removed as dead. Nobody waits for it, and its id is
@@ -100,19 +101,22 @@ impl Topology {
     ///
     /// # Errors
     /// The same as for `with_leave`, except that a leaving member can be removed.
-    pub fn with_removal(&self, id: &str) -> Result<Self> {
+    pub fn with_removal(self, id: &str) -> Result<Topology> {
         let number = self.known(id)?.number;
         let mut next = self.without(number, Departure::Removed)?;
         next.excuse(number);
         let removed = |owner: &NodeNumber| next.departing.get(owner) == Some(&Departure::Removed);
         let is_lost = |partition: &PartitionId| {
-            self.sealed
-                && self.buckets.values().any(|bucket| next.present(*partition, bucket).iter().all(removed))
+            next.sealed
+                && next
+                    .buckets
+                    .values()
+                    .any(|bucket| next.replica_set(*partition, bucket).present().iter().all(removed))
         };
-        let lost: Vec<_> = self.partition_ids().filter(is_lost).collect();
+        let lost: Vec<_> = next.partition_ids().filter(is_lost).collect();
         next.lost.extend(lost);
         next.replan();
-        Ok(next)
+        Ok(next.0)
     }
 
     /// Returns the next epoch with a member's new capacity or location, or with the start of its relocation.
@@ -120,9 +124,14 @@ impl Topology {
     /// # Errors
     /// `InvalidArgument` for values out of range or an unknown member. For another data centre, also if a
     /// bucket's r or w could not be met during the move, or if no other node holds data.
-    pub fn with_altered(&self, id: &str, capacity: Option<f64>, location: Option<Location>) -> Result<Self> {
+    pub fn with_altered(
+        self,
+        id: &str,
+        capacity: Option<f64>,
+        location: Option<Location>,
+    ) -> Result<Topology> {
         let number = self.remaining(id)?;
-        let mut next = self.next();
+        let mut next = self;
         if let Some(member) = next.members.get_mut(&number) {
             member.capacity = capacity.unwrap_or(member.capacity);
             member.validate()?;
@@ -132,15 +141,15 @@ impl Topology {
         }
         next.choose_voters();
         next.replan();
-        Ok(next)
+        Ok(next.0)
     }
 
     /// Changes a member's location. A move to another data centre must hand over all data first, like a leave
     /// and a join with the same id, because each copy counts towards the data centre of its node.
     fn relocate(&mut self, number: NodeNumber, location: Location) -> Result<()> {
         self.relocating.remove(&number);
-        let Some(member) = self.members.get_mut(&number) else { return Ok(()) };
-        if !self.sealed || member.location.data_centre() == location.data_centre() {
+        let Some(member) = self.0.members.get_mut(&number) else { return Ok(()) };
+        if !self.0.sealed || member.location.data_centre() == location.data_centre() {
             member.location = location;
             return check_data_centres(&self.members);
         }
@@ -164,7 +173,8 @@ impl Topology {
     pub(super) fn arrive(&mut self) {
         let here: Vec<_> = self.relocating.keys().copied().filter(|node| !self.lists(*node)).collect();
         for node in &here {
-            if let (Some(location), Some(member)) = (self.relocating.remove(node), self.members.get_mut(node))
+            if let (Some(location), Some(member)) =
+                (self.0.relocating.remove(node), self.0.members.get_mut(node))
             {
                 member.location = location;
             }
@@ -175,7 +185,7 @@ impl Topology {
         }
     }
 
-    fn admitted(&self, member: Member) -> Result<(Self, NodeNumber)> {
+    fn admitted(self, member: Member) -> Result<(Self, NodeNumber)> {
         member.validate()?;
         self.check_versions(member.versions)?;
         if self.member_with_id(&member.id).is_some() {
@@ -192,7 +202,7 @@ impl Topology {
         }
         let number = NodeNumber(self.next_node);
         let following = self.next_node.checked_add(1);
-        let mut next = self.next();
+        let mut next = self;
         next.next_node = following.ok_or_else(|| Error::invalid("every node number has been used"))?;
         next.members.insert(number, Member { number, skipped: Epoch::default(), ..member });
         check_data_centres(&next.members)?;
@@ -200,14 +210,14 @@ impl Topology {
         Ok((next, number))
     }
 
-    fn without(&self, number: NodeNumber, departure: Departure) -> Result<Self> {
+    fn without(self, number: NodeNumber, departure: Departure) -> Result<Self> {
         if self.departing.get(&number) == Some(&departure) {
             return Err(Error::invalid(format!("n{number} is already leaving")));
         }
         if self.departed.len() + self.departing.len() >= DEPARTED_MAX {
             return Err(Error::invalid(format!("{DEPARTED_MAX} members have left, which is the limit")));
         }
-        let mut next = self.next();
+        let mut next = self;
         next.departing.insert(number, departure);
         next.relocating.remove(&number);
         if next.remaining_members().is_empty() {
@@ -224,6 +234,18 @@ impl Topology {
         Ok(next)
     }
 
+    pub(super) fn choose_voters(&mut self) {
+        self.voters = voters::choose(&self.voters, &self.remaining_members(), &|_| true);
+    }
+
+    /// Computes a new target placement, starting from the current target.
+    fn replan(&mut self) {
+        let target = place(self.goal(), &self.staying_members(), self.partitions);
+        self.aim(&target);
+    }
+}
+
+impl Topology {
     /// Fails if a bucket's r or w needs more nodes than would remain.
     fn check_levels(&self) -> Result<()> {
         let mut centres: BTreeMap<&str, usize> = BTreeMap::new();
@@ -311,16 +333,6 @@ impl Topology {
             |node: &NodeNumber| !self.departing.contains_key(node) && !self.relocating.contains_key(node);
         self.members.values().filter(|member| stays(&member.number)).collect()
     }
-
-    pub(super) fn choose_voters(&mut self) {
-        self.voters = voters::choose(&self.voters, &self.remaining_members(), &|_| true);
-    }
-
-    /// Computes a new target placement, starting from the current target.
-    fn replan(&mut self) {
-        let target = place(self.goal(), &self.staying_members(), self.partitions);
-        self.aim(&target);
-    }
 }
 
 #[cfg(test)]
@@ -341,16 +353,19 @@ mod tests {
         let bucket = BucketSettings::eventual("default", Replicas::Count(3));
         let members = (1..=4).map(|index| in_zone(index, index)).collect();
         let before = Topology::found(ClusterId([1; 16]), [2; 16], 16, bucket.clone(), members, true).unwrap();
-        let (after, _) = before.with_replacement(in_zone(5, 1), "node4").unwrap();
+        let (after, _) = before.next().with_replacement(in_zone(5, 1), "node4").unwrap();
         for partition in after.partition_ids() {
-            let owners = after.following(partition, &bucket);
+            let owners = after.replica_set(partition, &bucket).following();
             let zones: BTreeSet<_> =
                 owners.iter().map(|node| after.members[node].location.as_str()).collect();
             assert_eq!(zones.len(), 3, "{owners:?}");
         }
         let small = Member { capacity: 0.1, ..in_zone(5, 4) };
-        let (after, new) = before.with_replacement(small, "node4").unwrap();
-        let owned = after.partition_ids().filter(|id| after.following(*id, &bucket).contains(&new)).count();
+        let (after, new) = before.next().with_replacement(small, "node4").unwrap();
+        let owned = after
+            .partition_ids()
+            .filter(|id| after.replica_set(*id, &bucket).following().contains(&new))
+            .count();
         assert!(owned < 4, "{owned} of 16 partitions");
     }
 }

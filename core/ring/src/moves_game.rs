@@ -4,6 +4,7 @@
 use proptest::prelude::*;
 
 use super::*;
+use crate::MovePlanner;
 
 /// A random event. The numbers select among the current members, partitions or buckets.
 #[derive(Clone, Debug)]
@@ -42,16 +43,18 @@ fn next(topology: &Topology, event: &Event, joined: usize, member: fn(usize) -> 
         members[at % members.len()].id.clone()
     };
     match event {
-        Event::Join => topology.with_member(member(joined)).ok().map(|(next, _)| next),
-        Event::Leave(at) => topology.with_leave(&id(*at)).ok(),
-        Event::Remove(at) => topology.with_removal(&id(*at)).ok(),
-        Event::Replace(at) => topology.with_replacement(member(joined), &id(*at)).ok().map(|(next, _)| next),
+        Event::Join => topology.next().with_member(member(joined)).ok().map(|(next, _)| next),
+        Event::Leave(at) => topology.next().with_leave(&id(*at)).ok(),
+        Event::Remove(at) => topology.next().with_removal(&id(*at)).ok(),
+        Event::Replace(at) => {
+            topology.next().with_replacement(member(joined), &id(*at)).ok().map(|(next, _)| next)
+        }
         Event::Alter(at, large) => {
-            topology.with_altered(&id(*at), Some(if *large { 3.0 } else { 1.0 }), None).ok()
+            topology.next().with_altered(&id(*at), Some(if *large { 3.0 } else { 1.0 }), None).ok()
         }
         Event::Relocate(at, to) => {
             let location = Location::parse(&format!("dc{}/zone{}", to % 3, to % 2)).unwrap();
-            topology.with_altered(&id(*at), None, Some(location)).ok()
+            topology.next().with_altered(&id(*at), None, Some(location)).ok()
         }
         Event::Resize(bucket, n) => {
             let mut counts = vec![1, 2, 3, 5, 7].into_iter().map(Replicas::Count).collect::<Vec<_>>();
@@ -65,13 +68,13 @@ fn next(topology: &Topology, event: &Event, joined: usize, member: fn(usize) -> 
         }
         Event::Step(heard) => {
             let hears = |node: NodeNumber| heard >> (node.0 % 16) & 1 == 1 && !topology.is_removed(node);
-            topology.with_advance(&topology.advance(&reports(topology, hears)))
+            topology.next().with_advance(&MovePlanner::new(&topology, &reports(topology, hears)).advance())
         }
         Event::Abandon(at) => {
             let joint: Vec<_> = topology.moves.keys().copied().collect();
             let partition = *joint.get(at % joint.len().max(1))?;
             let abandon = [partition].into();
-            topology.with_advance(&MoveStep { base: topology.epoch, abandon, ..MoveStep::default() })
+            topology.next().with_advance(&MoveStep { base: topology.epoch, abandon, ..MoveStep::default() })
         }
     }
 }
@@ -80,17 +83,17 @@ fn next(topology: &Topology, event: &Event, joined: usize, member: fn(usize) -> 
 fn meet(before: &Topology, after: &Topology, bucket: BucketId) -> bool {
     let (one, other) = (&before.buckets[&bucket], &after.buckets[&bucket]);
     before.partition_ids().all(|partition| {
-        let sets = after.sets(partition, other);
-        before.sets(partition, one).iter().any(|one| sets.iter().any(|other| alike(one, other)))
+        let sets = after.replica_set(partition, other).sets();
+        before.replica_set(partition, one).sets().iter().any(|one| sets.iter().any(|other| alike(one, other)))
     })
 }
 
 fn play(events: &[Event], member: fn(usize) -> Member) -> Result<(), TestCaseError> {
     let mut topology = sealed(3, member);
-    topology = topology.with_bucket(BucketSettings::eventual("single", Replicas::Count(1))).unwrap();
+    topology = topology.next().with_bucket(BucketSettings::eventual("single", Replicas::Count(1))).unwrap();
     if member(0).location.data_centre() != member(1).location.data_centre() {
         let per = Replicas::PerDc([("dc0".to_owned(), 1), ("dc1".to_owned(), 2)].into());
-        topology = topology.with_bucket(BucketSettings::eventual("each", per)).unwrap();
+        topology = topology.next().with_bucket(BucketSettings::eventual("each", per)).unwrap();
     }
     for (at, event) in events.iter().enumerate() {
         let Some(after) = next(&topology, event, 10 + at, member) else { continue };
@@ -102,8 +105,10 @@ fn play(events: &[Event], member: fn(usize) -> Member) -> Result<(), TestCaseErr
         for partition in after.partition_ids() {
             // The order of nodes within a set does not affect quorums.
             let same = |(id, bucket): (&BucketId, &BucketSettings)| {
-                let (one, other) =
-                    (topology.sets(partition, &topology.buckets[id]), after.sets(partition, bucket));
+                let (one, other) = (
+                    topology.replica_set(partition, &topology.buckets[id]).sets(),
+                    after.replica_set(partition, bucket).sets(),
+                );
                 one.len() == other.len() && one.iter().zip(&other).all(|(one, other)| alike(one, other))
             };
             let stays = topology.moves.get(&partition) == after.moves.get(&partition);

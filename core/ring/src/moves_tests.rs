@@ -1,9 +1,11 @@
 //! Tests of partition moves, stage by stage.
 
 use super::*;
+use crate::MovePlanner;
+use crate::planner::TAKEN_AT_ONCE_MAX;
 use crate::topology::Member;
-use crate::{BucketSettings, Consistency, Level, Location};
-use ringkeep_base::ClusterId;
+use crate::{BucketSettings, Consistency, Level, Location, Replicas};
+use ringkeep_base::{BucketId, ClusterId};
 
 #[path = "moves_game.rs"]
 mod game;
@@ -16,7 +18,7 @@ fn default_of(topology: &Topology) -> &BucketSettings {
 }
 
 fn resized(topology: &Topology, bucket: u32, n: Replicas) -> ringkeep_base::Result<Topology> {
-    topology.with_altered_bucket(BucketSettings { n, ..topology.buckets[&BucketId(bucket)].clone() })
+    topology.next().with_altered_bucket(BucketSettings { n, ..topology.buckets[&BucketId(bucket)].clone() })
 }
 
 fn member(index: usize) -> Member {
@@ -59,7 +61,7 @@ fn reports(topology: &Topology, who: impl Fn(NodeNumber) -> bool) -> Reports {
 
 fn step(topology: &Topology) -> Option<Topology> {
     let staying = |node| !topology.is_removed(node);
-    topology.with_advance(&topology.advance(&reports(topology, staying)))
+    topology.next().with_advance(&MovePlanner::new(&topology, &reports(topology, staying)).advance())
 }
 
 /// Runs steps until nothing is left to do, and returns their number.
@@ -75,14 +77,14 @@ fn finish(topology: &mut Topology) -> usize {
 
 #[test]
 fn a_joiner_takes_its_share_by_moves_and_few_decrees() {
-    let (mut topology, number) = sealed(3, plain).with_member(plain(3)).unwrap();
+    let (mut topology, number) = sealed(3, plain).next().with_member(plain(3)).unwrap();
     assert_eq!((topology.share(number), topology.moving()), (0.0, 12));
     topology.validate().unwrap();
     let started = step(&topology).unwrap();
     assert!(started.moves.values().all(|stage| *stage == Stage::Joint));
     let moved: Vec<_> = started.moves.keys().copied().collect();
     for partition in started.partition_ids() {
-        let sets = started.sets(partition, default_of(&started));
+        let sets = started.replica_set(partition, default_of(&started)).sets();
         assert_eq!(sets.len(), if moved.contains(&partition) { 2 } else { 1 });
         assert_eq!(started.changed_at(partition) == started.epoch, moved.contains(&partition));
         let owners = started.owners(partition, default_of(&started));
@@ -97,9 +99,10 @@ fn a_joiner_takes_its_share_by_moves_and_few_decrees() {
 
 #[test]
 fn a_move_finishes_only_after_both_owner_sets_confirm_it() {
-    let topology = step(&sealed(3, plain).with_member(plain(3)).unwrap().0).unwrap();
+    let topology = step(&sealed(3, plain).next().with_member(plain(3)).unwrap().0).unwrap();
     let (new, partition) = (NodeNumber(4), *topology.moves.keys().next().unwrap());
-    let finishes = |reports: &Reports| topology.advance(reports).finish.contains(&partition);
+    let finishes =
+        |reports: &Reports| MovePlanner::new(&topology, reports).advance().finish.contains(&partition);
     let all = reports(&topology, |_| true);
     assert!(finishes(&all));
     // One of three current owners may be down, but not two.
@@ -120,70 +123,76 @@ fn a_move_finishes_only_after_both_owner_sets_confirm_it() {
 
 #[test]
 fn a_step_that_was_worked_out_under_another_epoch_changes_nothing() {
-    let topology = sealed(3, plain).with_member(plain(3)).unwrap().0;
-    let advance = topology.advance(&reports(&topology, |_| true));
-    let next = topology.with_advance(&advance).unwrap();
-    assert_eq!(next.with_advance(&advance), None);
-    assert_eq!(topology.with_seal().with_advance(&advance), None);
+    let topology = sealed(3, plain).next().with_member(plain(3)).unwrap().0;
+    let advance = MovePlanner::new(&topology, &reports(&topology, |_| true)).advance();
+    let next = topology.next().with_advance(&advance).unwrap();
+    assert_eq!(next.next().with_advance(&advance), None);
+    assert_eq!(topology.next().with_seal().next().with_advance(&advance), None);
 }
 
 #[test]
 fn joint_returns_to_the_present_owners() {
-    let before = sealed(3, plain).with_member(plain(3)).unwrap().0;
+    let before = sealed(3, plain).next().with_member(plain(3)).unwrap().0;
     let joint = step(&before).unwrap();
     let partition = *joint.moves.keys().next().unwrap();
     let abandon = MoveStep { base: joint.epoch, abandon: [partition].into(), ..MoveStep::default() };
-    let back = joint.with_advance(&abandon).unwrap();
-    assert_eq!(back.sets(partition, default_of(&back)), before.sets(partition, default_of(&before)));
+    let back = joint.next().with_advance(&abandon).unwrap();
+    assert_eq!(
+        back.replica_set(partition, default_of(&back)).sets(),
+        before.replica_set(partition, default_of(&before)).sets()
+    );
     assert_eq!(back.changed_at(partition), back.epoch);
     // If the new owner is removed, all partitions that were moving to it return as well.
-    let removed = joint.with_removal("node3").unwrap();
+    let removed = joint.next().with_removal("node3").unwrap();
     assert_eq!((removed.moves.len(), removed.moving(), removed.members.len()), (0, 0, 3));
-    assert!(removed.with_member(plain(3)).is_err(), "a removed id cannot join again");
+    assert!(removed.next().with_member(plain(3)).is_err(), "a removed id cannot join again");
 }
 
 #[test]
 fn no_partition_waits_for_owners_that_are_away() {
     let (all, without) = (|_: NodeNumber| true, |node: NodeNumber| node.0 != 3);
     // When the second of three nodes leaves, both remaining ones must answer.
-    let leaving = sealed(3, plain).with_leave("node1").unwrap();
+    let leaving = sealed(3, plain).next().with_leave("node1").unwrap();
     assert!(leaving.keeps_quorums(&all) && !leaving.keeps_quorums(&without));
-    assert!(leaving.advance(&reports(&leaving, without)).is_empty());
+    assert!(MovePlanner::new(&leaving, &reports(&leaving, without)).advance().is_empty());
     let joint = step(&leaving).unwrap();
-    assert!(joint.stranded(&reports(&joint, all)).is_empty());
+    assert!(MovePlanner::new(&joint, &reports(&joint, all)).stranded().is_empty());
     // The suspicion of a single node does not count.
     let mut reported = reports(&joint, all);
     reported.get_mut(&NodeNumber(1)).unwrap().down.insert(NodeNumber(3));
-    assert!(joint.stranded(&reported).is_empty());
+    assert!(MovePlanner::new(&joint, &reported).stranded().is_empty());
     // A bucket whose only owner is down does not affect partitions of buckets that have a majority.
-    let single = joint.with_bucket(BucketSettings::eventual("single", Replicas::Count(1))).unwrap();
-    assert_eq!(single.stranded(&reports(&single, without)), joint.stranded(&reports(&joint, without)));
-    let back = joint.stranded(&reports(&joint, without));
+    let single = joint.next().with_bucket(BucketSettings::eventual("single", Replicas::Count(1))).unwrap();
+    assert_eq!(
+        MovePlanner::new(&single, &reports(&single, without)).stranded(),
+        MovePlanner::new(&joint, &reports(&joint, without)).stranded()
+    );
+    let back = MovePlanner::new(&joint, &reports(&joint, without)).stranded();
     let back = MoveStep { base: joint.epoch, abandon: back, ..MoveStep::default() };
-    assert!(joint.with_advance(&back).unwrap().moves.is_empty() && !back.is_empty());
+    assert!(joint.next().with_advance(&back).unwrap().moves.is_empty() && !back.is_empty());
 }
 
 #[test]
 fn a_leaving_member_stays_until_it_holds_nothing_for_others() {
-    let (joined, new) = sealed(3, plain).with_member(plain(3)).unwrap();
-    let leaving = joined.with_leave("node3").unwrap();
+    let (joined, new) = sealed(3, plain).next().with_member(plain(3)).unwrap();
+    let leaving = joined.next().with_leave("node3").unwrap();
     assert!(!leaving.lists(new) && leaving.members.contains_key(&new));
     let mut reported = reports(&leaving, |_| true);
     reported.get_mut(&new).unwrap().keeps = true;
-    assert!(leaving.advance(&reported).is_empty());
+    assert!(MovePlanner::new(&leaving, &reported).advance().is_empty());
     assert!(!step(&leaving).unwrap().members.contains_key(&new));
 }
 
 #[test]
 fn a_leaver_stays_listed_until_it_dropped_everything_and_goes_then() {
-    let mut topology = sealed(4, plain).with_leave("node0").unwrap();
+    let mut topology = sealed(4, plain).next().with_leave("node0").unwrap();
     assert!(!topology.voters.contains(&NodeNumber(1)));
-    assert!(topology.with_leave("node0").is_err(), "the member is leaving already");
+    assert!(topology.next().with_leave("node0").is_err(), "the member is leaving already");
     let leaver = NodeNumber(1);
     let silent = |topology: &Topology| {
         let mut reported = reports(topology, |_| true);
         reported.get_mut(&leaver).unwrap().dropped.clear();
-        topology.with_advance(&topology.advance(&reported))
+        topology.next().with_advance(&MovePlanner::new(&topology, &reported).advance())
     };
     while let Some(next) = silent(&topology) {
         topology = next;
@@ -192,13 +201,13 @@ fn a_leaver_stays_listed_until_it_dropped_everything_and_goes_then() {
     assert!(topology.moves.values().all(|stage| *stage == Stage::Dropping([leaver].into())));
     finish(&mut topology);
     assert!(!topology.members.contains_key(&leaver) && topology.departing.is_empty());
-    assert!(topology.with_member(plain(0)).is_err(), "a member that has left cannot join again");
+    assert!(topology.next().with_member(plain(0)).is_err(), "a member that has left cannot join again");
 }
 
 #[test]
 fn a_replacement_takes_exactly_the_places_of_the_lost_one() {
     let before = sealed(5, plain);
-    let (mut topology, new) = before.with_replacement(plain(5), "node2").unwrap();
+    let (mut topology, new) = before.next().with_replacement(plain(5), "node2").unwrap();
     finish(&mut topology);
     let old = NodeNumber(3);
     for partition in before.partition_ids() {
@@ -212,20 +221,26 @@ fn a_replacement_takes_exactly_the_places_of_the_lost_one() {
 #[test]
 fn changes_that_cannot_be_are_refused() {
     let topology = sealed(3, plain);
-    assert!(topology.with_leave("nobody").is_err() && topology.with_removal("nobody").is_err());
-    assert!(sealed(1, plain).with_leave("node0").is_err() && sealed(1, plain).with_removal("node0").is_err());
+    assert!(topology.next().with_leave("nobody").is_err() && topology.next().with_removal("nobody").is_err());
+    assert!(
+        sealed(1, plain).next().with_leave("node0").is_err()
+            && sealed(1, plain).next().with_removal("node0").is_err()
+    );
     let mut bucket = BucketSettings::eventual("strict", Replicas::Count(3));
     bucket.w = Level::Count(3);
-    let strict = topology.with_bucket(bucket).unwrap();
-    let error = strict.with_leave("node1").unwrap_err();
+    let strict = topology.next().with_bucket(bucket).unwrap();
+    let error = strict.next().with_leave("node1").unwrap_err();
     assert!(error.message().contains("w=3"), "{error}");
-    strict.with_removal("node1").expect("a lost node can always be removed");
+    strict.next().with_removal("node1").expect("a lost node can always be removed");
     let apart = sealed(3, member);
-    assert!(apart.with_replacement(member(4), "node1").is_err(), "the replacement is in another data centre");
+    assert!(
+        apart.next().with_replacement(member(4), "node1").is_err(),
+        "the replacement is in another data centre"
+    );
     let mut local = BucketSettings::eventual("local", Replicas::PerDc([("dc1".to_owned(), 1)].into()));
     (local.r, local.w) =
         (Level::Consistency(Consistency::LocalOne), Level::Consistency(Consistency::LocalOne));
-    let error = apart.with_bucket(local).unwrap().with_leave("node1").unwrap_err();
+    let error = apart.next().with_bucket(local).unwrap().next().with_leave("node1").unwrap_err();
     assert!(error.message().contains("would have no node left"), "{error}");
     let nowhere = Replicas::PerDc([("dc0".to_owned(), 1), ("dc7".to_owned(), 1)].into());
     let error = resized(&apart, 0, nowhere).unwrap_err();
@@ -237,7 +252,7 @@ fn a_member_changes_its_data_centre_once_it_holds_no_data() {
     let before = sealed(6, member);
     let (id, node) = ("node0", NodeNumber(1));
     let to = |path: &str| Some(Location::parse(path).unwrap());
-    let mut topology = before.with_altered(id, None, to("dc1/zone7")).unwrap();
+    let mut topology = before.next().with_altered(id, None, to("dc1/zone7")).unwrap();
     assert!(topology.voters.contains(&node), "the member remains a voter");
     while topology.data_centre_of(node) == Some("dc0") {
         topology.validate().unwrap();
@@ -250,34 +265,43 @@ fn a_member_changes_its_data_centre_once_it_holds_no_data() {
     assert!(topology.share(node) > 0.1 && !topology.is_moving());
 
     // During the move, the member can be sent back, leave, or be removed.
-    let joint = step(&before.with_altered(id, None, to("dc1/zone7")).unwrap()).unwrap();
-    let mut back = joint.with_altered(id, None, to("dc0/zone0")).unwrap();
+    let joint = step(&before.next().with_altered(id, None, to("dc1/zone7")).unwrap()).unwrap();
+    let mut back = joint.next().with_altered(id, None, to("dc0/zone0")).unwrap();
     finish(&mut back);
     assert_eq!((&back.members, back.share(node) > 0.1), (&before.members, true));
-    for mut gone in [joint.with_leave(id).unwrap(), joint.with_removal(id).unwrap()] {
+    for mut gone in [joint.next().with_leave(id).unwrap(), joint.next().with_removal(id).unwrap()] {
         finish(&mut gone);
         assert!(!gone.members.contains_key(&node) && gone.relocating.is_empty());
     }
     let elsewhere = Member { location: to("dc0/zone0").unwrap(), ..member(8) };
-    let (mut replaced, new) = joint.with_replacement(elsewhere, id).unwrap();
+    let (mut replaced, new) = joint.next().with_replacement(elsewhere, id).unwrap();
     finish(&mut replaced);
     assert!(replaced.share(new) > 0.1 && !replaced.members.contains_key(&node));
 
     // Enough other nodes must hold the data meanwhile, in the data centres that the buckets require.
-    let alone = sealed(1, member).with_altered(id, None, to("dc1/zone1")).unwrap_err();
+    let alone = sealed(1, member).next().with_altered(id, None, to("dc1/zone1")).unwrap_err();
     assert!(alone.message().contains("last node"), "{alone}");
     let two = sealed(2, member);
-    let both = two.with_altered(id, None, to("dc1/zone1")).unwrap();
-    assert!(both.with_altered("node1", None, to("dc0/zone1")).is_err());
-    let left = both.with_removal("node1").unwrap();
+    let both = two.next().with_altered(id, None, to("dc1/zone1")).unwrap();
+    assert!(both.next().with_altered("node1", None, to("dc0/zone1")).is_err());
+    let left = both.next().with_removal("node1").unwrap();
     assert!(left.relocating.is_empty(), "the remaining member must keep its location");
     let mut local = BucketSettings::eventual("local", Replicas::PerDc([("dc1".to_owned(), 1)].into()));
     (local.r, local.w) =
         (Level::Consistency(Consistency::LocalOne), Level::Consistency(Consistency::LocalOne));
-    let error = two.with_bucket(local).unwrap().with_altered("node1", None, to("dc0/zone1")).unwrap_err();
+    let error = two
+        .next()
+        .with_bucket(local)
+        .unwrap()
+        .next()
+        .with_altered("node1", None, to("dc0/zone1"))
+        .unwrap_err();
     assert!(error.message().contains("would have no node left"), "{error}");
     let old = Topology { version: 1, ..two };
-    assert!(old.with_altered(id, None, to("dc1/zone1")).is_err(), "other members do not support this change");
+    assert!(
+        old.next().with_altered(id, None, to("dc1/zone1")).is_err(),
+        "other members do not support this change"
+    );
 }
 
 #[test]
@@ -285,10 +309,10 @@ fn a_busy_node_takes_over_few_partitions_at_once_and_an_idle_one_all() {
     let bucket = BucketSettings::eventual("default", Replicas::Count(3));
     let members = (0..3).map(plain).collect();
     let founded = Topology::found(ClusterId([1; 16]), [2; 16], 256, bucket, members, true).unwrap();
-    let (mut topology, _) = founded.with_member(plain(3)).unwrap();
+    let (mut topology, _) = founded.next().with_member(plain(3)).unwrap();
     let mut idle = reports(&topology, |_| true);
     idle.values_mut().for_each(|report| report.busy = false);
-    assert_eq!(topology.advance(&idle).start.len(), 192);
+    assert_eq!(MovePlanner::new(&topology, &idle).advance().start.len(), 192);
     let mut epochs = 0;
     while let Some(next) = step(&topology) {
         let joint = next.moves.values().filter(|stage| **stage == Stage::Joint).count();
@@ -301,7 +325,8 @@ fn a_busy_node_takes_over_few_partitions_at_once_and_an_idle_one_all() {
 
 #[test]
 fn a_bucket_gets_more_replicas_by_moves_and_fewer_too() {
-    let before = sealed(7, plain).with_bucket(BucketSettings::eventual("other", Replicas::Count(3))).unwrap();
+    let before =
+        sealed(7, plain).next().with_bucket(BucketSettings::eventual("other", Replicas::Count(3))).unwrap();
     let mut topology = resized(&before, 1, Replicas::Count(5)).unwrap();
     assert_eq!(topology.moving(), 16, "every partition gets two more owners");
     let owners = |topology: &Topology, bucket| {
@@ -318,8 +343,11 @@ fn a_bucket_gets_more_replicas_by_moves_and_fewer_too() {
     let joint = step(&topology).unwrap();
     let first = *joint.moves.keys().next().unwrap();
     let bucket = &joint.buckets[&BucketId(1)];
-    assert_eq!(joint.sets(first, bucket).iter().map(smallvec::SmallVec::len).collect::<Vec<_>>(), [5, 1]);
-    let only = joint.following(first, bucket)[0];
+    assert_eq!(
+        joint.replica_set(first, bucket).sets().iter().map(smallvec::SmallVec::len).collect::<Vec<_>>(),
+        [5, 1]
+    );
+    let only = joint.replica_set(first, bucket).following()[0];
     assert_eq!(
         joint.copiers(first),
         [only].into(),
@@ -344,9 +372,9 @@ fn a_replica_count_that_returns_in_the_middle_leaves_everything_as_it_was() {
     assert!(!back.is_moving());
     assert_eq!(back.placement, before.placement);
     // Dropping a bucket also cancels its moves.
-    let other = before.with_bucket(BucketSettings::eventual("other", Replicas::Count(3))).unwrap();
+    let other = before.next().with_bucket(BucketSettings::eventual("other", Replicas::Count(3))).unwrap();
     let raised = step(&resized(&other, 1, Replicas::Count(5)).unwrap()).unwrap();
-    assert!(raised.is_moving() && !raised.without_bucket(BucketId(1)).unwrap().is_moving());
+    assert!(raised.is_moving() && !raised.next().without_bucket(BucketId(1)).unwrap().is_moving());
 }
 
 /// Every majority of the next owners overlaps with every majority of the current ones, or has a node that
@@ -367,8 +395,8 @@ fn every_majority_of_the_next_owners_has_all_acknowledged_writes() {
         let after = resized(&before, 0, Replicas::Count(to)).unwrap();
         let (partition, bucket) = (PartitionId(0), default_of(&after));
         let copiers = after.copiers(partition);
-        let acked = majorities(&after.present(partition, bucket));
-        for quorum in majorities(&after.following(partition, bucket)) {
+        let acked = majorities(&after.replica_set(partition, bucket).present());
+        for quorum in majorities(&after.replica_set(partition, bucket).following()) {
             let sees = acked.iter().all(|acked| !acked.is_disjoint(&quorum)) || !copiers.is_disjoint(&quorum);
             assert!(sees, "{from} to {to}: {quorum:?} may have missed something");
         }
@@ -379,12 +407,14 @@ fn every_majority_of_the_next_owners_has_all_acknowledged_writes() {
 fn once_lists_have_changed_under_data_every_member_may_hold_something() {
     let before = sealed(8, plain);
     let three = default_of(&before);
-    assert!(before.partition_ids().all(|partition| before.may_hold(partition, three).len() == 6));
-    let mut after = before.with_member(plain(8)).unwrap().0;
+    assert!(
+        before.partition_ids().all(|partition| before.replica_set(partition, three).may_hold().len() == 6)
+    );
+    let mut after = before.next().with_member(plain(8)).unwrap().0;
     assert!(after.moves.keys().all(|partition| !after.is_at_rest(*partition)));
     finish(&mut after);
     for partition in after.partition_ids() {
-        let held = after.may_hold(partition, default_of(&after));
+        let held = after.replica_set(partition, default_of(&after)).may_hold();
         assert!(after.is_at_rest(partition) && held.len() == 9, "{held:?}");
         assert_eq!(held[..3], after.owners(partition, default_of(&after))[..]);
     }
@@ -393,16 +423,17 @@ fn once_lists_have_changed_under_data_every_member_may_hold_something() {
 #[test]
 fn holding_changes_only_with_the_nodes_that_may_hold_a_key() {
     let before = sealed(4, plain);
-    let holder_set = |topology: &Topology| topology.holder_set(PartitionId(0), default_of(topology));
-    let created = before.with_bucket(BucketSettings::eventual("new", Replicas::Count(3))).unwrap();
-    let dropped = created.without_bucket(BucketId(1)).unwrap();
+    let holder_set =
+        |topology: &Topology| topology.replica_set(PartitionId(0), default_of(topology)).holder_set();
+    let created = before.next().with_bucket(BucketSettings::eventual("new", Replicas::Count(3))).unwrap();
+    let dropped = created.next().without_bucket(BucketId(1)).unwrap();
     assert_eq!([holder_set(&created), holder_set(&dropped)], [holder_set(&before); 2]);
-    let joined = before.with_member(plain(4)).unwrap().0;
-    let mut gone = joined.with_removal("node4").unwrap();
+    let joined = before.next().with_member(plain(4)).unwrap().0;
+    let mut gone = joined.next().with_removal("node4").unwrap();
     finish(&mut gone);
     assert_eq!(gone.members.len(), before.members.len());
     let era = before.with_era(NodeNumber(1), &BTreeSet::from([NodeNumber(1)])).unwrap();
-    let moved = before.with_altered("node1", Some(2.0), None).unwrap();
+    let moved = before.next().with_altered("node1", Some(2.0), None).unwrap();
     let resized = resized(&before, 0, Replicas::Count(2)).unwrap();
     for after in [joined, gone, era, moved, resized] {
         assert_ne!(holder_set(&after), holder_set(&before));

@@ -27,10 +27,10 @@ pub struct HolderSet {
 }
 
 impl Topology {
-    /// Returns the current owners: the first N nodes of the preference list, or all nodes if there are fewer.
+    /// Returns the nodes that hold a bucket's keys in a partition.
     #[must_use]
-    pub fn present(&self, partition: PartitionId, bucket: &BucketSettings) -> Nodes {
-        self.placement.owners(partition, bucket.n_at(partition))
+    pub fn replica_set<'a>(&'a self, partition: PartitionId, bucket: &'a BucketSettings) -> ReplicaSet<'a> {
+        ReplicaSet { topology: self, partition, bucket }
     }
 
     /// Returns the owners that can lead a strong shard: the current ones, except members that were
@@ -41,9 +41,9 @@ impl Topology {
             owners.retain(|node| !self.is_removed(*node));
             owners
         };
-        let present = alive(self.present(partition, bucket));
+        let present = alive(self.replica_set(partition, bucket).present());
         if present.is_empty() && self.is_joint(partition) {
-            return alive(self.following(partition, bucket));
+            return alive(self.replica_set(partition, bucket).following());
         }
         present
     }
@@ -57,18 +57,12 @@ impl Topology {
         if lost { self.epoch } else { changed }
     }
 
-    /// Returns the next owners, after the planned move.
-    #[must_use]
-    pub fn following(&self, partition: PartitionId, bucket: &BucketSettings) -> Nodes {
-        self.goal().owners(partition, &bucket.n)
-    }
-
     /// Returns all nodes that writes go to: the current owners, followed by the next ones in the joint stage.
     #[must_use]
     pub fn owners(&self, partition: PartitionId, bucket: &BucketSettings) -> Nodes {
-        let mut owners = self.present(partition, bucket);
+        let mut owners = self.replica_set(partition, bucket).present();
         if self.is_joint(partition) {
-            for owner in self.following(partition, bucket) {
+            for owner in self.replica_set(partition, bucket).following() {
                 if !owners.contains(&owner) {
                     owners.push(owner);
                 }
@@ -77,110 +71,23 @@ impl Topology {
         owners
     }
 
-    /// Returns the sets of owners that each need a quorum: the current and, in the joint stage, the next one.
-    #[must_use]
-    pub fn sets(&self, partition: PartitionId, bucket: &BucketSettings) -> SmallVec<[Nodes; 1]> {
-        let mut sets = smallvec::smallvec![self.present(partition, bucket)];
-        if self.is_joint(partition) {
-            sets.push(self.following(partition, bucket));
-        }
-        sets
-    }
-
-    /// Returns the replica count of each set in `sets`.
-    #[must_use]
-    pub fn counts<'a>(
-        &self,
-        partition: PartitionId,
-        bucket: &'a BucketSettings,
-    ) -> SmallVec<[&'a Replicas; 2]> {
-        let mut counts = smallvec::smallvec![bucket.n_at(partition)];
-        if self.is_joint(partition) {
-            counts.push(&bucket.n);
-        }
-        counts
-    }
-
-    /// Returns the fallbacks for each set in `sets`: the next N nodes of its preference list.
-    #[must_use]
-    pub fn fallback_sets(&self, partition: PartitionId, bucket: &BucketSettings) -> SmallVec<[Nodes; 1]> {
-        let mut sets = smallvec::smallvec![self.placement.fallbacks(partition, bucket.n_at(partition))];
-        if self.is_joint(partition) {
-            sets.push(self.goal().fallbacks(partition, &bucket.n));
-        }
-        sets
-    }
-
-    /// Returns all fallbacks that are not owners themselves.
-    #[must_use]
-    pub fn fallbacks(&self, partition: PartitionId, bucket: &BucketSettings) -> Nodes {
-        let owners = self.owners(partition, bucket);
-        let mut fallbacks = Nodes::new();
-        for node in self.fallback_sets(partition, bucket).into_iter().flatten() {
-            if !owners.contains(&node) && !fallbacks.contains(&node) {
-                fallbacks.push(node);
-            }
-        }
-        fallbacks
-    }
-
-    /// Returns all nodes that may hold a record of a partition, owners first. Tombstone collection asks all
-    /// of them. After changes of preference lists, these are all members: any may hold fallback copies.
-    #[must_use]
-    pub fn may_hold(&self, partition: PartitionId, bucket: &BucketSettings) -> Nodes {
-        let mut nodes = self.owners(partition, bucket);
-        if self.moved {
-            let others = self.members.keys().filter(|node| !nodes.contains(node));
-            let others: Nodes = others.copied().collect();
-            nodes.extend(others);
-        } else {
-            nodes.extend(self.fallbacks(partition, bucket));
-        }
-        nodes
-    }
-
-    /// Returns a value that differs whenever `may_hold` has changed, even if it has changed back since.
-    #[must_use]
-    pub fn holder_set(&self, partition: PartitionId, bucket: &BucketSettings) -> HolderSet {
-        HolderSet {
-            since: self.changed_for(partition, bucket),
-            moved: self.moved,
-            next_node: self.next_node,
-            members: self.members.len(),
-        }
-    }
-
     /// Whether a node owns a partition for any bucket, in any stage.
     #[must_use]
     pub fn owns_any(&self, node: NodeNumber, partition: PartitionId) -> bool {
         self.buckets.values().any(|bucket| self.owners(partition, bucket).contains(&node))
     }
 
-    /// Whether a node is only among the next owners. Its answers count there even if its copy is incomplete:
-    /// they show that it knows of no later stage, and a quorum of the current owners has the missing data.
-    #[must_use]
-    pub fn is_newcomer(&self, node: NodeNumber, partition: PartitionId, bucket: &BucketSettings) -> bool {
-        self.is_joint(partition)
-            && self.following(partition, bucket).contains(&node)
-            && !self.present(partition, bucket).contains(&node)
+    /// Whether the nodes in `among` include a majority of a set of owners, in total and in each data centre.
+    pub fn is_met(&self, set: &Nodes, among: &dyn Fn(NodeNumber) -> bool) -> bool {
+        let enough = |nodes: &Nodes| self.has_majority(nodes, among);
+        enough(set) && self.by_data_centre(set).values().all(enough)
     }
 
-    /// Whether a node must copy a partition from a majority of the current owners before the next owners take
-    /// over. New owners must. If the next set is much smaller, all of its nodes must, since a majority of
-    /// them may have missed acknowledged writes.
-    #[must_use]
-    pub fn must_copy(&self, node: NodeNumber, partition: PartitionId, bucket: &BucketSettings) -> bool {
-        let (present, next) = (self.present(partition, bucket), self.following(partition, bucket));
-        next.contains(&node) && (!present.contains(&node) || self.may_miss(&present, &next))
-    }
-
-    fn may_miss(&self, present: &Nodes, next: &Nodes) -> bool {
-        let (before, after) = (self.by_data_centre(present), self.by_data_centre(next));
-        let apart = |before: usize, after: usize| majority(before) + majority(after) <= before;
-        let in_one = |(name, nodes): (&&str, &Nodes)| {
-            before.get(name).is_some_and(|before| apart(before.len(), nodes.len()))
-        };
-        apart(present.len(), next.len()) || after.iter().any(in_one)
+    /// Whether the nodes in `among` include a majority of the owners. Removed owners cannot answer, so if
+    /// fewer than a majority remain, all remaining owners suffice.
+    pub(super) fn has_majority(&self, owners: &Nodes, among: &dyn Fn(NodeNumber) -> bool) -> bool {
+        let there = owners.iter().filter(|node| !self.is_removed(**node)).count();
+        owners.iter().filter(|node| among(**node)).count() >= majority(owners.len()).min(there)
     }
 
     pub(super) fn by_data_centre(&self, nodes: &Nodes) -> BTreeMap<&str, Nodes> {
@@ -211,7 +118,10 @@ impl Topology {
     /// Returns the current owners of a partition for any bucket.
     #[must_use]
     pub fn holders(&self, partition: PartitionId) -> BTreeSet<NodeNumber> {
-        self.kinds(partition).into_iter().flat_map(|bucket| self.present(partition, bucket)).collect()
+        self.kinds(partition)
+            .into_iter()
+            .flat_map(|bucket| self.replica_set(partition, bucket).present())
+            .collect()
     }
 
     /// Returns the placement after all planned moves.
@@ -221,5 +131,138 @@ impl Topology {
 
     pub(super) fn is_joint(&self, partition: PartitionId) -> bool {
         self.moves.get(&partition) == Some(&Stage::Joint)
+    }
+}
+
+/// The nodes that hold a bucket's keys in a partition: now, after its move, and as fallbacks.
+#[derive(Clone, Copy, Debug)]
+pub struct ReplicaSet<'a> {
+    topology: &'a Topology,
+    partition: PartitionId,
+    bucket: &'a BucketSettings,
+}
+
+impl<'a> ReplicaSet<'a> {
+    /// Returns the current owners: the first N nodes of the preference list, or all nodes if there are fewer.
+    #[must_use]
+    pub fn present(&self) -> Nodes {
+        self.topology.placement.owners(self.partition, self.bucket.n_at(self.partition))
+    }
+
+    /// Returns the next owners, after the planned move.
+    #[must_use]
+    pub fn following(&self) -> Nodes {
+        self.topology.goal().owners(self.partition, &self.bucket.n)
+    }
+
+    /// Returns the sets of owners that each need a quorum: the current and, in the joint stage, the next one.
+    #[must_use]
+    pub fn sets(&self) -> SmallVec<[Nodes; 1]> {
+        let mut sets = smallvec::smallvec![self.present()];
+        if self.topology.is_joint(self.partition) {
+            sets.push(self.following());
+        }
+        sets
+    }
+
+    /// Returns the replica count of each set in `sets`.
+    #[must_use]
+    pub fn counts(&self) -> SmallVec<[&'a Replicas; 2]> {
+        let mut counts = smallvec::smallvec![self.bucket.n_at(self.partition)];
+        if self.topology.is_joint(self.partition) {
+            counts.push(&self.bucket.n);
+        }
+        counts
+    }
+
+    /// Returns the fallbacks for each set in `sets`: the next N nodes of its preference list.
+    #[must_use]
+    pub fn fallback_sets(&self) -> SmallVec<[Nodes; 1]> {
+        let mut sets = smallvec::smallvec![
+            self.topology.placement.fallbacks(self.partition, self.bucket.n_at(self.partition))
+        ];
+        if self.topology.is_joint(self.partition) {
+            sets.push(self.topology.goal().fallbacks(self.partition, &self.bucket.n));
+        }
+        sets
+    }
+
+    /// Returns all fallbacks that are not owners themselves.
+    #[must_use]
+    pub fn fallbacks(&self) -> Nodes {
+        let owners = self.topology.owners(self.partition, self.bucket);
+        let mut fallbacks = Nodes::new();
+        for node in self.fallback_sets().into_iter().flatten() {
+            if !owners.contains(&node) && !fallbacks.contains(&node) {
+                fallbacks.push(node);
+            }
+        }
+        fallbacks
+    }
+
+    /// Returns all nodes that may hold a record of a partition, owners first. Tombstone collection asks all
+    /// of them. After changes of preference lists, these are all members: any may hold fallback copies.
+    #[must_use]
+    pub fn may_hold(&self) -> Nodes {
+        let mut nodes = self.topology.owners(self.partition, self.bucket);
+        if self.topology.moved {
+            let others = self.topology.members.keys().filter(|node| !nodes.contains(node));
+            let others: Nodes = others.copied().collect();
+            nodes.extend(others);
+        } else {
+            nodes.extend(self.fallbacks());
+        }
+        nodes
+    }
+
+    /// Returns a value that differs whenever `may_hold` has changed, even if it has changed back since.
+    #[must_use]
+    pub fn holder_set(&self) -> HolderSet {
+        HolderSet {
+            since: self.topology.changed_for(self.partition, self.bucket),
+            moved: self.topology.moved,
+            next_node: self.topology.next_node,
+            members: self.topology.members.len(),
+        }
+    }
+
+    /// Whether a node is only among the next owners. Its answers count there even if its copy is incomplete:
+    /// they show that it knows of no later stage, and a quorum of the current owners has the missing data.
+    #[must_use]
+    pub fn is_newcomer(&self, node: NodeNumber) -> bool {
+        self.topology.is_joint(self.partition)
+            && self.following().contains(&node)
+            && !self.present().contains(&node)
+    }
+
+    /// Whether a node must copy a partition from a majority of the current owners before the next owners take
+    /// over. New owners must. If the next set is much smaller, all of its nodes must, since a majority of
+    /// them may have missed acknowledged writes.
+    #[must_use]
+    pub fn must_copy(&self, node: NodeNumber) -> bool {
+        let (present, next) = (self.present(), self.following());
+        next.contains(&node) && (!present.contains(&node) || self.may_miss(&present, &next))
+    }
+
+    fn may_miss(&self, present: &Nodes, next: &Nodes) -> bool {
+        let (before, after) = (self.topology.by_data_centre(present), self.topology.by_data_centre(next));
+        let apart = |before: usize, after: usize| majority(before) + majority(after) <= before;
+        let in_one = |(name, nodes): (&&str, &Nodes)| {
+            before.get(name).is_some_and(|before| apart(before.len(), nodes.len()))
+        };
+        apart(present.len(), next.len()) || after.iter().any(in_one)
+    }
+
+    /// Returns the owners to which a node must hand over its data before it drops it. Those that are down are left
+    /// out if the others are a majority: they compare their copies when they return.
+    #[must_use]
+    pub fn recipients(&self, is_down: &dyn Fn(NodeNumber) -> bool) -> Nodes {
+        let suffice = self
+            .sets()
+            .iter()
+            .all(|set| self.topology.is_met(set, &|node| !self.topology.is_removed(node) && !is_down(node)));
+        let mut owners = self.topology.owners(self.partition, self.bucket);
+        owners.retain(|node| !(self.topology.is_removed(*node) || suffice && is_down(*node)));
+        owners
     }
 }

@@ -1,12 +1,13 @@
 //! The topology: the agreed record of members, partition owners and buckets. Values from `found` and from
-//! changes are valid. Call `validate` on records from peers or disk. Membership changes are in `members`,
-//! partition moves in `moves`.
+//! changes are valid. Call `validate` on records from peers or disk. `NextEpoch` changes a topology,
+//! `ReplicaSet` tells who holds a key, and `MovePlanner` decides on moves.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::fmt;
 
 use smallvec::SmallVec;
 
+use super::next_epoch::NextEpoch;
 use ringkeep_base::ids::Time;
 use ringkeep_base::{BucketId, ClusterId, Epoch, Error, NodeNumber, PartitionId, Result, VersionRange};
 
@@ -219,22 +220,10 @@ impl Topology {
         Ok(topology)
     }
 
-    /// Returns the next epoch, from which data may exist and owners change only through moves.
+    /// Begins the next epoch.
     #[must_use]
-    pub fn with_seal(&self) -> Self {
-        Self { sealed: true, ..self.next() }
-    }
-
-    /// Returns the next epoch, which no longer reports the data that was lost before it.
-    #[must_use]
-    pub fn with_loss_accepted(&self) -> Self {
-        Self { lost: BTreeSet::new(), ..self.next() }
-    }
-
-    /// Returns the next epoch, in which a restore has begun or ended.
-    #[must_use]
-    pub fn with_restoring(&self, restoring: Option<u64>, floor: Time) -> Self {
-        Self { restoring, version_floor: self.version_floor.max(floor), ..self.next() }
+    pub fn next(&self) -> NextEpoch {
+        NextEpoch(Self { epoch: Epoch { number: self.epoch.number + 1, ..self.epoch }, ..self.clone() })
     }
 
     /// Returns the member with this id.
@@ -290,7 +279,7 @@ impl Topology {
         let Some(bucket) = self.buckets.values().next() else { return 0.0 };
         let (mut held, mut all) = (0u32, 0u32);
         for partition in self.partition_ids() {
-            for owner in self.present(partition, bucket) {
+            for owner in self.replica_set(partition, bucket).present() {
                 all += 1;
                 held += u32::from(owner == node);
             }
@@ -409,10 +398,6 @@ impl Topology {
         }
         Ok(())
     }
-
-    pub(super) fn next(&self) -> Self {
-        Self { epoch: Epoch { number: self.epoch.number + 1, ..self.epoch }, ..self.clone() }
-    }
 }
 
 pub(super) fn check_data_centres(members: &BTreeMap<NodeNumber, Member>) -> Result<()> {
@@ -450,13 +435,13 @@ mod tests {
     #[test]
     fn a_joiner_owns_its_share_at_once_only_before_the_seal() {
         let open = founded(vec![member(1, "", true)], false);
-        let (two, number) = open.with_member(member(2, "", true)).unwrap();
+        let (two, number) = open.next().with_member(member(2, "", true)).unwrap();
         assert_eq!((number, two.epoch.number, two.share(number)), (NodeNumber(2), 2, 0.5));
         assert!(two.changed.iter().all(|changed| *changed == two.epoch));
-        let (three, number) = two.with_seal().with_member(member(3, "", true)).unwrap();
+        let (three, number) = two.next().with_seal().next().with_member(member(3, "", true)).unwrap();
         assert_eq!((three.share(number), three.target.is_some()), (0.0, true));
         assert!(three.changed.iter().all(|changed| *changed == two.epoch));
-        assert!(three.with_member(member(3, "", true)).is_err(), "an id can join only once");
+        assert!(three.next().with_member(member(3, "", true)).is_err(), "an id can join only once");
         three.validate().unwrap();
     }
 
@@ -465,12 +450,12 @@ mod tests {
         let mut topology = founded(vec![member(1, "dc/a", false)], false);
         assert_eq!(topology.voters, [NodeNumber(1)]);
         for (index, zone) in [(2, "dc/a"), (3, "dc/a"), (4, "dc/a"), (5, "dc/b"), (6, "dc/c")] {
-            topology = topology.with_member(member(index, zone, true)).unwrap().0;
+            topology = topology.next().with_member(member(index, zone, true)).unwrap().0;
             assert!(!topology.voters.contains(&NodeNumber(1)), "nodes without a disk are no voters");
             assert_eq!(topology.voters.len() % 2, 1);
         }
         assert_eq!(topology.voters, [2, 3, 4, 5, 6].map(NodeNumber));
-        topology = topology.with_member(member(7, "dc/d", true)).unwrap().0;
+        topology = topology.next().with_member(member(7, "dc/d", true)).unwrap().0;
         assert_eq!(
             topology.voters,
             [2, 3, 5, 6, 7].map(NodeNumber),
@@ -482,7 +467,7 @@ mod tests {
     fn data_centres_are_bounded() {
         let sixteen = (0..16).map(|n| member(n, &format!("dc{n}/a"), true)).collect();
         let topology = founded(sixteen, false);
-        assert!(topology.with_member(member(16, "dc16/a", true)).is_err());
-        topology.with_member(member(16, "dc3/b", true)).unwrap().0.validate().unwrap();
+        assert!(topology.next().with_member(member(16, "dc16/a", true)).is_err());
+        topology.next().with_member(member(16, "dc3/b", true)).unwrap().0.validate().unwrap();
     }
 }

@@ -1,23 +1,26 @@
 //! The version in use, which determines the formats that members may store and forward. All members support
 //! it, even those that are down. It rises automatically after the last member's upgrade and never falls.
 
+use super::next_epoch::NextEpoch;
 use ringkeep_base::{Error, ErrorKind, Result, VersionRange};
 
 use super::topology::{Member, Topology};
 
-impl Topology {
+impl NextEpoch {
     /// Returns the next epoch, in which a member supports other versions after an upgrade or downgrade.
     ///
     /// # Errors
     /// `InvalidArgument` for an unknown member, `VersionMismatch` without support for the version in use.
-    pub fn with_versions(&self, id: &str, versions: VersionRange) -> Result<Self> {
+    pub fn with_versions(self, id: &str, versions: VersionRange) -> Result<Topology> {
         self.check_versions(versions)?;
-        let mut next = self.next();
+        let mut next = self;
         let member = next.members.values_mut().find(|member| member.id == id);
         member.ok_or_else(|| Error::invalid(format!("node {id} is not a member")))?.versions = versions;
-        Ok(next)
+        Ok(next.0)
     }
+}
 
+impl Topology {
     /// Checks that a node supports the version in use.
     ///
     /// # Errors

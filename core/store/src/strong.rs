@@ -155,8 +155,9 @@ fn condition_failed(key: Bytes, found: Option<FoundValue>) -> Error {
 
 /// The receipt of a write. A majority of the owners has certainly stored it.
 pub(super) fn receipt(resolved: &Resolved, key: &[u8], version: Option<Version>) -> Receipt {
-    let owners =
-        resolved.settings().map(|bucket| resolved.topology.present(resolved.partition(key), bucket).len());
+    let owners = resolved
+        .settings()
+        .map(|bucket| resolved.topology.replica_set(resolved.partition(key), bucket).present().len());
     let owners = u32::try_from(majority(owners.unwrap_or(1))).unwrap_or(u32::MAX);
     Receipt { context: Context::none(), owners, fallbacks: 0, version }
 }

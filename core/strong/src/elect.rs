@@ -328,7 +328,7 @@ impl Strong {
             self.engine().apply(batch)?;
             state.hard_state = hard_state;
         }
-        let mut sets = topology.sets(shard.id.partition, bucket);
+        let mut sets = topology.replica_set(shard.id.partition, bucket).sets();
         sets.iter_mut().for_each(|set| set.retain(|node| !topology.is_removed(*node)));
         sets.retain(|set| !set.is_empty());
         let mut leading = Leading::new(term, first, before, sets, self.deps.env.uptime_ms());

@@ -151,7 +151,7 @@ impl Strong {
         unused.retain(|partition| {
             (topology.changed_for(*partition, bucket)..=topology.epoch).contains(&listing.epoch)
                 && topology.is_at_rest(*partition)
-                && topology.present(*partition, bucket).contains(&self.deps.number)
+                && topology.replica_set(*partition, bucket).present().contains(&self.deps.number)
         });
         Ok(unused)
     }

@@ -92,7 +92,7 @@ impl LocalReads {
         let mut holders = state.granted.clone();
         planted!(RestartForgetsLeases => return holders.named(now));
         if let Some(bucket) = topology.buckets.get(&id.bucket).filter(|bucket| bucket.has_had_local_reads) {
-            for owner in topology.present(id.partition, bucket) {
+            for owner in topology.replica_set(id.partition, bucket).present() {
                 holders.add(owner, 0, self.forgotten_until);
             }
         }
@@ -239,7 +239,7 @@ impl Strong {
         let (term, version) = (state.hard_state.current_term, state.backlog.position().version);
         let own = if state.leading.is_some() { LeaseAnswer::Leads { version } } else { LeaseAnswer::Follows };
         drop(state);
-        let mut grantors = topology.present(id.partition, bucket);
+        let mut grantors = topology.replica_set(id.partition, bucket).present();
         // The next owners take over without a further commit once a joint term has had one. They know of no lease.
         let is_joint = term.round >= Term::JOINT_ROUND;
         if is_joint || term.epoch != topology.changed_for(id.partition, bucket) || !grantors.contains(&me) {

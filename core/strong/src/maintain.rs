@@ -395,12 +395,12 @@ impl Strong {
         bucket: &BucketSettings,
         deadline: Deadline,
     ) -> Result<Vec<Vote>> {
-        let present = topology.present(id.partition, bucket);
+        let present = topology.replica_set(id.partition, bucket).present();
         let epoch = topology.required_epoch(topology.changed_for(id.partition, bucket));
         let ballot =
             Ballot { epoch, shard: id, term: Term::default(), position: Position::default(), trial: true };
         let mut votes = Vec::new();
-        for node in topology.following(id.partition, bucket) {
+        for node in topology.replica_set(id.partition, bucket).following() {
             if !present.contains(&node) && !topology.is_removed(node) && self.deps.peers.is_healthy(node) {
                 match self.deps.peers.call(node, Request::Ballot(ballot), deadline).await?.into_result()? {
                     Response::Vote(vote) => votes.push(vote),
@@ -432,7 +432,7 @@ mod tests {
         let before =
             Topology::found(ClusterId([1; 16]), [2; 16], 16, bucket("default"), members, true).unwrap();
         let seen = ClusterView { epoch: before.epoch, ..ClusterView::default() };
-        let after = before.with_bucket(bucket("new")).unwrap();
+        let after = before.next().with_bucket(bucket("new")).unwrap();
         let now = ClusterView { epoch: after.epoch, ..ClusterView::default() };
         let shard = |bucket| ShardId { partition: PartitionId(1), bucket: BucketId(bucket) };
         assert!(ClusterView::default().concerns(&now, shard(0), &after), "the node has just started");

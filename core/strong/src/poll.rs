@@ -26,7 +26,7 @@ pub(crate) struct Electorate {
 
 impl Electorate {
     pub(crate) fn of(id: ShardId, topology: &Topology, bucket: &BucketSettings) -> Self {
-        let all = topology.present(id.partition, bucket).len();
+        let all = topology.replica_set(id.partition, bucket).present().len();
         let owners = topology.leaders(id.partition, bucket);
         // Both of two owners have each committed batch, so one of them can elect itself if the other's
         // data is damaged.
@@ -36,7 +36,7 @@ impl Electorate {
         let complete = all + 1 - majority(all);
         let needed = votes.max(complete).min(owners.len());
         let epoch = topology.changed_for(id.partition, bucket);
-        let is_moving = topology.sets(id.partition, bucket).len() > 1;
+        let is_moving = topology.replica_set(id.partition, bucket).sets().len() > 1;
         Self { epoch, needed, is_moving, has_lost: owners.len() < all, owners }
     }
 }

@@ -122,7 +122,8 @@ fn draw(random: &mut SmallRng, nodes: u32) -> (Vec<Fault>, u64) {
 fn must_work(cluster: &Cluster, client: &Store, caller: u32, key: u32) -> bool {
     let topology = client.topology().expect("the client has written keys");
     let bucket = topology.bucket_named(BUCKET).expect("the client has created the bucket");
-    let owners = topology.present(topology.partition_of(bucket.id, key.to_string().as_bytes()), bucket);
+    let owners =
+        topology.replica_set(topology.partition_of(bucket.id, key.to_string().as_bytes()), bucket).present();
     let owners = || owners.iter().map(|owner| owner.0 - 1);
     let reaches = |from: u32, to: u32| cluster.network().reaches(&host(from), &host(to));
     let reached = |from: u32| owners().filter(|owner| reaches(from, *owner)).count();

@@ -77,7 +77,10 @@ impl World {
             running().find(|(_, node)| node.id() == *id).map(|(machine, _)| machine)
         };
         let owners = topology.owners(partition, bucket).into_iter().filter_map(machine).collect();
-        (owners, topology.fallbacks(partition, bucket).into_iter().filter_map(machine).collect())
+        (
+            owners,
+            topology.replica_set(partition, bucket).fallbacks().into_iter().filter_map(machine).collect(),
+        )
     }
 
     /// Starts all machines and creates one bucket per space.

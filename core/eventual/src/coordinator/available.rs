@@ -29,7 +29,7 @@ pub fn partitions_available(
         rules.iter().all(|bucket| {
             // A new owner's answer always counts.
             let sure = |node: &NodeNumber| {
-                is_sure(*node, *partition) || topology.is_newcomer(*node, *partition, bucket)
+                is_sure(*node, *partition) || topology.replica_set(*partition, bucket).is_newcomer(*node)
             };
             let sure: Vec<_> = up.iter().copied().filter(sure).collect();
             [("r", bucket.r, &sure[..]), ("w", bucket.w, &writable)].into_iter().all(
@@ -62,7 +62,7 @@ mod tests {
     fn with(level: Level) -> Topology {
         let mut bucket = BucketSettings::eventual("other", Replicas::Count(3));
         bucket.w = level;
-        three_nodes().with_bucket(bucket).unwrap()
+        three_nodes().next().with_bucket(bucket).unwrap()
     }
 
     fn available(topology: &Topology, up: &[u32]) -> u32 {
@@ -101,7 +101,7 @@ mod tests {
     #[test]
     fn a_bucket_of_one_replica_lacks_the_partitions_of_the_node_that_is_down() {
         let single =
-            three_nodes().with_bucket(BucketSettings::eventual("single", Replicas::Count(1))).unwrap();
+            three_nodes().next().with_bucket(BucketSettings::eventual("single", Replicas::Count(1))).unwrap();
         let found = available(&single, &[1, 2]);
         assert!(found > 0 && found < PARTITIONS, "{found}");
     }
@@ -110,6 +110,6 @@ mod tests {
     fn a_count_that_the_members_cannot_meet_is_never_available() {
         let mut bucket = BucketSettings::eventual("wide", Replicas::Count(5));
         bucket.w = Level::Count(5);
-        assert_eq!(available(&three_nodes().with_bucket(bucket).unwrap(), &[1, 2, 3]), 0);
+        assert_eq!(available(&three_nodes().next().with_bucket(bucket).unwrap(), &[1, 2, 3]), 0);
     }
 }

@@ -101,7 +101,7 @@ impl Coordinator {
         let settings = replicas.settings();
         let fallbacks = match settings.kind {
             BucketKind::Strong => Nodes::new(),
-            BucketKind::Eventual => replicas.topology.fallbacks(replicas.partition, settings),
+            BucketKind::Eventual => replicas.topology.replica_set(replicas.partition, settings).fallbacks(),
         };
         let roles = replicas.owners.iter().map(|node| (*node, true));
         let roles: Vec<_> = roles.chain(fallbacks.iter().map(|node| (*node, false))).collect();
@@ -133,8 +133,8 @@ impl Coordinator {
             ReplicaReply { node, owner, held }
         };
         let replies: Vec<_> = roles.into_iter().map(reply).collect();
-        let sets = replicas.topology.sets(replicas.partition, settings);
-        let counts = replicas.topology.counts(replicas.partition, settings);
+        let sets = replicas.topology.replica_set(replicas.partition, settings).sets();
+        let counts = replicas.topology.replica_set(replicas.partition, settings).counts();
         let answers = |r| {
             let needed = counts.iter().map(|n| scaled(r, &settings.n, n));
             let sets: Vec<_> = sets.iter().zip(needed).collect();

@@ -133,7 +133,7 @@ impl Coordinator {
 
     /// Reads this node's copy, and checks whether it counts.
     async fn read_own(&self, replicas: &KeyReplicas, request: &ReadRequest) -> Result<LocalRead> {
-        let captured = self.context.replica.now();
+        let captured = self.context.replica.clock.now();
         // Checked before the read: if the copy's recovery ends meanwhile, the read may have missed restored
         // writes.
         let counts = self.counts(replicas);
@@ -158,7 +158,7 @@ impl Coordinator {
             }
         };
         account::hold(found.as_ref().map_or(0, Bytes::len))?;
-        if let Some(lsn) = self.context.replica.unsynced(request.bucket, &request.key) {
+        if let Some(lsn) = self.context.replica.unsynced.of_key(request.bucket, &request.key) {
             Box::pin(self.until_synced(lsn, self.is_alone(replicas), request.deadline)).await?;
         }
         Ok(found)
@@ -175,7 +175,7 @@ impl Coordinator {
             return Err(hangs());
         }
         let limit = if alone { deadline } else { self.peer_deadline(deadline) };
-        match limit.limit(self.context.replica.synced(Some(lsn))).await {
+        match limit.limit(self.context.replica.unsynced.wait(Some(lsn))).await {
             Err(_) if !deadline.passed() => Err(hangs()),
             synced => synced?,
         }
@@ -216,7 +216,7 @@ impl Coordinator {
         (own, since): (Option<(Bytes, RecordHash)>, Time),
         mut digests: Digests,
     ) -> Result<Option<Bytes>> {
-        let pending = self.context.replica.begin_fetch(request.bucket, &request.key, since);
+        let pending = self.context.replica.locks.begin_fetch(request.bucket, &request.key, since);
         // A merged record counts as old as its oldest part.
         let mut captured = since;
         let own_hash = own.as_ref().map(|(_, hash)| *hash);

@@ -118,7 +118,10 @@ impl Coordinator {
     fn counts(&self, replicas: &KeyReplicas) -> bool {
         self.context.replica.counts(replicas.copy)
             || replicas.copy.role == CopyRole::Owner
-                && replicas.topology.is_newcomer(self.me(), replicas.partition, replicas.settings())
+                && replicas
+                    .topology
+                    .replica_set(replicas.partition, replicas.settings())
+                    .is_newcomer(self.me())
     }
 
     /// Whether no copy here may have lost writes since this write was minted.
@@ -132,8 +135,11 @@ impl Coordinator {
         let unsure = |error: Error| error.maybe_applied_if(true);
         loop {
             let losses = self.context.replica.copies().losses();
-            let pending =
-                self.context.replica.begin_fetch(request.bucket, &request.key, self.context.replica.now());
+            let pending = self.context.replica.locks.begin_fetch(
+                request.bucket,
+                &request.key,
+                self.context.replica.clock.now(),
+            );
             self.merge_here(copy, request, &minted.record, &pending).await?;
             let barrier = self.context.replica.engine().apply(Batch::new()).map_err(unsure)?;
             self.acknowledged(barrier, request.deadline).await?;
@@ -147,7 +153,8 @@ impl Coordinator {
     fn check_floor(&self, floor: Time) -> Result<()> {
         let now = self.context.env.unix_ms();
         // This node may have issued the time itself, if its own wall clock is slow.
-        if floor.unix_ms() > now.saturating_add(self.clock_skew_max_ms) && floor > self.context.replica.now()
+        if floor.unix_ms() > now.saturating_add(self.clock_skew_max_ms)
+            && floor > self.context.replica.clock.now()
         {
             return Err(Error::new(
                 ErrorKind::ClockSkew,

@@ -216,7 +216,7 @@ impl Coordinator {
             seen: minted.seen,
             owners: u32::try_from(owners).unwrap_or(u32::MAX),
             fallbacks: u32::try_from(stored.len() - owners).unwrap_or(u32::MAX),
-            now: self.context.replica.now(),
+            now: self.context.replica.clock.now(),
         }
     }
 

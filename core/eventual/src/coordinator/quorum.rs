@@ -67,7 +67,11 @@ impl Requirement {
     ) -> Result<Self> {
         level.validate(name, &bucket.n)?;
         let mut groups: SmallVec<[Group; 1]> = SmallVec::new();
-        let sets = topology.sets(partition, bucket).into_iter().zip(topology.counts(partition, bucket));
+        let sets = topology
+            .replica_set(partition, bucket)
+            .sets()
+            .into_iter()
+            .zip(topology.replica_set(partition, bucket).counts());
         for (set, (owners, n)) in sets.enumerate() {
             let of_set = groups_of(level.scaled(&bucket.n, n), topology, owners, from);
             groups.extend(of_set.into_iter().map(|group| Group { set, ..group }));
@@ -102,7 +106,7 @@ impl Requirement {
         partition: PartitionId,
         (healthy, down): (impl Fn(NodeNumber) -> bool, impl Fn(NodeNumber) -> bool),
     ) -> Self {
-        let fallbacks = topology.fallback_sets(partition, bucket);
+        let fallbacks = topology.replica_set(partition, bucket).fallback_sets();
         for group in &mut self.groups {
             let place = group.owners.first().map(|owner| data_centre(topology, *owner));
             let near = |node: NodeNumber| {
@@ -298,7 +302,7 @@ pub(super) mod tests {
             Topology::found(ClusterId([1; 16]), [2; 16], 1, bucket.clone(), members, true).unwrap();
         let level = Level::Consistency(Consistency::Quorum);
         let strict = Requirement::of("w", level, &topology, &bucket, PartitionId(0), NodeNumber(1)).unwrap();
-        let [doubted, down, well] = topology.fallbacks(PartitionId(0), &bucket)[..] else {
+        let [doubted, down, well] = topology.replica_set(PartitionId(0), &bucket).fallbacks()[..] else {
             panic!("three of six")
         };
         let standing = (|node| node == well, |node| node == down);

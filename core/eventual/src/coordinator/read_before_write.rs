@@ -51,8 +51,11 @@ impl Coordinator {
             caller: request.caller,
             trace: request.trace,
         };
-        let pending =
-            self.context.replica.begin_fetch(request.bucket, &request.key, self.context.replica.now());
+        let pending = self.context.replica.locks.begin_fetch(
+            request.bucket,
+            &request.key,
+            self.context.replica.clock.now(),
+        );
         match self.get(&read).await?.0 {
             // The write itself has not been applied yet.
             Some(record) => {

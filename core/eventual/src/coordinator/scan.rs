@@ -155,7 +155,7 @@ impl Coordinator {
         if topology.members.len() > 1 {
             page = page.without_large_records(list_bytes(topology));
         }
-        if let Some(lsn) = self.context.replica.all_unsynced() {
+        if let Some(lsn) = self.context.replica.unsynced.of_all() {
             self.until_synced(lsn, topology.members.len() == 1, request.deadline).await?;
         }
         let items = page.items.into_iter().map(|item| (item.key, item.record)).collect();

@@ -158,7 +158,7 @@ impl AntiEntropy {
     pub async fn build(self: Arc<Self>) {
         loop {
             let mut failed = false;
-            for partition in self.context.replica.trees_wanted() {
+            for partition in self.context.replica.trees.wanted() {
                 loop {
                     let began = self.context.env.now();
                     let built = self.context.replica.build_trees(partition);
@@ -177,8 +177,8 @@ impl AntiEntropy {
             }
             if failed {
                 self.context.env.sleep(PAUSE).await;
-            } else if self.context.replica.trees_wanted().is_empty() {
-                self.context.replica.trees_wanting().await;
+            } else if self.context.replica.trees.wanted().is_empty() {
+                self.context.replica.trees.wait_until_wanted().await;
             }
         }
     }

@@ -128,7 +128,7 @@ impl Collector {
         let mut waits_for = BTreeMap::new();
         for partition in topology.partition_ids() {
             self.order_due().await;
-            if !self.context.replica.is_due(partition) {
+            if !self.context.replica.gc_schedule.is_due(partition) {
                 continue;
             }
             // Read again, as a round through much data outlasts epochs and other nodes answer only for the
@@ -182,7 +182,7 @@ impl Collector {
         partition: PartitionId,
         waits_for: &mut BTreeMap<NodeNumber, u32>,
     ) {
-        self.context.replica.take_due(partition);
+        self.context.replica.gc_schedule.take_due(partition);
         let (mut after, mut due_ms) =
             self.state.lock().stopped.remove(&partition).unwrap_or((None, u64::MAX));
         let mut stopped = false;
@@ -214,7 +214,7 @@ impl Collector {
             }
         }
         if due_ms < u64::MAX {
-            self.context.replica.expect_due(partition, due_ms);
+            self.context.replica.gc_schedule.expect_due(partition, due_ms);
         }
     }
 
@@ -228,7 +228,7 @@ impl Collector {
         due_ms: &mut u64,
     ) -> Vec<(BucketId, Vec<SettledItem>)> {
         let mut found: Vec<(BucketId, Vec<SettledItem>)> = Vec::new();
-        let now = self.context.replica.now();
+        let now = self.context.replica.clock.now();
         let now_ms = self.context.env.unix_ms();
         for item in items {
             let Some(bucket_settings) = topology.buckets.get(&item.bucket) else { continue };
@@ -275,14 +275,14 @@ impl Collector {
             GcRequest { epoch: topology.epoch, partition, bucket, confirmed: None, order: None, items };
         let (mut latest, mut behind_ms) = (Time::default(), 0);
         for node in self.confirmers(topology, partition, bucket_settings) {
-            let asked_ms = self.context.replica.now().unix_ms();
+            let asked_ms = self.context.replica.clock.now().unix_ms();
             let GcReplies { answers, now } = self.ask(node, &request).await.map_err(|_| node)?;
-            let ahead_ms = now.unix_ms().saturating_sub(self.context.replica.now().unix_ms());
+            let ahead_ms = now.unix_ms().saturating_sub(self.context.replica.clock.now().unix_ms());
             behind_ms = asked_ms.saturating_sub(now.unix_ms()).max(behind_ms);
             if ahead_ms.max(behind_ms) > self.clock_skew_max_ms {
                 return Err(node);
             }
-            self.context.replica.absorb(now);
+            self.context.replica.clock.absorb(now);
             latest = latest.max(now);
             // The records differ, so one side lacks a write. Add a hint, so that the node gets this node's
             // record.
@@ -298,10 +298,10 @@ impl Collector {
         request.confirmed = Some(latest);
         // Also wait for the node whose clock is furthest behind. Otherwise it refuses to collect, and the
         // others need the record back.
-        let past = self.context.replica.past(latest);
+        let past = self.context.replica.clock.past(latest);
         let past = Time::from_unix_ms(past.unix_ms().saturating_add(behind_ms));
         planted!(CollectWithoutWaiting => let past = Time::default());
-        let holder_set = topology.holder_set(partition, bucket_settings);
+        let holder_set = topology.replica_set(partition, bucket_settings).holder_set();
         self.state.lock().pending.push_back(Confirmed { past, holder_set, request });
         Ok(())
     }
@@ -313,7 +313,7 @@ impl Collector {
         bucket_settings: &BucketSettings,
     ) -> Nodes {
         planted!(CollectWithoutFallbacks => return topology.owners(partition, bucket_settings));
-        topology.may_hold(partition, bucket_settings)
+        topology.replica_set(partition, bucket_settings).may_hold()
     }
 
     async fn ask(&self, node: NodeNumber, request: &GcRequest) -> Result<GcReplies> {
@@ -339,7 +339,7 @@ impl Collector {
         loop {
             let confirmed = {
                 let mut state = self.state.lock();
-                let now = self.context.replica.now();
+                let now = self.context.replica.clock.now();
                 let due = state.pending.iter().position(|confirmed| confirmed.past <= now);
                 let Some(confirmed) = due.and_then(|at| state.pending.remove(at)) else { return };
                 state.ordered += confirmed.request.items.len();
@@ -347,7 +347,10 @@ impl Collector {
             };
             let (partition, keys) = (confirmed.request.partition, confirmed.request.items.len());
             if !self.order(confirmed).await {
-                self.context.replica.expect_due(partition, self.context.env.unix_ms() + self.retry_ms);
+                self.context
+                    .replica
+                    .gc_schedule
+                    .expect_due(partition, self.context.env.unix_ms() + self.retry_ms);
             }
             self.state.lock().ordered -= keys;
         }
@@ -359,7 +362,7 @@ impl Collector {
         let Confirmed { mut request, holder_set, .. } = confirmed;
         let Ok(topology) = current(self.context.source.as_ref()) else { return false };
         let Some(bucket_settings) = topology.buckets.get(&request.bucket) else { return true };
-        if topology.holder_set(request.partition, bucket_settings) != holder_set
+        if topology.replica_set(request.partition, bucket_settings).holder_set() != holder_set
             || !self.drives(&topology, request.partition, bucket_settings)
         {
             return false;
@@ -384,7 +387,7 @@ impl Collector {
             }
         }
         let mut collected = Nodes::new();
-        let until = self.context.replica.now().unix_ms().saturating_add(self.peer_timeout_ms());
+        let until = self.context.replica.clock.now().unix_ms().saturating_add(self.peer_timeout_ms());
         request.order = Some(Time::from_unix_ms(until));
         for owner in owners.iter().copied().filter(|owner| *owner != me).chain([me]) {
             if request.items.is_empty() {

@@ -349,7 +349,7 @@ impl CrossDcReplicator {
         if lack.is_empty() {
             return round;
         }
-        self.context.replica.absorb(now);
+        self.context.replica.clock.absorb(now);
         let until = self.context.env.now() + REFUSAL_PAUSE;
         self.with(dc, |dc| {
             dc.heard = dc.heard.max(now);

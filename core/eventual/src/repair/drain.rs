@@ -222,7 +222,7 @@ impl Drain {
         let is_given_up = |node| departs && self.context.peers.is_down(node);
         for bucket in self.context.replica.buckets_in(CopyId::fallback(partition))? {
             if let Some(bucket) = topology.buckets.get(&bucket) {
-                owners.extend(topology.recipients(partition, bucket, &is_given_up));
+                owners.extend(topology.replica_set(partition, bucket).recipients(&is_given_up));
             }
         }
         Ok(owners)

@@ -73,7 +73,7 @@ impl GcParticipant {
             return Err(Error::invalid(text));
         }
         let me = self.context.replica.number();
-        let stands_in = || topology.may_hold(request.partition, settings).contains(&me);
+        let stands_in = || topology.replica_set(request.partition, settings).may_hold().contains(&me);
         let role = CopyRole::of(me, &topology, request.partition, settings, true)
             .or_else(|| stands_in().then_some(CopyRole::Fallback));
         let Some(role) = role.filter(|role| request.order.is_none() || *role == CopyRole::Owner) else {
@@ -89,7 +89,7 @@ impl GcParticipant {
             answers.push(self.answer_one(role, request, &settled).await?);
         }
         // Taken after the look, so that it is later than every record that this node has read or sent before.
-        let now = self.context.replica.confirmed_at();
+        let now = self.context.replica.clock.captured();
         if request.order.is_none() {
             // A power failure must not bring back an older record or a dropped copy.
             let engine = self.context.replica.engine();
@@ -118,7 +118,9 @@ impl GcParticipant {
         loop {
             let answer = match (request.confirmed, request.order, role) {
                 // The sender no longer waits for the answer and counts the key as not collected.
-                (_, Some(until), _) if self.context.replica.now() > until => return Ok(Confirmation::No),
+                (_, Some(until), _) if self.context.replica.clock.now() > until => {
+                    return Ok(Confirmation::No);
+                }
                 (Some(confirmed), Some(_), _) => self
                     .context
                     .replica

@@ -177,7 +177,7 @@ impl Flight {
                 return;
             }
             Ok(Response::StaleRecord { now }) => {
-                self.replica.absorb(now);
+                self.replica.clock.absorb(now);
                 self.heard.fetch_max(now.0, Ordering::AcqRel);
                 return;
             }

@@ -391,16 +391,18 @@ impl HandoffScheduler {
             return;
         }
         let enough = eventual(&topology).all(|bucket| {
-            topology.sets(partition, bucket).iter().filter(|owners| owners.contains(&me)).all(|owners| {
-                let others = || owners.iter().filter(|owner| **owner != me);
-                let sound = others().filter(|owner| met.get(owner) == Some(&true)).count();
-                let met_or_lost = |owner| met.contains_key(owner) || topology.is_removed(*owner);
-                // Earlier writes were acknowledged under another replica count: assume no more than a
-                // majority.
-                let most = if bucket.earlier.is_empty() { owners.len() } else { majority(owners.len()) };
-                let acked_by = write_quorum(bucket.w, owners.len()).min(most);
-                sound > owners.len() - acked_by || others().all(met_or_lost)
-            })
+            topology.replica_set(partition, bucket).sets().iter().filter(|owners| owners.contains(&me)).all(
+                |owners| {
+                    let others = || owners.iter().filter(|owner| **owner != me);
+                    let sound = others().filter(|owner| met.get(owner) == Some(&true)).count();
+                    let met_or_lost = |owner| met.contains_key(owner) || topology.is_removed(*owner);
+                    // Earlier writes were acknowledged under another replica count: assume no more than a
+                    // majority.
+                    let most = if bucket.earlier.is_empty() { owners.len() } else { majority(owners.len()) };
+                    let acked_by = write_quorum(bucket.w, owners.len()).min(most);
+                    sound > owners.len() - acked_by || others().all(met_or_lost)
+                },
+            )
         });
         let recovering = self.context.replica.copies().get(partition).is_some_and(|copy| copy.recovering);
         if enough && recovering {

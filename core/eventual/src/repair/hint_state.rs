@@ -40,7 +40,7 @@ impl Context {
             self.hints.void(hint, noted);
             return Ok(HintState::Void);
         }
-        let captured = self.replica.capture(heard);
+        let captured = self.replica.clock.capture(heard);
         let Some(record) = self.replica.read(hint.partition, hint.bucket, &hint.key)? else {
             if self.replica.counts(hint.partition) {
                 self.hints.void(hint, noted);

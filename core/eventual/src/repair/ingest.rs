@@ -91,7 +91,7 @@ impl Exchange {
                 last = merged.lsn;
             }
         }
-        replica.write_log(last)?;
+        replica.unsynced.write_log(last)?;
         self.rest(began).await;
         Ok(confirmed)
     }
@@ -110,7 +110,7 @@ impl Exchange {
                 Ok(Delivery::Stored(confirmed.into_iter().map(|mask| mask != 0).collect()))
             }
             Response::StaleRecord { now } => {
-                self.context.replica.absorb(now);
+                self.context.replica.clock.absorb(now);
                 Ok(Delivery::Stale(now))
             }
             _ => Err(Error::corrupt("unexpected answer to a batch of records")),

@@ -69,7 +69,7 @@ impl Exchange {
     /// The local root. Missing trees are built by a scan, which costs less than listing all keys.
     async fn root_here(&self, partition: PartitionId, shared: &BTreeSet<BucketId>) -> Result<Option<u128>> {
         loop {
-            let root = self.context.replica.tree_root(partition, |bucket| shared.contains(&bucket));
+            let root = self.context.replica.trees.root(partition, |bucket| shared.contains(&bucket));
             if root.is_some() {
                 return Ok(root);
             }
@@ -114,7 +114,7 @@ impl Exchange {
             let owns = |settings| topology.owners(partition, settings).contains(&owner);
             bucket.is_none_or(|bucket| bucket == id) && topology.buckets.get(&id).is_some_and(owns)
         };
-        let ours = self.context.replica.tree_summaries(partition, is_owned);
+        let ours = self.context.replica.trees.summaries(partition, is_owned);
         let (Some(ours), Some(theirs)) = (ours, trees) else { return Ok(false) };
         let theirs: BTreeMap<_, _> = theirs.into_iter().map(|tree| (tree.bucket, tree.sum)).collect();
         Ok(ours.iter().all(|tree| theirs.get(&tree.bucket) == Some(&tree.total)))
@@ -190,7 +190,7 @@ impl Exchange {
             return Err(wrong());
         };
         exchanged.unsound += u64::from(!counts);
-        let ours = self.context.replica.tree_summaries(partition, |bucket| shared.contains(&bucket));
+        let ours = self.context.replica.trees.summaries(partition, |bucket| shared.contains(&bucket));
         let (Some(ours), Some(theirs)) = (ours, trees) else { return Ok(None) };
         let ours = ours.into_iter().map(|tree| (tree.bucket, tree)).collect();
         let theirs = theirs.into_iter().filter(|tree| shared.contains(&tree.bucket));
@@ -236,7 +236,7 @@ impl Exchange {
         let same_here = our_trees.get(&ours.bucket).is_some_and(|tree| tree.total == ours.total);
         let same_there = their_trees.get(&ours.bucket).is_some_and(|tree| tree.sum == theirs.sum);
         if same_here && same_there {
-            self.context.replica.doubt_trees(pair.partition);
+            self.context.replica.trees.doubt(pair.partition);
         }
         Ok(())
     }
@@ -266,7 +266,7 @@ impl Exchange {
                 exchanged.unsound += u64::from(!counts);
                 let Some(sums) = sums else { return Ok(None) };
                 let began = self.context.env.now();
-                let found = self.context.replica.with_tree(pair.partition, bucket, |tree| {
+                let found = self.context.replica.trees.with_tree(pair.partition, bucket, |tree| {
                     (tree.bits() >= bits).then(|| differing(tree, regions, bits, &sums))
                 });
                 let Some(Some(found)) = found else { return Ok(None) };

@@ -91,7 +91,7 @@ impl Quarantine {
         replica.copies().note_loss();
         for partition in doubted {
             // Comparisons and tree scans made meanwhile may date from before the loss.
-            replica.doubt_trees(partition);
+            replica.trees.doubt(partition);
             self.scheduler.has_met_nobody(partition);
             self.scheduler.begin_again(partition);
         }
@@ -149,7 +149,7 @@ fn is_elsewhere(
     bucket: &BucketSettings,
     me: NodeNumber,
 ) -> bool {
-    topology.present(partition, bucket).into_iter().any(|owner| owner != me)
+    topology.replica_set(partition, bucket).present().into_iter().any(|owner| owner != me)
 }
 
 /// Describes lost ranges, several per line.
@@ -203,14 +203,19 @@ mod tests {
         let (bucket, alone) =
             (BucketSettings::eventual("default", Replicas::Count(3)), vec![Member::named("one")]);
         let founded = Topology::found(ClusterId([1; 16]), [2; 16], 8, bucket, alone, true).unwrap();
-        let (joined, _) = founded.with_member(Member::named("two")).unwrap();
+        let (joined, _) = founded.next().with_member(Member::named("two")).unwrap();
         let joint = joined
+            .next()
             .with_advance(
-                &joined.advance(&joined.members.keys().map(|node| (*node, Report::default())).collect()),
+                &ringkeep_ring::MovePlanner::new(
+                    &joined,
+                    &joined.members.keys().map(|node| (*node, Report::default())).collect(),
+                )
+                .advance(),
             )
             .unwrap();
         let bucket = joint.buckets.values().next().unwrap();
-        let is_joint = |partition: &PartitionId| joint.sets(*partition, bucket).len() == 2;
+        let is_joint = |partition: &PartitionId| joint.replica_set(*partition, bucket).sets().len() == 2;
         let moving = joint.moves.keys().copied().find(is_joint).unwrap();
         assert_eq!(joint.owners(moving, bucket).len(), 2);
         let (old, new) = (NodeNumber(1), NodeNumber(2));

@@ -111,7 +111,7 @@ impl Rebalance {
     /// Starts pending work. Returns true if there is none and none can appear without a change.
     fn look(self: &Arc<Self>, topology: &Topology) -> bool {
         // Read first: while a copy's trees are missing, it is unknown whether it holds buckets of others.
-        let known = self.context.replica.trees_wanted().is_empty();
+        let known = self.context.replica.trees.wanted().is_empty();
         let tasks = self.tasks(topology);
         let nothing = known && tasks.is_empty() && topology.moves.is_empty();
         for (partition, task) in tasks {
@@ -288,10 +288,13 @@ impl Rebalance {
         if !is_joint_since(&now, partition, since) {
             return Ok(());
         }
-        let copies = now.kinds(partition).into_iter().filter(|bucket| now.must_copy(me, partition, bucket));
+        let copies = now
+            .kinds(partition)
+            .into_iter()
+            .filter(|bucket| now.replica_set(partition, bucket).must_copy(me));
         if !copies
             .into_iter()
-            .all(|bucket| now.is_met(&now.present(partition, bucket), &|n| met.contains(&n)))
+            .all(|bucket| now.is_met(&now.replica_set(partition, bucket).present(), &|n| met.contains(&n)))
         {
             return Err(waits(partition, "too few owners have a complete copy to copy from"));
         }
@@ -345,7 +348,7 @@ impl Rebalance {
         let buckets = buckets.filter(|bucket| leftovers.is_empty() || leftovers.contains(&bucket.id));
         let is_down = |node| self.context.peers.is_down(node);
         let owners: BTreeSet<_> =
-            buckets.flat_map(|bucket| topology.recipients(partition, bucket, &is_down)).collect();
+            buckets.flat_map(|bucket| topology.replica_set(partition, bucket).recipients(&is_down)).collect();
         let buckets: Vec<_> = match leftovers.is_empty() {
             true => vec![None],
             false => leftovers.iter().copied().map(Some).collect(),

@@ -58,7 +58,7 @@ impl Exchange {
         while !keys.is_empty() {
             let epoch = self.topology()?.epoch;
             self.wait_for_rate_limit(peer, 0).await;
-            let pending = self.context.replica.begin_fetches();
+            let pending = self.context.replica.locks.begin_fetches(self.context.replica.clock.now());
             let request = MerkleRequest::Records {
                 epoch,
                 partition,
@@ -174,7 +174,7 @@ impl Exchange {
         let (mut batcher, mut began) = (Batcher::default(), self.context.env.now());
         for (index, ((bucket, key), theirs)) in keys.iter().enumerate() {
             // The time must be earlier than the read.
-            let captured = replica.capture(heard);
+            let captured = replica.clock.capture(heard);
             let ours = replica.read(copy, *bucket, key)?.filter(|ours| theirs.as_ref() != Some(ours));
             let route = route(copy.partition, *bucket, epoch);
             if let Some(batch) = ours.and_then(|ours| batcher.add(route, captured, key.clone(), ours)) {

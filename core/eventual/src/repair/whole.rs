@@ -35,7 +35,7 @@ impl Exchange {
         loop {
             let topology = self.topology()?;
             self.wait_for_rate_limit(peer, 0).await;
-            let pending = self.context.replica.begin_fetches();
+            let pending = self.context.replica.locks.begin_fetches(self.context.replica.clock.now());
             let request =
                 PageRequest { bucket, records: true, ..page_request(&topology, partition, after.as_ref()) };
             let (mut items, last) = self.ask_page(peer, request, exchanged).await?;
@@ -133,7 +133,7 @@ impl Exchange {
         let (mut kept, mut after) = (0, None);
         loop {
             let topology = current(self.context.source.as_ref())?;
-            let read = self.context.replica.now();
+            let read = self.context.replica.clock.now();
             let copy = CopyId::fallback(partition);
             let query = PageQuery::of(copy, after, PAGE_ITEMS as usize, PAGE_BYTES as usize);
             let page = self.context.replica.page(&query)?;

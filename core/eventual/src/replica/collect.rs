@@ -14,12 +14,12 @@ use super::store::{Replica, Target};
 use ringkeep_base::Env;
 use ringkeep_base::error::Result;
 use ringkeep_base::ids::{BucketId, Dot, PartitionId, Time};
-use ringkeep_base::planted;
 use ringkeep_causality::settled::due_ms;
 use ringkeep_causality::{
     Collect, Record, RecordHash, collectable, decode, encode, truncate_settled, winner_of,
 };
 use ringkeep_ring::token;
+use ringkeep_storage::Engine;
 use ringkeep_wire::Confirmation;
 
 /// Freed bytes between two looks at the engine's size; small compared to a memtable.
@@ -35,13 +35,16 @@ const ORDERED_TIMEOUTS: u32 = 3;
 /// For each partition, the time from which it may hold something to collect. This avoids useless scans. After
 /// a start every partition may.
 #[derive(Debug)]
-pub(super) struct GcSchedule(Vec<AtomicU64>);
+pub struct GcSchedule {
+    env: Env,
+    due_ms: Vec<AtomicU64>,
+}
 
 impl GcSchedule {
     const NEVER: u64 = u64::MAX;
 
-    pub(super) fn new(partitions: u32) -> Self {
-        Self((0..partitions).map(|_| AtomicU64::new(0)).collect())
+    pub(super) fn new(env: Env, partitions: u32) -> Self {
+        Self { env, due_ms: (0..partitions).map(|_| AtomicU64::new(0)).collect() }
     }
 
     /// Updates the due time for a record that was just stored, as an earlier scan has missed it.
@@ -50,18 +53,59 @@ impl GcSchedule {
         if known > 0
             && let Some(due) = decode(record).ok().as_ref().and_then(due_ms)
         {
-            self.expect(partition, due);
+            self.expect_due(partition, due);
         }
     }
 
-    fn expect(&self, partition: PartitionId, due_ms: u64) {
+    /// Whether a partition may hold something to collect now. Resets the answer until the next write or
+    /// `expect_due`.
+    pub fn take_due(&self, partition: PartitionId) -> bool {
+        let due = self.is_due(partition);
+        if due && let Some(slot) = self.slot(partition) {
+            slot.store(Self::NEVER, Ordering::Release);
+        }
+        due
+    }
+
+    /// Whether a partition may hold something to collect now.
+    #[must_use]
+    pub fn is_due(&self, partition: PartitionId) -> bool {
+        self.slot(partition).is_some_and(|slot| slot.load(Ordering::Acquire) <= self.env.unix_ms())
+    }
+
+    /// Notes that a partition may hold something to collect from this time on, in Unix milliseconds.
+    pub fn expect_due(&self, partition: PartitionId, due_ms: u64) {
         if let Some(slot) = self.slot(partition) {
             slot.fetch_min(due_ms, Ordering::AcqRel);
         }
     }
 
     fn slot(&self, partition: PartitionId) -> Option<&AtomicU64> {
-        self.0.get(usize::from(partition.0))
+        self.due_ms.get(usize::from(partition.0))
+    }
+}
+
+/// Bytes freed by records that shrank since the last reclaim.
+#[derive(Debug, Default)]
+pub(super) struct FreedSpace(AtomicU64);
+
+impl FreedSpace {
+    /// Counts bytes freed by records that shrank to half or less, mostly by deletes. Asks the engine to
+    /// reclaim them once they are a large part of its data. Regular merges take care of overwritten records.
+    pub(super) fn shrunk(&self, engine: &dyn Engine, old: u64, new: u64) {
+        if new > old / 2 {
+            return;
+        }
+        let bytes = old - new;
+        let before = self.0.fetch_add(bytes, Ordering::AcqRel);
+        let freed = before + bytes;
+        // Checked only now and then, as the statistics take locks that writers share.
+        let looks = freed / FREED_STEP > before / FREED_STEP;
+        if looks && freed >= engine.stats().table_bytes / FREED_PART {
+            self.0.store(0, Ordering::Release);
+            // A closed engine reclaims the space after its next start.
+            let _asked = engine.reclaim();
+        }
     }
 }
 
@@ -135,45 +179,6 @@ pub struct Settled {
 }
 
 impl Replica {
-    /// Whether a partition may hold something to collect now. Resets the answer until the next write or
-    /// `expect_due`.
-    pub fn take_due(&self, partition: PartitionId) -> bool {
-        let due = self.is_due(partition);
-        if due && let Some(slot) = self.gc_schedule.slot(partition) {
-            slot.store(GcSchedule::NEVER, Ordering::Release);
-        }
-        due
-    }
-
-    /// Whether a partition may hold something to collect now.
-    #[must_use]
-    pub fn is_due(&self, partition: PartitionId) -> bool {
-        self.gc_schedule
-            .slot(partition)
-            .is_some_and(|slot| slot.load(Ordering::Acquire) <= self.env.unix_ms())
-    }
-
-    /// Notes that a partition may hold something to collect from this time on, in Unix milliseconds.
-    pub fn expect_due(&self, partition: PartitionId, due_ms: u64) {
-        self.gc_schedule.expect(partition, due_ms);
-    }
-
-    /// The time to send with a confirmation, no earlier than any timestamp that this node has sent with a
-    /// record. Call this after reading the confirmed records.
-    #[must_use]
-    pub fn confirmed_at(&self) -> Time {
-        self.captured()
-    }
-
-    /// Once a node's clock has passed this time, it refuses every record that was read before the
-    /// confirmation.
-    #[must_use]
-    pub fn past(&self, confirmed: Time) -> Time {
-        Time::from_unix_ms(
-            confirmed.unix_ms().saturating_add(self.limits.record_age_max_ms).saturating_add(1),
-        )
-    }
-
     /// Checks a key for collection. An owner confirms if it holds exactly the expected record and agrees on
     /// what to do with it. It answers `Differs` if its copy counts in quorums and holds another record or
     /// none. A fallback node confirms if it holds nothing of the key. To make the answer durable, sync an
@@ -205,10 +210,10 @@ impl Replica {
     /// # Errors
     /// See `confirms`; `Refusal::Lease` as for `mint`.
     pub fn confirms_past(&self, settled: &Settled, confirmed: Time) -> Result<Confirmation, Refusal> {
-        if !self.pass(confirmed)? {
+        if !self.clock.pass(confirmed)? {
             return Ok(Confirmation::No);
         }
-        let Some(_stripe) = self.lock_unless_fetching(settled.bucket, &settled.key) else {
+        let Some(_stripe) = self.locks.lock_unless_fetching(settled.bucket, &settled.key) else {
             return Ok(Confirmation::No);
         };
         Ok(self.confirms(CopyRole::Fallback, settled)?)
@@ -221,7 +226,7 @@ impl Replica {
     /// # Errors
     /// `Refusal::Lease` as for `mint`, and errors of the engine. Nothing is changed then.
     pub fn collect(&self, settled: &Settled, confirmed: Time) -> Result<bool, Refusal> {
-        if !self.pass(confirmed)? {
+        if !self.clock.pass(confirmed)? {
             return Ok(false);
         }
         let Settled { partition, bucket, key, .. } = settled;
@@ -231,7 +236,7 @@ impl Replica {
         let open = self.open_copy((*partition).into())?;
         let target = Target { copy: (*partition).into(), bucket: *bucket, key };
         let engine_key = target.engine_key(&open);
-        let Some(mut ordered) = self.lock_unless_fetching(*bucket, key) else { return Ok(false) };
+        let Some(mut ordered) = self.locks.lock_unless_fetching(*bucket, key) else { return Ok(false) };
         if self.read(CopyId::fallback(*partition), *bucket, key)?.is_some() {
             return Ok(false);
         }
@@ -242,7 +247,7 @@ impl Replica {
         let record = decode(&bytes)?;
         // All times in its clock must have passed. A new write is then later than everything that was
         // forgotten, and no dot is issued twice.
-        if !self.agrees(settled, &record) || record.clock.greatest() >= self.past(confirmed) {
+        if !self.agrees(settled, &record) || record.clock.greatest() >= self.clock.past(confirmed) {
             return Ok(false);
         }
         let after = match settled.collect {
@@ -255,42 +260,9 @@ impl Replica {
         Ok(true)
     }
 
-    /// Counts bytes freed by records that shrank to half or less, mostly by deletes. Asks the engine to
-    /// reclaim them once they are a large part of its data. Regular merges take care of overwritten records.
-    pub(super) fn shrunk(&self, old: u64, new: u64) {
-        if new > old / 2 {
-            return;
-        }
-        let bytes = old - new;
-        let before = self.freed.fetch_add(bytes, Ordering::AcqRel);
-        let freed = before + bytes;
-        // Checked only now and then, as the statistics take locks that writers share.
-        let looks = freed / FREED_STEP > before / FREED_STEP;
-        if looks && freed >= self.engine.stats().table_bytes / FREED_PART {
-            self.freed.store(0, Ordering::Release);
-            // A closed engine reclaims the space after its next start.
-            let _asked = self.engine.reclaim();
-        }
-    }
-
     fn agrees(&self, settled: &Settled, record: &Record) -> bool {
         record.hash() == settled.hash
             && collectable(record, settled.lww, self.env.unix_ms()) == Some(settled.collect)
-    }
-
-    /// Whether this node's clock has passed a confirmation by the lifetime of a record. The lease on disk
-    /// then keeps it past that time, across restarts and changes of the wall clock.
-    fn pass(&self, confirmed: Time) -> Result<bool, Refusal> {
-        planted!(CollectWithoutWaiting => return Ok(true));
-        let past = self.past(confirmed);
-        if self.now() < past {
-            return Ok(false);
-        }
-        if self.hlc.lease() < past {
-            return Err(Refusal::Lease(past));
-        }
-        self.hlc.absorb(past, self.env.reading());
-        Ok(true)
     }
 }
 
@@ -356,12 +328,12 @@ mod tests {
     async fn a_collected_record_cannot_be_restored_by_older_copies() {
         let (replica, clock) = replica();
         let value = write(&replica, Payload::Value(Bytes::from_static(b"old")), PARTITION.into());
-        let captured = replica.now();
+        let captured = replica.clock.now();
         let deleted = write(&replica, Payload::Tombstone, PARTITION.into());
         let order = settled(&deleted);
         assert_eq!(replica.confirms(CopyRole::Owner, &settled(&value)).unwrap(), Confirmation::Differs);
         assert_eq!(replica.confirms(CopyRole::Owner, &order).unwrap(), Confirmation::Yes);
-        let confirmed = replica.confirmed_at();
+        let confirmed = replica.clock.captured();
 
         assert!(!replica.collect(&order, confirmed).unwrap(), "older records may still arrive");
         clock.0.store(confirmed.unix_ms() + LIFE_MS, Ordering::Relaxed);
@@ -388,12 +360,13 @@ mod tests {
     async fn a_collected_record_is_ignored_until_late_copies_can_no_longer_arrive() {
         let (replica, clock) = replica();
         let deleted = write(&replica, Payload::Tombstone, PARTITION.into());
-        let (order, confirmed) = (settled(&deleted), replica.confirmed_at());
+        let (order, confirmed) = (settled(&deleted), replica.clock.captured());
         clock.0.store(confirmed.unix_ms() + LIFE_MS + 1, Ordering::Relaxed);
         assert!(replica.collect(&order, confirmed).unwrap());
 
-        let send =
-            |record: &Bytes| replica.merge(PARTITION, BUCKET, b"key", record, replica.now()).unwrap().winner;
+        let send = |record: &Bytes| {
+            replica.merge(PARTITION, BUCKET, b"key", record, replica.clock.now()).unwrap().winner
+        };
         let last = replica.limits.peer_timeout * ORDERED_TIMEOUTS;
         replica.env.sleep(last - Duration::from_millis(10)).await;
         assert!(is_left_out(send(&deleted), &deleted), "a late copy from another owner must be ignored");
@@ -410,9 +383,9 @@ mod tests {
     async fn nothing_is_collected_while_an_answer_may_still_be_merged() {
         let (replica, clock) = replica();
         let deleted = write(&replica, Payload::Tombstone, PARTITION.into());
-        let (order, confirmed) = (settled(&deleted), replica.confirmed_at());
+        let (order, confirmed) = (settled(&deleted), replica.clock.captured());
         clock.0.store(confirmed.unix_ms() + LIFE_MS + 1, Ordering::Relaxed);
-        let pending = replica.begin_fetch(BUCKET, b"key", replica.now());
+        let pending = replica.locks.begin_fetch(BUCKET, b"key", replica.clock.now());
         assert!(!replica.collect(&order, confirmed).unwrap());
         drop(pending);
         assert!(replica.collect(&order, confirmed).unwrap());
@@ -430,8 +403,8 @@ mod tests {
         let mut ahead = stored.clone();
         ahead.clock.join(&far);
         let ahead = encode(&ahead);
-        replica.merge(PARTITION, BUCKET, b"key", &ahead, replica.now()).unwrap();
-        let (order, confirmed) = (settled(&ahead), replica.confirmed_at());
+        replica.merge(PARTITION, BUCKET, b"key", &ahead, replica.clock.now()).unwrap();
+        let (order, confirmed) = (settled(&ahead), replica.clock.captured());
         clock.0.store(confirmed.unix_ms() + LIFE_MS + 1, Ordering::Relaxed);
         assert!(!replica.collect(&order, confirmed).unwrap());
         let confirmed = far.greatest();
@@ -446,7 +419,7 @@ mod tests {
         assert_eq!(replica.confirms(CopyRole::Fallback, &deleted).unwrap(), Confirmation::No);
         let elsewhere = Settled { key: Bytes::from_static(b"other"), ..deleted };
         assert_eq!(replica.confirms(CopyRole::Fallback, &elsewhere).unwrap(), Confirmation::Yes);
-        let confirmed = replica.confirmed_at();
+        let confirmed = replica.clock.captured();
         assert_eq!(replica.confirms_past(&elsewhere, confirmed).unwrap(), Confirmation::No);
         clock.0.store(confirmed.unix_ms() + LIFE_MS + 1, Ordering::Relaxed);
         assert_eq!(replica.confirms_past(&elsewhere, confirmed).unwrap(), Confirmation::Yes);
@@ -456,8 +429,8 @@ mod tests {
     async fn confirmations_use_the_latest_known_time_and_wait_for_its_lease() {
         let (replica, clock) = replica();
         let future = Time::from_unix_ms(START_MS * 20);
-        assert_eq!(replica.capture(future), future);
-        assert_eq!(replica.confirmed_at(), future);
+        assert_eq!(replica.clock.capture(future), future);
+        assert_eq!(replica.clock.captured(), future);
         let deleted = settled(&write(&replica, Payload::Tombstone, PARTITION.into()));
         clock.0.store(future.unix_ms() + LIFE_MS + 1, Ordering::Relaxed);
         assert!(matches!(replica.collect(&deleted, future), Err(Refusal::Lease(past)) if past > future));

@@ -37,7 +37,8 @@ impl CopyRole {
         if topology.owners(partition, bucket).contains(&node) {
             return Some(Self::Owner);
         }
-        (sloppy && topology.fallbacks(partition, bucket).contains(&node)).then_some(Self::Fallback)
+        (sloppy && topology.replica_set(partition, bucket).fallbacks().contains(&node))
+            .then_some(Self::Fallback)
     }
 }
 

@@ -23,7 +23,7 @@ impl Replica {
         };
         for (partition, copy) in self.fallbacks.all() {
             if touched(partition, copy.generation) {
-                let actor = self.copy_number()?;
+                let actor = self.clock.copy_number()?;
                 self.fallbacks.renew(partition, actor, self.engine.as_ref())?;
             }
         }
@@ -32,7 +32,7 @@ impl Replica {
             if !touched(partition, copy.generation) {
                 continue;
             }
-            let actor = self.copy_number()?;
+            let actor = self.clock.copy_number()?;
             let doubt = |copy| Ok::<_, Refusal>(Some(CopyState { actor, recovering: true, ..copy }));
             if self.copies.replace(partition, self.engine.as_ref(), doubt)? {
                 self.trees.doubt(partition);

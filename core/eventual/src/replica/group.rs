@@ -9,8 +9,9 @@ use parking_lot::{MutexGuard, RwLockReadGuard};
 
 use super::collect::Ordered;
 use super::copies::CopyRole;
+use super::locks::stripe_of;
 use super::mint::{Mint, Minted, Refusal};
-use super::store::{OpenCopy, Replica, Target, stripe_of};
+use super::store::{OpenCopy, Replica, Target};
 use super::trees::RecordChange;
 use ringkeep_base::error::{ErrorKind, Result};
 use ringkeep_base::ids::{BucketId, PartitionId, Time};
@@ -53,7 +54,7 @@ impl Replica {
     ) -> Result<Vec<usize>, Refusal> {
         let all = || Ok((0..records.len()).collect());
         let [(first, _), .., (last, _)] = records else { return all() };
-        self.check_age(captured)?;
+        self.clock.check_age(captured)?;
         let open = self.open_copy(partition.into())?;
         let generation = open.state.generation;
         let from = data_key(partition, generation, bucket, first);
@@ -72,10 +73,10 @@ impl Replica {
         }
         // In ascending order, to prevent deadlocks.
         let numbers: BTreeSet<_> = records.iter().map(|(key, _)| stripe_of(bucket, key)).collect();
-        let lock = |number| Some((number, self.stripes.get::<usize>(number)?.lock.lock()));
+        let lock = |number| Some((number, self.locks.stripes.get::<usize>(number)?.lock.lock()));
         let mut stripes: BTreeMap<_, _> = numbers.into_iter().filter_map(lock).collect();
         self.retired.check(bucket)?;
-        self.check_age(captured)?;
+        self.clock.check_age(captured)?;
         let Some(stored) = stored() else { return all() };
         let (mut changes, mut others) = (Vec::with_capacity(records.len()), Vec::new());
         for (index, (key, record)) in records.iter().enumerate() {
@@ -130,7 +131,7 @@ impl Replica {
         let partition = Some(mint.copy.partition).filter(|_| mint.copy.role == CopyRole::Owner)?;
         Some(Locks {
             open: OpenCopy::of_owner(self.copies.try_hold(partition)?)?,
-            _stripe: self.stripe(mint.bucket, &mint.key).lock.try_lock()?,
+            _stripe: self.locks.stripe(mint.bucket, &mint.key).lock.try_lock()?,
             _trees: self.trees.try_enter(partition)?,
         })
     }
@@ -209,7 +210,7 @@ mod tests {
         let record =
             Record::first(Sibling { dot, payload: Payload::Value(Bytes::from("sent")), expires: None });
         let records: Vec<_> = numbers.map(|number| (key(number), encode(&record))).collect();
-        replica.ingest(PARTITION, BUCKET, &records, replica.now()).unwrap()
+        replica.ingest(PARTITION, BUCKET, &records, replica.clock.now()).unwrap()
     }
 
     fn values(replica: &Replica, number: u32) -> usize {

@@ -26,7 +26,7 @@ impl Replica {
             let settings = topology.buckets.get(&bucket);
             settings.is_some_and(|settings| !topology.owners(partition, settings).contains(&self.number()))
         };
-        Some(self.tree_summaries(partition, is_leftover)?.into_iter().map(|tree| tree.bucket).collect())
+        Some(self.trees.summaries(partition, is_leftover)?.into_iter().map(|tree| tree.bucket).collect())
     }
 
     /// Gives a copy a new actor number. Call this before it forgets anything, so that no dot is issued twice.
@@ -35,7 +35,7 @@ impl Replica {
     /// `Refusal::Lease` as for `mint`, and errors of the engine.
     pub fn renumber(&self, partition: PartitionId) -> Result<(), Refusal> {
         self.copies.replace(partition, self.engine.as_ref(), |copy| {
-            let actor = self.copy_number()?;
+            let actor = self.clock.copy_number()?;
             Ok::<_, Refusal>(Some(CopyState { actor, ..copy }))
         })?;
         Ok(())
@@ -64,7 +64,7 @@ impl Replica {
 
     fn forget_one(&self, target: Target<'_>) -> Result<(), Refusal> {
         let open = self.open_copy(target.copy)?;
-        let _stripe = self.stripe(target.bucket, target.key).lock.lock();
+        let _stripe = self.locks.stripe(target.bucket, target.key).lock.lock();
         let Some(before) = self.engine.get(&target.engine_key(&open))? else { return Ok(()) };
         let present = Actor { node: self.number(), copy: open.state.actor };
         if decode(&before)?.clock.get(present).is_none() {

@@ -1,6 +1,7 @@
 //! One node's copies of partitions: reads, merges, mints and lists records, keeps Merkle trees, and stores
 //! hints for other owners. It knows nothing of quorums; the coordinator handles those.
 
+mod clock;
 mod collect;
 mod copies;
 mod damage;
@@ -9,10 +10,10 @@ mod full;
 mod group;
 mod hints;
 mod leftover_records;
+mod locks;
 pub mod merkle;
 mod mint;
 mod page;
-mod pending_fetch;
 mod prefetch;
 mod renew;
 mod retired;
@@ -26,9 +27,9 @@ pub use collect::{Settled, is_left_out};
 pub use copies::{Copies, CopyId, CopyRole, CopyState};
 pub use fallbacks::{FallbackMark, Fallbacks};
 pub use hints::{Hint, HintLimits, HintStats, Hints, Noted};
+pub use locks::PendingFetch;
 pub use mint::{Basis, Mint, Minted, Refusal};
 pub use page::{CopySet, PageQuery, RegionPage, ReplicaItem, ReplicaPage};
-pub use pending_fetch::PendingFetch;
 pub use sibling_stats::SiblingStats;
 pub use store::{Limits, Merged, Replica};
 pub use trees::TreeSummary;

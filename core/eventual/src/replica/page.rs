@@ -284,7 +284,10 @@ impl PageListing {
         }
         // The page must not show records that a crash would lose.
         if replica.engine.write_buffered().is_err() {
-            self.page.items.iter().try_for_each(|item| replica.write_log_of(item.bucket, &item.key))?;
+            self.page
+                .items
+                .iter()
+                .try_for_each(|item| replica.unsynced.write_log_of(item.bucket, &item.key))?;
         }
         Ok(self.page)
     }

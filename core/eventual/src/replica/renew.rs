@@ -23,11 +23,11 @@ impl Replica {
         }
         for (partition, _) in self.fallbacks.all() {
             // A fallback copy counts in no strict quorum, so it has no recovery.
-            let actor = self.copy_number()?;
+            let actor = self.clock.copy_number()?;
             self.fallbacks.renew(partition, actor, self.engine.as_ref())?;
         }
         for (partition, copy) in self.copies.all() {
-            let actor = self.copy_number()?;
+            let actor = self.clock.copy_number()?;
             self.copies.set(
                 partition,
                 CopyState { actor, recovering: copy.recovering || lost, ..copy },

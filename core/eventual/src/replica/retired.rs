@@ -58,7 +58,7 @@ impl Replica {
     pub fn retire(&self, topology: &Topology) {
         self.retired.learn(topology);
         // Writes that passed the check earlier still hold their lock.
-        self.pass_stripes();
+        self.locks.pass_all();
     }
 
     /// Deletes a copy's data of dropped buckets. Returns how many of these buckets had data.
@@ -122,8 +122,8 @@ mod tests {
         let named = |name: &str| BucketSettings::eventual(name, Replicas::Count(1));
         let cluster = ClusterId([1; 16]);
         let first = Topology::found(cluster, [2; 16], 1, named("default"), vec![member], true).unwrap();
-        let both = first.with_bucket(named("one")).unwrap().with_bucket(named("two")).unwrap();
-        both.without_bucket(BucketId(1)).unwrap()
+        let both = first.next().with_bucket(named("one")).unwrap().next().with_bucket(named("two")).unwrap();
+        both.next().without_bucket(BucketId(1)).unwrap()
     }
 
     fn put(replica: &Replica, copy: CopyId, bucket: u32) -> Result<Minted, Refusal> {
@@ -156,7 +156,7 @@ mod tests {
         replica.retire(&topology);
         for copy in [own, stands_in] {
             assert!(is_refused(put(&replica, copy, 1)));
-            assert!(is_refused(replica.merge(copy, BucketId(1), b"key", &record, replica.now())));
+            assert!(is_refused(replica.merge(copy, BucketId(1), b"key", &record, replica.clock.now())));
             assert_eq!(replica.drop_retired(&topology, copy).unwrap(), 1);
             assert_eq!(replica.drop_retired(&topology, copy).unwrap(), 0);
             assert_eq!(replica.read(copy, BucketId(1), b"key").unwrap(), None);
@@ -165,7 +165,7 @@ mod tests {
                 put(&replica, copy, bucket).unwrap();
             }
         }
-        assert_eq!(replica.tree_root(PARTITION, |bucket| bucket == BucketId(1)), Some(0));
+        assert_eq!(replica.trees.root(PARTITION, |bucket| bucket == BucketId(1)), Some(0));
         let kept = replica.fallbacks().bytes();
         assert!(kept < taken && kept > taken / 2, "{kept} of {taken}");
         // A number that this topology has not assigned may be a bucket that it does not know yet.

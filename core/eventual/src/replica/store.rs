@@ -2,15 +2,17 @@
 //! their key's stripe. No call here waits for a disk sync; callers do that.
 
 use std::sync::Arc;
-use std::sync::atomic::{AtomicU32, AtomicU64};
+use std::sync::atomic::AtomicU64;
 use std::time::Duration;
 
 use bytes::Bytes;
-use parking_lot::{Mutex, RwLockReadGuard};
+use parking_lot::RwLockReadGuard;
 
-use super::collect::{GcSchedule, Ordered};
+use super::clock::RecordClock;
+use super::collect::{FreedSpace, GcSchedule, Ordered};
 use super::copies::{Copies, CopyId, CopyRole, CopyState};
 use super::fallbacks::{Fallbacks, Writing, size};
+use super::locks::{KeyLocks, PendingFetch};
 use super::mint::{Basis, Mint, Minted, Refusal, next_record};
 use super::retired::Retired;
 use super::sibling_stats::SiblingStats;
@@ -20,18 +22,13 @@ use super::unsynced::Unsynced;
 use ringkeep_base::env::Env;
 use ringkeep_base::error::{Error, ErrorKind, Result};
 use ringkeep_base::hlc::Hlc;
-use ringkeep_base::ids::{Actor, BucketId, CopyNumber, Dot, NodeNumber, PartitionId, Time};
+use ringkeep_base::ids::{Actor, BucketId, Dot, NodeNumber, PartitionId, Time};
 use ringkeep_base::planted;
 use ringkeep_base::settings::Settings;
 use ringkeep_causality::encoding::{self, decode, encode};
 use ringkeep_causality::{Clock, Record};
-use ringkeep_ring as ring;
 use ringkeep_storage::engine::{Batch, Cached, Engine, Lsn};
 use ringkeep_storage::key::{DATA_PREFIX_BYTES, data_key};
-
-/// Number of lock stripes: enough that 64 concurrent writers rarely collide, few enough to stay in the CPU
-/// cache.
-const STRIPES: usize = 256;
 
 /// Limits on records and clocks.
 #[derive(Clone, Copy, Debug)]
@@ -119,38 +116,29 @@ impl Target<'_> {
     }
 }
 
-/// A lock shared by some of the keys.
-#[derive(Debug, Default)]
-pub(super) struct Stripe {
-    /// Also guards the stripe's keys that were recently collected by order.
-    pub(super) lock: Mutex<Ordered>,
-    /// Pending requests for records of these keys whose answers may still be merged.
-    pub(super) fetches: AtomicU32,
-}
-
 /// One node's copies.
 #[derive(Debug)]
 pub struct Replica {
+    /// Stamps and checks the records in flight.
+    pub clock: RecordClock,
+    /// The locks of the keys.
+    pub locks: KeyLocks,
+    /// The writes that a failure could still take back.
+    pub unsynced: Unsynced,
+    /// The Merkle trees of the owner's copies.
+    pub trees: Trees,
+    /// When partitions have tombstones to collect.
+    pub gc_schedule: GcSchedule,
     pub(super) engine: Arc<dyn Engine>,
-    pub(super) copies: Copies,
+    pub(super) copies: Arc<Copies>,
     pub(super) fallbacks: Fallbacks,
     pub(super) retired: Retired,
-    pub(super) trees: Trees,
     /// How often a copy was found damaged since the start.
     pub(super) damaged: AtomicU64,
     pub(super) env: Env,
-    pub(super) hlc: Arc<Hlc>,
     number: NodeNumber,
-    pub(super) stripes: Vec<Stripe>,
-    /// Pending requests for records of any key whose answers may still be merged.
-    pub(super) fetches: AtomicU32,
     pub(super) limits: Limits,
-    pub(super) gc_schedule: GcSchedule,
-    /// The latest timestamp sent with a record, if it was ahead of this node's clock.
-    pub(super) captured_max: AtomicU64,
-    pub(super) unsynced: Unsynced,
-    /// Bytes freed by records that shrank since the last reclaim.
-    pub(super) freed: AtomicU64,
+    freed: FreedSpace,
     sibling_stats: SiblingStats,
 }
 
@@ -167,27 +155,24 @@ impl Replica {
         partitions: u32,
         limits: Limits,
     ) -> Result<Self> {
-        let copies = Copies::load(engine.as_ref(), partitions)?;
+        let copies = Arc::new(Copies::load(engine.as_ref(), partitions)?);
         let fallbacks = Fallbacks::load(engine.as_ref(), partitions, limits.fallback_bytes_max)?;
-        let unsynced = Unsynced::new();
-        let trees = Trees::new(partitions, &copies.all(), stored_trees::take(engine.as_ref(), partitions)?);
+        let stored = stored_trees::take(engine.as_ref(), partitions)?;
         Ok(Self {
+            clock: RecordClock::new(env.clone(), hlc, &limits),
+            locks: KeyLocks::new(),
+            unsynced: Unsynced::new(Arc::clone(&engine)),
+            trees: Trees::new(partitions, Arc::clone(&copies), stored),
+            gc_schedule: GcSchedule::new(env.clone(), partitions),
             engine,
             copies,
             fallbacks,
             retired: Retired::default(),
-            trees,
             damaged: AtomicU64::new(0),
             env,
-            hlc,
             number,
-            stripes: (0..STRIPES).map(|_| Stripe::default()).collect(),
-            fetches: AtomicU32::new(0),
             limits,
-            gc_schedule: GcSchedule::new(partitions),
-            captured_max: AtomicU64::new(0),
-            unsynced,
-            freed: AtomicU64::new(0),
+            freed: FreedSpace::default(),
             sibling_stats: SiblingStats::default(),
         })
     }
@@ -230,23 +215,6 @@ impl Replica {
         }
     }
 
-    /// The node's clock.
-    #[must_use]
-    pub fn hlc(&self) -> &Hlc {
-        &self.hlc
-    }
-
-    /// The current time of the node's clock.
-    #[must_use]
-    pub fn now(&self) -> Time {
-        self.hlc.read(self.env.reading())
-    }
-
-    /// Raises this node's clock to a peer's, unless that one is too far ahead.
-    pub fn absorb(&self, heard: Time) {
-        self.hlc.absorb_believable(heard, self.env.reading(), self.limits.clock_skew_max_ms);
-    }
-
     /// Whether a copy counts in read quorums. True if there is no copy, as it cannot have lost anything.
     #[must_use]
     pub fn counts(&self, copy: impl Into<CopyId>) -> bool {
@@ -266,7 +234,7 @@ impl Replica {
         let id: CopyId = copy.into();
         let Some(copy) = self.state(id) else { return Some(None) };
         match self.engine.get_cached(&data_key(id.partition, copy.generation, bucket, key)) {
-            Cached::Hit(found) => self.write_log_of(bucket, key).ok().map(|()| found),
+            Cached::Hit(found) => self.unsynced.write_log_of(bucket, key).ok().map(|()| found),
             Cached::Unknown => None,
         }
     }
@@ -279,7 +247,7 @@ impl Replica {
         let id: CopyId = copy.into();
         let Some(copy) = self.state(id) else { return Ok(None) };
         let found = self.engine.get(&data_key(id.partition, copy.generation, bucket, key))?;
-        self.write_log_of(bucket, key)?;
+        self.unsynced.write_log_of(bucket, key)?;
         Ok(found)
     }
 
@@ -289,7 +257,7 @@ impl Replica {
     /// `Refusal::Lease` if the clock's lease is used up. No refusal stores anything.
     pub fn mint(&self, mint: &Mint) -> Result<Minted, Refusal> {
         let open = self.open_copy(mint.copy)?;
-        let _stripe = self.stripe(mint.bucket, &mint.key).lock.lock();
+        let _stripe = self.locks.stripe(mint.bucket, &mint.key).lock.lock();
         let (before, minted) = self.next_version(&open, mint)?;
         let lsn = self.write(&open, mint.target(), before.as_ref(), Some(&minted.record))?;
         Ok(Minted { lsn, ..minted })
@@ -309,8 +277,8 @@ impl Replica {
             None => Record::default(),
         };
         let now = self.env.reading();
-        let (captured, losses) = (self.hlc.read(now), self.copies.losses());
-        let tick = self.hlc.mint(now, mint.floor).map_err(|needed| Refusal::Lease(needed.0))?;
+        let (captured, losses) = (self.clock.hlc.read(now), self.copies.losses());
+        let tick = self.clock.hlc.mint(now, mint.floor).map_err(|needed| Refusal::Lease(needed.0))?;
         let actor = Actor { node: self.number, copy: open.state.actor };
         let (record, dot) = next_record(stored, mint, actor, tick, now.wall.unix_ms(), &self.limits)?;
         self.sibling_stats.note(record.values());
@@ -342,13 +310,13 @@ impl Replica {
     ) -> Result<Merged, Refusal> {
         // Checked first, so that a refusal starts no copy. Checked again under the lock, because a record may
         // be collected under it once older ones have expired.
-        self.check_age(captured)?;
+        self.clock.check_age(captured)?;
         let copy: CopyId = copy.into();
         let open = OpenCopy { is_buffered: true, ..self.open_copy(copy)? };
         let (open, target) = (&open, Target { copy, bucket, key });
-        let mut ordered = self.stripe(bucket, key).lock.lock();
+        let mut ordered = self.locks.stripe(bucket, key).lock.lock();
         self.retired.check(bucket)?;
-        self.check_age(captured)?;
+        self.clock.check_age(captured)?;
         let stored = self.engine.get(&target.engine_key(open))?;
         if let Some(left_out) = self.left_out(&mut ordered, target, bytes, stored.is_some())? {
             return Ok(left_out);
@@ -367,12 +335,37 @@ impl Replica {
         Ok(Merged { winner: merged.winner.unwrap_or_default(), lsn })
     }
 
-    pub(super) fn check_age(&self, captured: Time) -> Result<(), Refusal> {
-        let now = self.now();
-        if now.unix_ms().saturating_sub(captured.unix_ms()) > self.limits.record_age_max_ms {
-            return Err(Refusal::Stale { captured, now });
+    /// Merges a record that this node requested. It counts as old as the request.
+    ///
+    /// # Errors
+    /// See `merge`.
+    pub fn merge_fetched(
+        &self,
+        copy: impl Into<CopyId>,
+        bucket: BucketId,
+        key: &[u8],
+        bytes: &Bytes,
+        pending: &PendingFetch<'_>,
+    ) -> Result<Merged, Refusal> {
+        let merged = self.merge(copy, bucket, key, bytes, pending.since())?;
+        self.unsynced.write_log(merged.lsn)?;
+        Ok(merged)
+    }
+
+    /// Ignores a record that was collected here by an order which other owners may still have to carry out.
+    /// If one of them keeps the record, the first owner restores it later. `ordered` is guarded by the key's
+    /// lock.
+    pub(super) fn left_out(
+        &self,
+        ordered: &mut Ordered,
+        target: Target<'_>,
+        sent: &Bytes,
+        stored: bool,
+    ) -> Result<Option<Merged>> {
+        if !ordered.has(target, sent, stored, &self.env)? {
+            return Ok(None);
         }
-        Ok(())
+        Ok(Some(Merged { winner: Dot::default(), lsn: self.engine.apply(Batch::new())? }))
     }
 
     /// Writes or removes a record. Fallback copies have limited space, and count writes for their drain.
@@ -415,7 +408,7 @@ impl Replica {
     pub(super) fn stored(&self, change: &RecordChange<'_>) {
         self.trees.record_changed(change);
         let size = |record: &Bytes| size(change.key, record) + DATA_PREFIX_BYTES as u64;
-        self.shrunk(change.before.map_or(0, size), change.after.map_or(0, size));
+        self.freed.shrunk(self.engine.as_ref(), change.before.map_or(0, size), change.after.map_or(0, size));
         if let Some(after) = change.after {
             self.gc_schedule.note(change.partition, after);
         }
@@ -444,33 +437,12 @@ impl Replica {
                 if let Some(open) = OpenCopy::of_owner(self.copies.hold(copy.partition)?) {
                     return Ok(open);
                 }
-                self.copies.get_or_start(copy.partition, || self.copy_number(), engine)?;
+                self.copies.get_or_start(copy.partition, || self.clock.copy_number(), engine)?;
             },
             CopyRole::Fallback => {
-                let held = self.fallbacks.write(copy.partition, || self.copy_number(), engine)?;
+                let held = self.fallbacks.write(copy.partition, || self.clock.copy_number(), engine)?;
                 Ok(OpenCopy { state: held.state, _owner: None, fallback: Some(held), is_buffered: false })
             }
         }
     }
-
-    pub(super) fn copy_number(&self) -> Result<CopyNumber, Refusal> {
-        let minted = self.hlc.mint(self.env.reading(), Time(0));
-        minted.map(|time| CopyNumber(time.0)).map_err(|needed| Refusal::Lease(needed.0))
-    }
-
-    /// Waits until all writes in progress have finished.
-    pub(super) fn pass_stripes(&self) {
-        for stripe in &self.stripes {
-            drop(stripe.lock.lock());
-        }
-    }
-
-    pub(super) fn stripe(&self, bucket: BucketId, key: &[u8]) -> &Stripe {
-        self.stripes.get(stripe_of(bucket, key)).expect("`stripe_of` returns less than `STRIPES`")
-    }
-}
-
-/// The number of a key's stripe: the low bits of its token, as the high bits choose the partition.
-pub(super) fn stripe_of(bucket: BucketId, key: &[u8]) -> usize {
-    usize::try_from(ring::token(bucket, key) & (STRIPES as u64 - 1)).unwrap_or(0)
 }

@@ -6,8 +6,8 @@ use std::collections::BTreeMap;
 use bytes::{Buf, BufMut, Bytes};
 
 use super::merkle::Tree;
-use super::store::Replica;
 use super::trees::Forest;
+use super::trees::Trees;
 use ringkeep_base::error::{ErrorKind, Result};
 use ringkeep_base::ids::{BucketId, CopyNumber, PartitionId};
 use ringkeep_storage::engine::{Batch, Engine};
@@ -23,26 +23,26 @@ const REMOVED_MAX: usize = 1_024;
 /// The stored parts, by partition and bucket.
 type StoredTreeParts = BTreeMap<PartitionId, (CopyNumber, BTreeMap<BucketId, Vec<u8>>)>;
 
-impl Replica {
+impl Trees {
     /// Stores all known trees. The copies accept no more writes afterwards.
     ///
     /// # Errors
     /// Errors of the engine. The next start rebuilds missing trees.
-    pub fn store_trees(&self) -> Result<()> {
-        for (partition, generation, forest) in self.trees.seal() {
+    pub fn store(&self, engine: &dyn Engine) -> Result<()> {
+        for (partition, generation, forest) in self.seal() {
             // The main entry comes last: its number of parts shows that nothing is missing.
             let mut parts: u32 = 0;
             for (bucket, tree) in &forest {
                 for (number, part) in (0..).zip(tree.encode().chunks(PART_BYTES)) {
                     let name = format!("{NAME_PREFIX}{:05}/{:010}/{number:06}", partition.0, bucket.0);
-                    put(self.engine.as_ref(), &name, part)?;
+                    put(engine, &name, part)?;
                     parts += 1;
                 }
             }
             let mut entry = vec![VERSION];
             entry.put_u64(generation.0);
             entry.put_u32(parts);
-            put(self.engine.as_ref(), &format!("{NAME_PREFIX}{:05}", partition.0), &entry)?;
+            put(engine, &format!("{NAME_PREFIX}{:05}", partition.0), &entry)?;
         }
         Ok(())
     }

@@ -9,6 +9,7 @@ use bytes::Bytes;
 use parking_lot::{Mutex, MutexGuard, RwLock, RwLockReadGuard};
 use tokio::sync::Notify;
 
+use super::copies::Copies;
 use super::copies::CopyState;
 use super::merkle::{BITS_MIN, Region, Tree, short};
 use super::page::PageQuery;
@@ -16,6 +17,7 @@ use super::store::Replica;
 use ringkeep_base::error::{Error, ErrorKind, Result};
 use ringkeep_base::ids::{BucketId, CopyNumber, PartitionId};
 use ringkeep_causality::{RecordHash, encoding};
+use std::sync::Arc;
 
 /// Keys read per step of a build; writers of the copy wait that long.
 const STEP_ITEMS: usize = 256;
@@ -29,7 +31,8 @@ pub(super) type Forest = BTreeMap<BucketId, Tree>;
 
 /// The trees of a node, by partition.
 #[derive(Debug)]
-pub(super) struct Trees {
+pub struct Trees {
+    copies: Arc<Copies>,
     slots: Vec<Slot>,
     /// Set when the trees are stored. Later writes are refused, as the stored trees would miss them.
     sealed: AtomicBool,
@@ -90,18 +93,24 @@ impl Trees {
     /// Creates the trees of existing copies from those that were stored. The others are unknown.
     pub(super) fn new(
         partitions: u32,
-        copies: &[(PartitionId, CopyState)],
+        copies: Arc<Copies>,
         mut stored: BTreeMap<PartitionId, (CopyNumber, Forest)>,
     ) -> Self {
         let slots: Vec<Slot> = (0..partitions).map(|_| Slot::default()).collect();
-        for (partition, copy) in copies {
+        for (partition, copy) in &copies.all() {
             if let Some(slot) = slots.get(usize::from(partition.0)) {
                 let known = stored.remove(partition).filter(|(generation, _)| *generation == copy.generation);
                 let ready = known.map(|(_, forest)| forest);
                 *slot.state.lock() = State { generation: copy.generation, ready, build: None };
             }
         }
-        Self { slots, sealed: AtomicBool::new(false), built: AtomicU64::new(0), wanted: Notify::new() }
+        Self {
+            copies,
+            slots,
+            sealed: AtomicBool::new(false),
+            built: AtomicU64::new(0),
+            wanted: Notify::new(),
+        }
     }
 
     fn slot(&self, partition: PartitionId) -> Option<&Slot> {
@@ -139,7 +148,7 @@ impl Trees {
     }
 
     /// Discards a copy's trees because they may be wrong. They are rebuilt.
-    pub(super) fn doubt(&self, partition: PartitionId) {
+    pub fn doubt(&self, partition: PartitionId) {
         if let Some(slot) = self.slot(partition) {
             let mut state = slot.state.lock();
             (state.ready, state.build) = (None, None);
@@ -186,6 +195,101 @@ impl Trees {
         }
         sealed
     }
+
+    /// Locks a copy's state, so that its generation cannot change.
+    fn held(&self, partition: PartitionId) -> Option<RwLockReadGuard<'_, Option<CopyState>>> {
+        self.copies.hold(partition).ok()
+    }
+
+    /// The root hash over some buckets of a copy. 0 if there is no copy, `None` if the trees are unknown.
+    #[must_use]
+    pub fn root(&self, partition: PartitionId, buckets: impl Fn(BucketId) -> bool) -> Option<u128> {
+        let Some(held) = self.held(partition) else { return Some(0) };
+        let Some(copy) = *held else { return Some(0) };
+        let state = self.ready(partition, copy)?;
+        let trees = state.ready.iter().flatten().filter(|(bucket, _)| buckets(**bucket));
+        Some(trees.fold(0, |sum: u128, (_, tree)| sum.wrapping_add(tree.total())))
+    }
+
+    /// Summaries of a copy's trees for some buckets; `None` if the trees are unknown.
+    #[must_use]
+    pub fn summaries(
+        &self,
+        partition: PartitionId,
+        buckets: impl Fn(BucketId) -> bool,
+    ) -> Option<Vec<TreeSummary>> {
+        let Some(held) = self.held(partition) else { return Some(Vec::new()) };
+        let Some(copy) = *held else { return Some(Vec::new()) };
+        let state = self.ready(partition, copy)?;
+        let trees =
+            state.ready.iter().flatten().filter(|(bucket, tree)| tree.keys() > 0 && buckets(**bucket));
+        let summary = |(bucket, tree): (&BucketId, &Tree)| TreeSummary {
+            bucket: *bucket,
+            bits: tree.bits(),
+            keys: tree.keys(),
+            total: tree.total(),
+        };
+        Some(trees.map(summary).collect())
+    }
+
+    /// Calls `look` with a bucket's tree, which is empty if there are no keys. Returns `None` if the trees
+    /// are unknown. Writes to the copy wait meanwhile.
+    pub fn with_tree<T>(
+        &self,
+        partition: PartitionId,
+        bucket: BucketId,
+        look: impl FnOnce(&Tree) -> T,
+    ) -> Option<T> {
+        let empty = || Tree::new(BITS_MIN);
+        let Some(held) = self.held(partition) else { return Some(look(&empty())) };
+        let Some(copy) = *held else { return Some(look(&empty())) };
+        let state = self.ready(partition, copy)?;
+        match state.ready.as_ref()?.get(&bucket) {
+            Some(tree) => Some(look(tree)),
+            None => Some(look(&empty())),
+        }
+    }
+
+    /// The short hashes of all children of some regions, in order. `None` if the trees are unknown or not
+    /// deep enough.
+    #[must_use]
+    pub fn sums(
+        &self,
+        partition: PartitionId,
+        bucket: BucketId,
+        regions: &[Region],
+        bits: u8,
+    ) -> Option<Vec<u64>> {
+        let sums = |tree: &Tree| {
+            let parts = regions.iter().flat_map(|region| region.parts(bits));
+            (bits <= tree.bits()).then(|| parts.map(|part| short(tree.sum(part))).collect())
+        };
+        self.with_tree(partition, bucket, sums)?
+    }
+
+    /// Copies whose trees are unknown or have too few leaves.
+    #[must_use]
+    pub fn wanted(&self) -> Vec<PartitionId> {
+        let wanted = |(partition, _): &(PartitionId, CopyState)| {
+            let Some(held) = self.held(*partition) else { return false };
+            let (Some(copy), Some(slot)) = (*held, self.slot(*partition)) else { return false };
+            let mut state = slot.state.lock();
+            state.meet(copy.generation);
+            state.ready.as_ref().is_none_or(|ready| ready.values().any(Tree::crowded))
+        };
+        self.copies.all().into_iter().filter(wanted).map(|(partition, _)| partition).collect()
+    }
+
+    /// Waits until more trees need to be built.
+    pub async fn wait_until_wanted(&self) {
+        self.wanted.notified().await;
+    }
+
+    /// How often a copy's trees were built since the start.
+    #[must_use]
+    pub fn built(&self) -> u64 {
+        self.built.load(Ordering::Relaxed)
+    }
 }
 
 impl State {
@@ -227,77 +331,6 @@ fn count(
 }
 
 impl Replica {
-    /// Locks a copy's state, so that its generation cannot change.
-    fn held(&self, partition: PartitionId) -> Option<RwLockReadGuard<'_, Option<CopyState>>> {
-        self.copies.hold(partition).ok()
-    }
-
-    /// The root hash over some buckets of a copy. 0 if there is no copy, `None` if the trees are unknown.
-    #[must_use]
-    pub fn tree_root(&self, partition: PartitionId, buckets: impl Fn(BucketId) -> bool) -> Option<u128> {
-        let Some(held) = self.held(partition) else { return Some(0) };
-        let Some(copy) = *held else { return Some(0) };
-        let state = self.trees.ready(partition, copy)?;
-        let trees = state.ready.iter().flatten().filter(|(bucket, _)| buckets(**bucket));
-        Some(trees.fold(0, |sum: u128, (_, tree)| sum.wrapping_add(tree.total())))
-    }
-
-    /// Summaries of a copy's trees for some buckets; `None` if the trees are unknown.
-    #[must_use]
-    pub fn tree_summaries(
-        &self,
-        partition: PartitionId,
-        buckets: impl Fn(BucketId) -> bool,
-    ) -> Option<Vec<TreeSummary>> {
-        let Some(held) = self.held(partition) else { return Some(Vec::new()) };
-        let Some(copy) = *held else { return Some(Vec::new()) };
-        let state = self.trees.ready(partition, copy)?;
-        let trees =
-            state.ready.iter().flatten().filter(|(bucket, tree)| tree.keys() > 0 && buckets(**bucket));
-        let summary = |(bucket, tree): (&BucketId, &Tree)| TreeSummary {
-            bucket: *bucket,
-            bits: tree.bits(),
-            keys: tree.keys(),
-            total: tree.total(),
-        };
-        Some(trees.map(summary).collect())
-    }
-
-    /// Calls `look` with a bucket's tree, which is empty if there are no keys. Returns `None` if the trees
-    /// are unknown. Writes to the copy wait meanwhile.
-    pub fn with_tree<T>(
-        &self,
-        partition: PartitionId,
-        bucket: BucketId,
-        look: impl FnOnce(&Tree) -> T,
-    ) -> Option<T> {
-        let empty = || Tree::new(BITS_MIN);
-        let Some(held) = self.held(partition) else { return Some(look(&empty())) };
-        let Some(copy) = *held else { return Some(look(&empty())) };
-        let state = self.trees.ready(partition, copy)?;
-        match state.ready.as_ref()?.get(&bucket) {
-            Some(tree) => Some(look(tree)),
-            None => Some(look(&empty())),
-        }
-    }
-
-    /// The short hashes of all children of some regions, in order. `None` if the trees are unknown or not
-    /// deep enough.
-    #[must_use]
-    pub fn tree_sums(
-        &self,
-        partition: PartitionId,
-        bucket: BucketId,
-        regions: &[Region],
-        bits: u8,
-    ) -> Option<Vec<u64>> {
-        let sums = |tree: &Tree| {
-            let parts = regions.iter().flat_map(|region| region.parts(bits));
-            (bits <= tree.bits()).then(|| parts.map(|part| short(tree.sum(part))).collect())
-        };
-        self.with_tree(partition, bucket, sums)?
-    }
-
     /// Sizes the tree of an empty bucket for this many keys, so that it need not be rebuilt while they arrive.
     pub fn presize_tree(&self, partition: PartitionId, bucket: BucketId, keys: u64) {
         // The first write reports the error.
@@ -309,41 +342,12 @@ impl Replica {
         }
     }
 
-    /// Discards a copy's trees because they are wrong. They are rebuilt.
-    pub fn doubt_trees(&self, partition: PartitionId) {
-        self.trees.doubt(partition);
-    }
-
-    /// Copies whose trees are unknown or have too few leaves.
-    #[must_use]
-    pub fn trees_wanted(&self) -> Vec<PartitionId> {
-        let wanted = |(partition, _): &(PartitionId, CopyState)| {
-            let Some(held) = self.held(*partition) else { return false };
-            let (Some(copy), Some(slot)) = (*held, self.trees.slot(*partition)) else { return false };
-            let mut state = slot.state.lock();
-            state.meet(copy.generation);
-            state.ready.as_ref().is_none_or(|ready| ready.values().any(Tree::crowded))
-        };
-        self.copies.all().into_iter().filter(wanted).map(|(partition, _)| partition).collect()
-    }
-
-    /// Waits until more trees need to be built.
-    pub async fn trees_wanting(&self) {
-        self.trees.wanted.notified().await;
-    }
-
-    /// How often a copy's trees were built since the start.
-    #[must_use]
-    pub fn trees_built(&self) -> u64 {
-        self.trees.built.load(Ordering::Relaxed)
-    }
-
     /// Continues to build a copy's trees by one page. Returns the bytes read, or `None` when done.
     ///
     /// # Errors
     /// Errors of the engine, and damaged records. The next call starts over.
     pub fn build_trees(&self, partition: PartitionId) -> Result<Option<u64>> {
-        let Some(held) = self.held(partition) else { return Ok(None) };
+        let Some(held) = self.trees.held(partition) else { return Ok(None) };
         let (Some(copy), Some(slot)) = (*held, self.trees.slot(partition)) else { return Ok(None) };
         let _alone = slot.gate.write();
         let (from, build) = {
@@ -384,7 +388,7 @@ impl Replica {
             };
             self.trees.doubt(partition);
             while self.build_trees(partition)?.is_some() {}
-            let counted = self.tree_summaries(partition, |_| true).unwrap_or_default();
+            let counted = self.trees.summaries(partition, |_| true).unwrap_or_default();
             let found: BTreeMap<_, _> = found.iter().filter(|(_, tree)| tree.keys() > 0).collect();
             for summary in &counted {
                 let tree = found.get(&summary.bucket);

@@ -3,15 +3,15 @@
 //! - A merged record may wait in the buffer of the log, where a crash would lose it. A read writes it first.
 //! - With durability `sync`, a power failure must not take back a value either. A read waits for the disk.
 
+use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 
-use super::store::Replica;
 use ringkeep_base::error::Result;
 use ringkeep_base::ids::BucketId;
 use ringkeep_base::planted;
 use ringkeep_base::settings::Durability;
 use ringkeep_ring as ring;
-use ringkeep_storage::engine::Lsn;
+use ringkeep_storage::engine::{Engine, Lsn};
 
 /// Keys share slots by hash. There are so many that readers rarely wait for another key. It is a multiple of
 /// the lock stripes, so that keys with the same slot share a lock.
@@ -21,7 +21,8 @@ const STORING: u64 = u64::MAX;
 
 /// The last batch that changed a key, by the key's hash.
 #[derive(Debug)]
-pub(super) struct Unsynced {
+pub struct Unsynced {
+    engine: Arc<dyn Engine>,
     slots: Box<[AtomicU64; SLOTS]>,
     /// All batches up to this one are known to be handed to the operating system.
     written: AtomicU64,
@@ -51,9 +52,9 @@ impl Drop for Slot<'_> {
 }
 
 impl Unsynced {
-    pub(super) fn new() -> Self {
+    pub(super) fn new(engine: Arc<dyn Engine>) -> Self {
         let slots = Box::new([const { AtomicU64::new(0) }; SLOTS]);
-        Self { slots, written: AtomicU64::new(0), synced: AtomicU64::new(0) }
+        Self { engine, slots, written: AtomicU64::new(0), synced: AtomicU64::new(0) }
     }
 
     #[expect(
@@ -76,12 +77,10 @@ impl Unsynced {
     pub(super) fn note_written(&self, lsn: Lsn) {
         self.written.fetch_max(lsn.0, Ordering::AcqRel);
     }
-}
 
-impl Replica {
     /// Whether a batch of this replica is known to survive a crash of the process.
     fn is_written(&self, lsn: Lsn) -> bool {
-        lsn.0 <= self.unsynced.written.load(Ordering::Acquire)
+        lsn.0 <= self.written.load(Ordering::Acquire)
     }
 
     /// Hands a batch of this replica to the operating system, together with all others in the buffer of the log.
@@ -93,14 +92,14 @@ impl Replica {
         planted!(SendsUnwritten => return Ok(()));
         if !self.is_written(lsn) {
             self.engine.write_buffered().map_err(|error| error.maybe_applied_if(true))?;
-            self.unsynced.note_written(lsn);
+            self.note_written(lsn);
         }
         Ok(())
     }
 
     /// Like `write_log`, for the last write of a key. Call this after reading the key.
     pub(super) fn write_log_of(&self, bucket: BucketId, key: &[u8]) -> Result<()> {
-        match self.unsynced.slot(bucket, key).load(Ordering::Acquire) {
+        match self.slot(bucket, key).load(Ordering::Acquire) {
             // If the read saw that write, its batch is in the buffer.
             STORING => self.engine.write_buffered(),
             lsn => self.write_log(Lsn(lsn)).map_err(|error| error.maybe_applied_if(false)),
@@ -114,7 +113,7 @@ impl Replica {
     pub fn write_log_of_all(&self) -> Result<()> {
         let is_written = |slot: &AtomicU64| self.is_written(Lsn(slot.load(Ordering::Acquire)));
         match self.engine.write_buffered() {
-            Err(_) if self.unsynced.slots.iter().all(is_written) => Ok(()),
+            Err(_) if self.slots.iter().all(is_written) => Ok(()),
             written => written,
         }
     }
@@ -122,21 +121,21 @@ impl Replica {
     /// The batch that must be on disk before a read result may be shown; `None` if it is. Call this after the
     /// read.
     #[must_use]
-    pub fn unsynced(&self, bucket: BucketId, key: &[u8]) -> Option<Lsn> {
+    pub fn of_key(&self, bucket: BucketId, key: &[u8]) -> Option<Lsn> {
         if !self.reads_wait() {
             return None;
         }
-        let lsn = match self.unsynced.slot(bucket, key).load(Ordering::Acquire) {
+        let lsn = match self.slot(bucket, key).load(Ordering::Acquire) {
             // If the read saw that write, its batch has been applied.
             STORING => self.engine.stats().applied.0,
             lsn => lsn,
         };
-        (lsn > self.unsynced.synced.load(Ordering::Acquire)).then_some(Lsn(lsn))
+        (lsn > self.synced.load(Ordering::Acquire)).then_some(Lsn(lsn))
     }
 
     /// The same for everything read so far.
     #[must_use]
-    pub fn all_unsynced(&self) -> Option<Lsn> {
+    pub fn of_all(&self) -> Option<Lsn> {
         let stats = self.reads_wait().then(|| self.engine.stats())?;
         (stats.applied > stats.synced).then_some(stats.applied)
     }
@@ -150,17 +149,18 @@ impl Replica {
     ///
     /// # Errors
     /// `Io` if the disk fails. The data that was read may then be lost.
-    pub async fn synced(&self, lsn: Option<Lsn>) -> Result<()> {
+    pub async fn wait(&self, lsn: Option<Lsn>) -> Result<()> {
         let Some(lsn) = lsn else { return Ok(()) };
         Box::pin(self.engine.synced(lsn)).await?;
-        self.unsynced.synced.fetch_max(lsn.0, Ordering::AcqRel);
-        self.unsynced.note_written(lsn);
+        self.synced.fetch_max(lsn.0, Ordering::AcqRel);
+        self.note_written(lsn);
         Ok(())
     }
 }
 
 #[cfg(test)]
 pub(crate) mod tests {
+    use crate::replica::Replica;
     use std::sync::Arc;
 
     use bytes::Bytes;
@@ -188,7 +188,7 @@ pub(crate) mod tests {
     fn merge(replica: &Replica, key: &str) -> Lsn {
         let dot = Dot { time: Time(1), actor: Actor::default() };
         let record = Record::first(Sibling { dot, payload: Payload::Value(Bytes::from("v")), expires: None });
-        replica.merge(PARTITION, BUCKET, key.as_bytes(), &encode(&record), replica.now()).unwrap().lsn
+        replica.merge(PARTITION, BUCKET, key.as_bytes(), &encode(&record), replica.clock.now()).unwrap().lsn
     }
 
     /// Whether a buffered write survives a kill after this action.
@@ -203,7 +203,7 @@ pub(crate) mod tests {
     #[tokio::test]
     async fn a_buffered_write_is_in_the_log_before_a_read_shows_it() {
         assert!(!survives(|replica, _| drop(replica.read(PARTITION, BUCKET, b"other"))));
-        assert!(survives(|replica, lsn| replica.write_log(lsn).unwrap()));
+        assert!(survives(|replica, lsn| replica.unsynced.write_log(lsn).unwrap()));
         assert!(survives(|replica, _| drop(replica.read(PARTITION, BUCKET, b"key"))));
         assert!(survives(|replica, _| drop(replica.read_cached(PARTITION, BUCKET, b"key"))));
         assert!(survives(|replica, _| drop(replica.page(&PageQuery::of(PARTITION, None, 9, 999)))));
@@ -213,15 +213,15 @@ pub(crate) mod tests {
     async fn a_broken_disk_hides_only_the_keys_in_the_buffer() {
         let disk = MemoryDisk::new();
         let replica = open(&disk);
-        replica.write_log(merge(&replica, "written")).unwrap();
+        replica.unsynced.write_log(merge(&replica, "written")).unwrap();
         let lsn = merge(&replica, "buffered");
         disk.set_failing(true);
-        assert!(replica.write_log(lsn).unwrap_err().maybe_applied());
+        assert!(replica.unsynced.write_log(lsn).unwrap_err().maybe_applied());
         assert!(replica.read(PARTITION, BUCKET, b"buffered").is_err());
         assert!(replica.read(PARTITION, BUCKET, b"written").unwrap().is_some());
         let page =
             |after| replica.page(&PageQuery::of(PARTITION, Some((BUCKET, Bytes::from(after))), 9, 999));
-        assert!(page("a").is_err() && replica.write_log_of_all().is_err());
+        assert!(page("a").is_err() && replica.unsynced.write_log_of_all().is_err());
         assert_eq!(page("c").unwrap().items.len(), 1);
         disk.set_failing(false);
         assert!(replica.read(PARTITION, BUCKET, b"buffered").unwrap().is_some());

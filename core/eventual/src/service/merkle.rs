@@ -59,7 +59,7 @@ impl ReplicaService {
                     true => self.compare_root(replica, &topology, from, root, peer),
                     false => Ok(RootState { equal: false, known: false, counts: false }),
                 });
-                MerkleResponse::Roots { now: replica.now(), states: states.collect::<Result<_>>()? }
+                MerkleResponse::Roots { now: replica.clock.now(), states: states.collect::<Result<_>>()? }
             }
             MerkleRequest::Trees { partition, .. } => trees(replica, &topology, partition),
             MerkleRequest::Sums { regions, parts_bits, .. } => sums(replica, &regions, parts_bits)?,
@@ -73,7 +73,7 @@ impl ReplicaService {
             }
         };
         // The hashes must not include records that a crash would lose.
-        replica.write_log_of_all()?;
+        replica.unsynced.write_log_of_all()?;
         Ok(Response::Merkle(response))
     }
 
@@ -118,7 +118,7 @@ impl ReplicaService {
         let shared = replica.shared_buckets(topology, root.partition, from);
         // Read before the root: if the copy recovers in between, it is reported as not recovered.
         let counts = replica.counts(root.partition);
-        let sum = replica.tree_root(root.partition, |bucket| shared.contains(&bucket));
+        let sum = replica.trees.root(root.partition, |bucket| shared.contains(&bucket));
         if let (Some(peer), true) = (peer, root.counts) {
             self.scheduler.heard_of_sound_copy(root.partition, peer);
         }
@@ -130,7 +130,7 @@ impl ReplicaService {
 fn trees(replica: &Replica, topology: &Topology, partition: PartitionId) -> MerkleResponse {
     let owned = replica.shared_buckets(topology, partition, replica.number());
     let counts = replica.counts(partition);
-    let trees = replica.tree_summaries(partition, |bucket| owned.contains(&bucket));
+    let trees = replica.trees.summaries(partition, |bucket| owned.contains(&bucket));
     let root = |tree: crate::replica::TreeSummary| TreeRoot {
         bucket: tree.bucket,
         bits: tree.bits,
@@ -160,7 +160,7 @@ fn sums(replica: &Replica, named: &Regions, parts_bits: u8) -> Result<MerkleResp
         return Err(Error::invalid(format!("sums of {count} regions of {bits} bits by {parts_bits} bits")));
     }
     let counts = replica.counts(named.partition);
-    let sums = replica.tree_sums(named.partition, named.bucket, &regions, parts_bits);
+    let sums = replica.trees.sums(named.partition, named.bucket, &regions, parts_bits);
     Ok(MerkleResponse::Sums { counts, sums })
 }
 
@@ -171,7 +171,7 @@ fn records(
     bytes_max: usize,
 ) -> Result<Response> {
     // The capture time must be earlier than the reads.
-    let (now, counts) = (replica.now(), replica.counts(partition));
+    let (now, counts) = (replica.clock.now(), replica.counts(partition));
     let (mut items, mut bytes, mut more) = (Vec::new(), 0, false);
     for key in keys {
         let Some(content) = replica.read(partition, bucket, key)? else { continue };

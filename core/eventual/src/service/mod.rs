@@ -89,10 +89,10 @@ impl ReplicaService {
     async fn stored(&self, lsn: Lsn) -> Result<()> {
         let replica = &self.context.replica;
         if self.context.replica.engine().durability() == Durability::Sync {
-            return replica.synced(Some(lsn)).await.map_err(|error| error.maybe_applied_if(true));
+            return replica.unsynced.wait(Some(lsn)).await.map_err(|error| error.maybe_applied_if(true));
         }
         tokio::task::yield_now().await;
-        replica.write_log(lsn)
+        replica.unsynced.write_log(lsn)
     }
 
     /// The response to a stored record. It does not count if its partition has entered a
@@ -103,7 +103,7 @@ impl ReplicaService {
             // again under the new epoch.
             return stale;
         }
-        let now = self.context.replica.now();
+        let now = self.context.replica.clock.now();
         let ahead_ms = winner.time.unix_ms().saturating_sub(now.unix_ms());
         if ahead_ms > self.context.settings.limits.clock_skew_ms {
             // A write is never dropped (decision 0014), but its clock does not advance other clocks.
@@ -155,7 +155,7 @@ impl ReplicaService {
         // A node that has copied the partition since may lack the records.
         Ok(match self.checks.current(route) {
             Ok(topology) => {
-                Response::Shipped { confirmed, epoch: topology.epoch, now: self.context.replica.now() }
+                Response::Shipped { confirmed, epoch: topology.epoch, now: self.context.replica.clock.now() }
             }
             Err(stale) => stale,
         })
@@ -176,7 +176,7 @@ impl ReplicaService {
             ));
         }
         // The capture time must be earlier than the read, however long this thread is paused in between.
-        let now = replica.now();
+        let now = replica.clock.now();
         let response = match replica.read(copy, route.bucket, key)? {
             record if full => {
                 account::hold(record.as_ref().map_or(0, Bytes::len))?;
@@ -187,7 +187,7 @@ impl ReplicaService {
                 Response::Digest { hash, now }
             }
         };
-        replica.synced(replica.unsynced(route.bucket, key)).await?;
+        replica.unsynced.wait(replica.unsynced.of_key(route.bucket, key)).await?;
         if !self.counts(replica, copy, route) {
             return Err(Error::new(
                 ErrorKind::QuorumUnavailable,
@@ -209,7 +209,7 @@ impl ReplicaService {
         replica.counts(copy)
             || settings.is_some_and(|(topology, settings)| {
                 copy.role == CopyRole::Owner
-                    && topology.is_newcomer(replica.number(), copy.partition, settings)
+                    && topology.replica_set(copy.partition, settings).is_newcomer(replica.number())
             })
     }
 

@@ -56,14 +56,14 @@ impl ReplicaService {
             self.context.throttle.rest(began).await;
         } else {
             // Clients see these records, so they must be durable.
-            replica.synced(replica.all_unsynced()).await?;
+            replica.unsynced.wait(replica.unsynced.of_all()).await?;
         }
         if let Some(stale) = self.checks.stale(epoch, partition) {
             // The copy may have been dropped during the listing.
             return Ok(stale);
         }
         let items = page.items.into_iter().map(|item| page_item(item, records)).collect::<Result<_>>()?;
-        Ok(Response::Page { items, more: page.more, counts, now: replica.now() })
+        Ok(Response::Page { items, more: page.more, counts, now: replica.clock.now() })
     }
 
     /// The copies that can have the keys of a scan.

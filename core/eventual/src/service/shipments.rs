@@ -43,7 +43,7 @@ impl ReplicaService {
             }
             confirmed.extend(masks);
         }
-        let now = stale.unwrap_or_else(|| self.context.replica.now());
+        let now = stale.unwrap_or_else(|| self.context.replica.clock.now());
         Ok(Response::Shipped { confirmed, epoch: topology.epoch, now })
     }
 

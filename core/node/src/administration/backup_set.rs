@@ -22,7 +22,7 @@ impl Backup {
     /// move between two backups.
     fn has(&self, partition: PartitionId, bucket: &BucketSettings) -> bool {
         let then = self.topology.buckets.get(&bucket.id);
-        then.is_none_or(|then| self.topology.present(partition, then).contains(&self.node()))
+        then.is_none_or(|then| self.topology.replica_set(partition, then).present().contains(&self.node()))
     }
 
     fn node(&self) -> NodeNumber {
@@ -37,7 +37,7 @@ fn owners(
     partition: PartitionId,
     bucket: &BucketSettings,
 ) -> (usize, usize) {
-    let owners = there.present(partition, bucket);
+    let owners = there.replica_set(partition, bucket).present();
     let had = |backup: &&Backup| owners.contains(&backup.node()) && backup.has(partition, bucket);
     (owners.len(), backups.iter().filter(had).count())
 }

@@ -12,6 +12,7 @@ use ringkeep_base::error::{Error, ErrorKind, Result};
 use ringkeep_base::ids::NodeNumber;
 use ringkeep_membership::chain::TopologyChange;
 use ringkeep_peers::{TopologySource, no_cluster};
+use ringkeep_ring::MovePlanner;
 use ringkeep_ring::Topology;
 
 /// Maximum number of partitions that an error lists.
@@ -111,7 +112,7 @@ impl Administration {
                 "{id} is running: use leave, which hands over its data first, or remove it with force"
             )));
         }
-        let lost = topology.lost_without(member.number, &reached, false);
+        let lost = MovePlanner::new(&topology, &reached).lost_without(member.number, false);
         let lost: Vec<_> = lost.iter().map(|partition| partition.0.to_string()).collect();
         if lost.is_empty() {
             return Ok(());

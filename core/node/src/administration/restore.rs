@@ -270,7 +270,7 @@ async fn send(core: &NodeCore, batch: &Ingest) -> Result<()> {
         let Some(settings) = topology.buckets.get(&batch.route.bucket) else { return Ok(()) };
         let route = Route { epoch: topology.epoch, ..batch.route };
         let deliver = async |owner| {
-            let batch = Ingest { route, captured: replica.now(), records: batch.records.clone() };
+            let batch = Ingest { route, captured: replica.clock.now(), records: batch.records.clone() };
             match exchange.deliver(owner, batch).await {
                 Ok(Delivery::Stored(_)) => None,
                 Ok(Delivery::Stale(_)) => Some((owner, "its clock is ahead".to_owned())),

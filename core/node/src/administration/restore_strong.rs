@@ -32,8 +32,10 @@ pub(super) async fn load_strong(
     let mut few = 0;
     for (id, (engine, shard, backups)) in latest(engines)? {
         let Some(bucket) = buckets.get(&id.bucket) else { continue };
-        let owners =
-            there.buckets.get(&id.bucket).map_or(0, |settings| there.present(id.partition, settings).len());
+        let owners = there
+            .buckets
+            .get(&id.bucket)
+            .map_or(0, |settings| there.replica_set(id.partition, settings).present().len());
         few += usize::from(backups < majority(owners));
         let mut behind: Option<Bytes> = None;
         loop {

@@ -12,6 +12,7 @@ use ringkeep_base::ids::NodeNumber;
 use ringkeep_base::settings::Settings;
 use ringkeep_membership::chain::TopologyChange;
 use ringkeep_peers::{Peers, TopologySource, no_cluster};
+use ringkeep_ring::MovePlanner;
 use ringkeep_ring::moves::{Report, Reports};
 use ringkeep_ring::{Member, Topology, majority};
 
@@ -149,7 +150,7 @@ impl Departures {
         };
         if reports.contains_key(&member.number)
             || topology.voters.iter().filter(misses).count() < majority(topology.voters.len())
-            || !topology.lost_without(member.number, &reports, true).is_empty()
+            || !MovePlanner::new(topology, &reports).lost_without(member.number, true).is_empty()
         {
             return;
         }

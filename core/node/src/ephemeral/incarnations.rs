@@ -107,7 +107,7 @@ impl Incarnations {
             let before = self.current();
             before.gate.superseded().await;
             let _turn = self.turn.lock().await;
-            before.retire().await;
+            before.shutdown.retire().await;
             let mut is_erased = false;
             loop {
                 if self.closed.load(Ordering::Acquire) {
@@ -146,7 +146,7 @@ impl Incarnations {
         next.gossip.announce_gateway(&before.gossip.gateway());
         let socket = self.socket.lock().clone();
         if let Some(path) = socket {
-            next.serve_at_socket(&path).await.inspect_err(|_| next.stop())?;
+            next.serve_at_socket(&path).await.inspect_err(|_| next.shutdown.stop())?;
         }
         Ok(next)
     }
@@ -174,7 +174,7 @@ impl Incarnations {
     /// Stops all tasks, without a flush or a graceful disconnect.
     pub(crate) fn stop(&self) {
         self.mark_closed();
-        self.current().stop();
+        self.current().shutdown.stop();
         self.host.env.stop();
     }
 

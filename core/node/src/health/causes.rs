@@ -5,6 +5,7 @@ use std::time::Duration;
 
 use ringkeep_base::NodeNumber;
 use ringkeep_base::settings::Settings;
+use ringkeep_ring::MovePlanner;
 use ringkeep_ring::moves::{Report, Reports};
 use ringkeep_ring::{Topology, majority};
 use ringkeep_store::MemberInfo;
@@ -70,7 +71,8 @@ pub(super) fn absence_notes(
         let state = if state == "joining" { "has not answered yet" } else { "does not answer" };
         let remedy = if !is_ephemeral(member) {
             format!("start it again, or run \"ringkeep remove {id}\" if it is lost for good")
-        } else if has_voters && topology.lost_without(number(member), &up, true).is_empty() {
+        } else if has_voters && MovePlanner::new(topology, &up).lost_without(number(member), true).is_empty()
+        {
             format!("it is removed after {} s, unless it returns", settings.remove_after_ms / 1_000)
         } else {
             format!("it is not removed, because data could be lost. Start it again; or {command}")

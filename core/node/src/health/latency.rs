@@ -117,7 +117,7 @@ impl Latencies {
     }
 
     /// Lets the throttle adjust the pace of background work. Scans are left out, because they are always slow.
-    pub(super) fn adjust_throttle(&self) {
+    pub(crate) fn adjust_throttle(&self) {
         let short = [Operation::Read, Operation::Put, Operation::Delete];
         self.throttle.adjust(Distribution::from_counts(&self.sum(&short)));
     }

@@ -35,7 +35,7 @@ impl NodeCore {
             ("engine_batches_applied".to_owned(), gauge(stats.applied.0)),
             ("engine_background_failures".to_owned(), gauge(stats.background_failures)),
             ("engine_damages".to_owned(), gauge(stats.damages)),
-            ("replicas_out_of_sync".to_owned(), gauge(self.unsettled() as u64)),
+            ("replicas_out_of_sync".to_owned(), gauge(self.health.unsettled() as u64)),
             (
                 "partitions_lost".to_owned(),
                 gauge(self.topology.current().map_or(0, |topology| topology.lost.len()) as u64),
@@ -80,7 +80,7 @@ impl Node {
     /// # Errors
     /// `QuorumUnavailable`, `StorageFull` or `Io` with the reason.
     pub fn check_ready(&self) -> Result<()> {
-        self.core().check_ready()
+        self.core().health.check_ready()
     }
 
     /// Checks what `ready` waits for. For an ephemeral node, that is more than `check_ready`.
@@ -88,7 +88,7 @@ impl Node {
     /// # Errors
     /// `QuorumUnavailable`, `StorageFull` or `Io` with the reason.
     pub async fn check_started(&self) -> Result<()> {
-        self.core().check_started().await
+        self.core().health.check_started().await
     }
 
     /// The load and clock of each member, including this node.

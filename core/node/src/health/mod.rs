@@ -1,5 +1,5 @@
 //! The health of this node. `NodeClock` compares its clock with its peers',
-//! `Latencies` measures operations, and `ProblemMonitor` finds problems such as a full disk. `status`
+//! `Latencies` measures operations, and `ProblemMonitor` finds problems such as a full disk. `Health`
 //! and `metrics` combine these with the state of the other parts into reports.
 
 mod causes;
@@ -14,3 +14,4 @@ pub(crate) use latency::{Latencies, Served};
 pub use latency::{Operation, OperationLatency};
 pub use metrics::PeerLoad;
 pub(crate) use problems::{ProblemMonitor, shared_problems};
+pub(crate) use status::Health;

@@ -318,7 +318,12 @@ fn partitions_short(topology: &Topology) -> usize {
         return 0;
     }
     let is_short = |partition: &PartitionId| {
-        let owners = |bucket| (topology.present(*partition, bucket), topology.following(*partition, bucket));
+        let owners = |bucket| {
+            (
+                topology.replica_set(*partition, bucket).present(),
+                topology.replica_set(*partition, bucket).following(),
+            )
+        };
         topology.buckets.values().map(owners).any(|(present, next)| present.len() < next.len())
     };
     topology.partition_ids().filter(is_short).count()

@@ -2,12 +2,14 @@
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
-use std::time::Duration;
+
+use parking_lot::Mutex;
 
 use super::causes::{absence_notes, unreachable_notes};
-use super::problems::{ProblemKind, refuses_writes, shared_problems};
-use crate::NodeCore;
-use crate::lifecycle::{Serving, engines};
+use super::problems::{ProblemKind, ProblemMonitor, refuses_writes, shared_problems};
+use crate::ephemeral::Departures;
+use crate::lifecycle::{NodeContext, Serving, engines};
+use crate::topology::{Joining, NodeTopology};
 use ringkeep_base::versions::RELEASE;
 use ringkeep_base::{Error, ErrorKind, NodeNumber, Result};
 use ringkeep_eventual::coordinator::available::partitions_available;
@@ -16,16 +18,46 @@ use ringkeep_peers::TopologySource;
 use ringkeep_ring::{BucketSettings, Departure, Kind, Topology, majority};
 use ringkeep_store::{MemberInfo, Status};
 
-/// How often to check for problems.
-const POLL_INTERVAL: Duration = Duration::from_secs(1);
+/// Reports the status of the cluster as this node sees it, and whether it is ready.
+pub(crate) struct Health {
+    context: NodeContext,
+    topology: Arc<NodeTopology>,
+    problems: Arc<ProblemMonitor>,
+    joining: Arc<Joining>,
+    departures: Arc<Departures>,
+    /// Why the last check has found that no other member may stop.
+    unready: Mutex<String>,
+}
 
-impl NodeCore {
-    /// The amount of unfinished background work.
-    pub(crate) fn unsettled(&self) -> usize {
-        engines(&self.serving).map(|engine| engine.unsettled()).sum()
+impl Health {
+    pub(crate) fn new(
+        context: &NodeContext,
+        topology: &Arc<NodeTopology>,
+        problems: &Arc<ProblemMonitor>,
+        joining: &Arc<Joining>,
+        departures: &Arc<Departures>,
+    ) -> Self {
+        Self {
+            context: context.clone(),
+            topology: Arc::clone(topology),
+            problems: Arc::clone(problems),
+            joining: Arc::clone(joining),
+            departures: Arc::clone(departures),
+            unready: Mutex::new("this node has not heard from all other members yet".to_owned()),
+        }
     }
 
-    pub(crate) fn status_now(&self) -> Status {
+    /// Says why this node is not ready.
+    pub(crate) fn unready(&self) -> String {
+        self.check_ready().map_or_else(|error| error.message().to_owned(), |()| self.unready.lock().clone())
+    }
+
+    /// The amount of unfinished background work.
+    pub(crate) fn unsettled(&self) -> usize {
+        engines(&self.context.serving).map(|engine| engine.unsettled()).sum()
+    }
+
+    pub(crate) fn status(&self) -> Status {
         let Some(topology) = self.topology.current().filter(|_| !self.topology.standing.has_left()) else {
             return Status {
                 health: "unavailable".to_owned(),
@@ -43,13 +75,13 @@ impl NodeCore {
         let reachable =
             members.iter().filter(|member| matches!(member.state.as_str(), "up" | "suspect" | "leaving"));
         let reachable: Vec<_> = reachable.map(|member| NodeNumber(member.number)).collect();
-        let me = self.serving.get().map(|serving| serving.number).unwrap_or_default();
+        let me = self.context.serving.get().map(|serving| serving.number).unwrap_or_default();
         let read = |members: &mut Members| {
             let states = members.states().map(|state| (state.number, state.recovering.clone()));
             states.collect::<BTreeMap<_, _>>()
         };
         let mut recovering = self.topology.with_members(read).unwrap_or_default();
-        recovering.insert(me, self.serving.get().map(Serving::recovering).unwrap_or_default());
+        recovering.insert(me, self.context.serving.get().map(Serving::recovering).unwrap_or_default());
         let is_sure =
             |node, partition| recovering.get(&node).is_none_or(|partitions| !partitions.contains(&partition));
         let partitions_available =
@@ -64,7 +96,7 @@ impl NodeCore {
             (_, true) => "degraded",
             (_, false) => "unavailable",
         };
-        notes.splice(..0, absence_notes(&topology, &members, partitions_available, &self.settings));
+        notes.splice(..0, absence_notes(&topology, &members, partitions_available, &self.context.settings));
         if moving > 0 && topology.departing.is_empty() && topology.relocating.is_empty() {
             notes.push(format!("{moving} partitions still have to move to their new owners: \"ringkeep wait\" returns when they have"));
         }
@@ -108,20 +140,14 @@ impl NodeCore {
         refusing
     }
 
-    /// Publishes problems and adjusts the throttle until this node closes, also on a node without a port. This task
-    /// keeps the node running if the application drops its last handle without closing it.
-    pub(crate) async fn watch_health(self: Arc<Self>) {
-        while !self.gate.is_closed() {
-            self.problems.publish_changes();
-            self.latencies.adjust_throttle();
-            self.env.sleep(POLL_INTERVAL).await;
-        }
-    }
-
     /// Names the members that delay the collection. Only the first owner of each partition reports them.
     fn collection_notes(&self, topology: &Topology) -> Vec<String> {
-        let waits_for =
-            self.serving.get().map(|serving| serving.eventual.collector.waits_for()).unwrap_or_default();
+        let waits_for = self
+            .context
+            .serving
+            .get()
+            .map(|serving| serving.eventual.collector.waits_for())
+            .unwrap_or_default();
         let note = |(number, partitions): (NodeNumber, u32)| {
             let id = topology.members.get(&number).map_or("", |member| member.id.as_str());
             format!(
@@ -166,10 +192,10 @@ impl NodeCore {
             let error = if kind == ProblemKind::DiskFull { ErrorKind::StorageFull } else { ErrorKind::Io };
             return Err(Error::new(error, text));
         }
-        if self.serving.get().is_none() || self.topology.standing.has_left() {
+        if self.context.serving.get().is_none() || self.topology.standing.has_left() {
             return Err(Error::new(ErrorKind::QuorumUnavailable, self.membership_obstacle()));
         }
-        let status = self.status_now();
+        let status = self.status();
         let is_up = |number: NodeNumber| {
             status.members.iter().any(|one| one.number == number.0 && matches!(&*one.state, "up" | "leaving"))
         };
@@ -202,7 +228,7 @@ impl NodeCore {
     /// The same as for `check_ready`.
     pub(crate) async fn check_started(&self) -> Result<()> {
         self.check_ready()?;
-        if !self.settings.ephemeral {
+        if !self.context.settings.ephemeral {
             return Ok(());
         }
         let checked = self.departures.check_redundancy().await;
@@ -217,14 +243,14 @@ impl NodeCore {
 
     fn member_info(&self, topology: &Topology, number: NodeNumber) -> MemberInfo {
         let member = topology.members.get(&number);
-        let me = self.serving.get().is_some_and(|serving| serving.number == number);
+        let me = self.context.serving.get().is_some_and(|serving| serving.number == number);
         MemberInfo {
             id: member.map(|member| member.id.clone()).unwrap_or_default(),
             number: number.0,
             address: if me {
-                self.address.get().cloned().unwrap_or_default()
+                self.context.address.get().cloned().unwrap_or_default()
             } else {
-                self.peers.address(number).map(|address| address.to_string()).unwrap_or_default()
+                self.context.peers.address(number).map(|address| address.to_string()).unwrap_or_default()
             },
             location: member.map(|member| member.location.as_str().to_owned()).unwrap_or_default(),
             state: match topology.departing.get(&number) {
@@ -234,7 +260,11 @@ impl NodeCore {
                 _ => self.topology.state_of(number).to_owned(),
             },
             owns: topology.share(number),
-            hints_pending: self.serving.get().map_or(0, |serving| serving.eventual.pending_for(number)),
+            hints_pending: self
+                .context
+                .serving
+                .get()
+                .map_or(0, |serving| serving.eventual.pending_for(number)),
             version: if me { RELEASE.to_owned() } else { self.release_of(number) },
         }
     }

@@ -5,8 +5,12 @@ use std::sync::Arc;
 use std::sync::atomic::Ordering;
 use std::time::Duration;
 
-use super::engines;
+use parking_lot::Mutex;
+
+use super::{NodeContext, ShutdownGate, engines};
 use crate::NodeCore;
+use crate::ephemeral::Departures;
+use crate::topology::NodeTopology;
 use ringkeep_base::env::{BoxFuture, poll_once};
 use ringkeep_base::error::Result;
 use ringkeep_wire::Serving;
@@ -22,7 +26,8 @@ impl NodeCore {
     pub(crate) async fn shut_down(self: Arc<Self>, timeout: Duration, leaves: LeaveUntil) -> Result<()> {
         // A fenced node is closed already, but not shut down.
         if !self.gate.ending.swap(true, Ordering::AcqRel) {
-            let mut end = Box::pin(Arc::clone(&self).end(timeout, leaves));
+            let core = Arc::clone(&self);
+            let mut end = Box::pin(async move { core.shutdown.end(timeout, leaves).await });
             match poll_once(end.as_mut()).await {
                 Some(ended) => drop(self.gate.ended.replace(Some(ended))),
                 None => {
@@ -36,10 +41,42 @@ impl NodeCore {
         }
         self.gate.ended.wait(Clone::clone).await
     }
+}
+
+/// Stops the parts of a node in order, and owns its ports until then.
+pub(crate) struct Shutdown {
+    context: NodeContext,
+    topology: Arc<NodeTopology>,
+    gate: Arc<ShutdownGate>,
+    departures: Arc<Departures>,
+    /// The listeners through which clients and other members connect.
+    listeners: Mutex<Vec<Serving>>,
+}
+
+impl Shutdown {
+    pub(crate) fn new(
+        context: &NodeContext,
+        topology: &Arc<NodeTopology>,
+        gate: &Arc<ShutdownGate>,
+        departures: &Arc<Departures>,
+    ) -> Self {
+        Self {
+            context: context.clone(),
+            topology: Arc::clone(topology),
+            gate: Arc::clone(gate),
+            departures: Arc::clone(departures),
+            listeners: Mutex::default(),
+        }
+    }
+
+    /// Keeps a port open until the node closes.
+    pub(crate) fn keep(&self, listener: Serving) {
+        self.listeners.lock().push(listener);
+    }
 
     /// Shuts down. Operations in progress have until `timeout`. Then their connections close and they fail.
-    async fn end(self: Arc<Self>, timeout: Duration, leaves: LeaveUntil) -> Result<()> {
-        let deadline = self.env.deadline(timeout);
+    async fn end(&self, timeout: Duration, leaves: LeaveUntil) -> Result<()> {
+        let deadline = self.context.env.deadline(timeout);
         // Until the end, so that no other member takes this one for one that stays.
         let _closing = leaves.is_some().then(|| self.topology.standing.announce_closing());
         if let Some(until) = leaves.filter(|_| !self.gate.is_closed()) {
@@ -50,22 +87,22 @@ impl NodeCore {
             }
         }
         self.gate.close();
-        self.events.end();
+        self.context.events.end();
         let _drained = deadline.limit(self.gate.empty()).await;
-        let limit = deadline.min(self.env.deadline(DRAIN_TIMEOUT));
-        for engine in engines(&self.serving) {
+        let limit = deadline.min(self.context.env.deadline(DRAIN_TIMEOUT));
+        for engine in engines(&self.context.serving) {
             let _handed_over = limit.limit(engine.hand_over()).await;
         }
-        let limit = deadline.min(self.env.deadline(DRAIN_TIMEOUT));
+        let limit = deadline.min(self.context.env.deadline(DRAIN_TIMEOUT));
         let _answered = limit.limit(self.answered()).await;
-        self.peers.pool().close();
-        self.env.stop();
-        engines(&self.serving).for_each(|engine| engine.close());
-        self.engine.close()
+        self.context.peers.pool().close();
+        self.context.env.stop();
+        engines(&self.context.serving).for_each(|engine| engine.close());
+        self.context.engine.close()
     }
 
     async fn leave_within(&self, time: Duration) {
-        let reason = match self.env.deadline(time).limit(self.departures.leave(&|_| {})).await {
+        let reason = match self.context.env.deadline(time).limit(self.departures.leave(&|_| {})).await {
             Ok(Ok(_)) => return,
             Ok(Err(error)) => error.message().to_owned(),
             Err(_) => format!("{time:?} were not enough; raise timeouts.close_ms"),
@@ -75,16 +112,16 @@ impl NodeCore {
 
     /// Ends an incarnation that was superseded, and frees its ports. The engine stays open.
     pub(crate) async fn retire(&self) {
-        self.events.end();
-        let _answered = self.env.deadline(DRAIN_TIMEOUT).limit(self.answered()).await;
+        self.context.events.end();
+        let _answered = self.context.env.deadline(DRAIN_TIMEOUT).limit(self.answered()).await;
         self.stop();
-        let _ended = self.env.deadline(DRAIN_TIMEOUT).limit(self.env.drained()).await;
+        let _ended = self.context.env.deadline(DRAIN_TIMEOUT).limit(self.context.env.drained()).await;
     }
 
     /// Stops all tasks, without a flush or a graceful disconnect.
     pub(crate) fn stop(&self) {
         self.gate.close();
-        self.env.stop();
+        self.context.env.stop();
     }
 
     /// Waits until peers and clients have received their responses, then closes their connections.

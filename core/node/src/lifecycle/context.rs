@@ -14,6 +14,7 @@ use ringkeep_peers::Peers;
 use ringkeep_storage::Engine;
 
 /// The dependencies from which a node's parts are built. Each part keeps those that it needs.
+#[derive(Clone)]
 pub(crate) struct NodeContext {
     pub(crate) env: Env,
     pub(crate) settings: Arc<Settings>,

@@ -9,7 +9,7 @@ mod identity;
 mod open;
 mod serving;
 
-pub(crate) use close::LeaveUntil;
+pub(crate) use close::{LeaveUntil, Shutdown};
 pub(crate) use context::NodeContext;
 pub(crate) use gate::ShutdownGate;
 pub(crate) use host::Host;

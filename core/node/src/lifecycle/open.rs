@@ -3,8 +3,7 @@
 use std::sync::{Arc, Weak};
 use std::time::Duration;
 
-use parking_lot::Mutex;
-
+use super::close::Shutdown;
 use super::context::NodeContext;
 use super::gate::ShutdownGate;
 use super::host::Host;
@@ -13,7 +12,7 @@ use super::serving::Serving;
 use crate::administration::{Administration, AuditLog};
 use crate::attached::socket_in;
 use crate::ephemeral::{Departures, Incarnation, Incarnations};
-use crate::health::{Latencies, NodeClock, ProblemMonitor};
+use crate::health::{Health, Latencies, NodeClock, ProblemMonitor};
 use crate::requests::Service;
 use crate::topology::{
     AcceptorState, Activate, Agreement, DEPARTED, FOREIGN, Gossip, Handshakes, Joining, Moves, NodeTopology,
@@ -34,6 +33,9 @@ use ringkeep_ring::{Departure, Location, Topology};
 use ringkeep_storage::{DiskEngine, DiskSettings, Engine, MemoryDisk, MemoryEngine};
 use ringkeep_store::{Backend, Defaults, Store};
 use ringkeep_wire::{AccessLevel, Hello, Listener, Role, TcpTransport, Tokens, Transport, serve};
+
+/// How often to check for problems.
+const HEALTH_INTERVAL: Duration = Duration::from_secs(1);
 
 pub(crate) async fn open(settings: Settings, env: Env) -> Result<Node> {
     settings.validate()?;
@@ -195,6 +197,8 @@ fn compose(
     let administration =
         Administration::new(&context, &topology, &agreement, &moves, &departures, &gate, &audit);
     NodeCore {
+        health: Health::new(&context, &topology, &problems, &joining, &departures),
+        shutdown: Shutdown::new(&context, &topology, &gate, &departures),
         router: router(&context, &topology),
         latencies: Latencies::new(Arc::clone(&topology), slow, &throttle),
         checks,
@@ -206,7 +210,6 @@ fn compose(
         identity: context.identity,
         incarnation: context.incarnation,
         departures,
-        unready: Mutex::new("this node has not heard from all other members yet".to_owned()),
         hlc,
         lease,
         topology,
@@ -224,7 +227,6 @@ fn compose(
         serving: context.serving,
         address: context.address,
         gate,
-        listeners: Mutex::default(),
         administration,
         audit,
         tokens,
@@ -303,7 +305,7 @@ impl NodeCore {
         if let Some(listener) = listener {
             let service = Service::of(self);
             let listener = serve(&self.env, listener, service, ringkeep_wire::Limits::of(&self.settings));
-            self.listeners.lock().push(listener);
+            self.shutdown.keep(listener);
         }
         self.env.spawn(Arc::clone(&self.lease).keep());
         if let Some(tokens) = &self.tokens {
@@ -366,7 +368,7 @@ impl NodeCore {
                 Arc::clone(&self.joining).tell(TopologyChange::Upgrade(id.clone(), self.env.versions())),
             );
         }
-        if topology.with_restart(id, ephemeral).is_some() {
+        if topology.next().with_restart(id, ephemeral).is_some() {
             self.env.spawn(Arc::clone(&self.joining).tell(TopologyChange::Restart(id.clone(), ephemeral)));
         } else if topology.departure(id) == Some(Departure::Leaving) {
             self.topology.standing.begin_leave();
@@ -374,6 +376,16 @@ impl NodeCore {
         // Announce this node to the others at once.
         self.gossip.hurry();
         Ok(())
+    }
+
+    /// Publishes problems and adjusts the throttle until this node closes, also on a node without a port. This task
+    /// keeps the node running if the application drops its last handle without closing it.
+    async fn watch_health(self: Arc<Self>) {
+        while !self.gate.is_closed() {
+            self.problems.publish_changes();
+            self.latencies.adjust_throttle();
+            self.env.sleep(HEALTH_INTERVAL).await;
+        }
     }
 
     /// Describes this node to a peer.

@@ -68,7 +68,7 @@ impl NodeCore {
             Kind::AskMoves(ask) => self.moves.answer(ask).await,
             Kind::Persist(_) => self.answer_persist(from_member).await,
             Kind::Status(status) => {
-                let checked = if status.ready { self.check_started().await } else { Ok(()) };
+                let checked = if status.ready { self.health.check_started().await } else { Ok(()) };
                 let unready = checked.err().map(|error| error.message().to_owned()).unwrap_or_default();
                 Ok(Kind::StatusReply(self.status_reply(unready)))
             }
@@ -149,7 +149,7 @@ impl NodeCore {
     }
 
     fn status_reply(&self, unready: String) -> proto::StatusReply {
-        let status = self.status_now();
+        let status = self.health.status();
         let topology = self.topology.current();
         let members = status.members.into_iter().map(|member| proto::NodeStatus {
             number: member.number,
@@ -172,7 +172,7 @@ impl NodeCore {
             members: members.collect(),
             cluster: topology.as_ref().map(|t| Bytes::copy_from_slice(&t.cluster.0)).unwrap_or_default(),
             sealed: topology.is_some_and(|topology| topology.sealed),
-            unsettled: u32::try_from(self.unsettled()).unwrap_or(u32::MAX),
+            unsettled: u32::try_from(self.health.unsettled()).unwrap_or(u32::MAX),
             notes: status.notes,
             operations_done,
             operations_failed,

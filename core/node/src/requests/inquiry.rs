@@ -104,7 +104,12 @@ impl NodeCore {
         let topology = self.topology.current();
         let owners = topology.as_ref().and_then(|topology| {
             let settings = topology.buckets.get(&request.bucket)?;
-            Some(topology.present(topology.partition_of(request.bucket, &request.key), settings).len())
+            Some(
+                topology
+                    .replica_set(topology.partition_of(request.bucket, &request.key), settings)
+                    .present()
+                    .len(),
+            )
         });
         let r = u32::try_from(majority(owners.unwrap_or_default())).unwrap_or(u32::MAX);
         let read = async {

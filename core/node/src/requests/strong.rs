@@ -178,7 +178,7 @@ impl NodeCore {
 
     /// This node's clock, or 0 if that is wrong.
     fn trusted_time(&self) -> Time {
-        self.serving().map_or(Time(0), |serving| self.clock.trusted(serving.eventual.replica.now()))
+        self.serving().map_or(Time(0), |serving| self.clock.trusted(serving.eventual.replica.clock.now()))
     }
 
     /// Runs a batch as an owner of its keys.
@@ -420,7 +420,10 @@ fn unlisted(lists: &[Listed], request: &ScanRequest, topology: &Topology) -> Vec
         .flat_map(|list| &list.unused)
         .for_each(|partition| *unused.entry(partition).or_default() += 1);
     let is_empty = |partition: &PartitionId| {
-        let owners = topology.buckets.get(&request.bucket).map(|bucket| topology.present(*partition, bucket));
+        let owners = topology
+            .buckets
+            .get(&request.bucket)
+            .map(|bucket| topology.replica_set(*partition, bucket).present());
         unused.get(partition).zip(owners).is_some_and(|(count, owners)| *count >= majority(owners.len()))
     };
     let partitions = topology.partitions_with(request.bucket, &request.prefix);

@@ -16,6 +16,7 @@ use ringkeep_base::error::{Error, ErrorKind, Result};
 use ringkeep_base::ids::{Epoch, NodeNumber, PartitionId};
 use ringkeep_membership::chain::TopologyChange;
 use ringkeep_peers::{Peers, TopologySource, no_cluster};
+use ringkeep_ring::MovePlanner;
 use ringkeep_ring::moves::{Report, Reports};
 use ringkeep_ring::{Departure, Topology};
 use ringkeep_wire::control::{self, Kind, proto};
@@ -118,9 +119,10 @@ impl Moves {
                 continue;
             }
             let reports = self.ask_moves(&topology).await;
-            let mut advance = topology.advance(&reports);
-            advance.abandon = topology.stranded(&reports);
-            advance.abandon.extend(awaited.in_vain(topology.held_up(&reports), self.env.now()));
+            let planner = MovePlanner::new(&topology, &reports);
+            let mut advance = planner.advance();
+            advance.abandon = planner.stranded();
+            advance.abandon.extend(awaited.in_vain(planner.held_up(), self.env.now()));
             let is_due = topology.is_whole(&advance) && !reports.values().any(|report| report.busy);
             let is_recent = self.env.now().saturating_duration_since(proposed) < STEP_INTERVAL_MIN;
             let gathers = is_recent && !is_due && advance.abandon.is_empty();
@@ -129,7 +131,7 @@ impl Moves {
                 self.env.sleep(if turn == Some(0) { pause } else { BACKUP_POLL_INTERVAL }).await;
                 continue;
             }
-            let step = topology.with_advance(&advance);
+            let step = topology.next().with_advance(&advance);
             (proposed, backoff) = (self.env.now(), BACKOFF);
             let deadline = self.env.deadline(self.timeout);
             match self.agreement.propose(&TopologyChange::Advance(advance), deadline).await {

@@ -446,11 +446,14 @@ async fn leaving_and_resizing_keep_quorums_while_a_member_is_down() {
     stays.alter_bucket("default", replicas(2)).await.unwrap();
     let topology = stays.topology().unwrap();
     let bucket_settings = &topology.buckets[&BucketId(0)];
-    let waits = |partition| topology.following(partition, bucket_settings).contains(&NodeNumber(3));
+    let waits =
+        |partition| topology.replica_set(partition, bucket_settings).following().contains(&NodeNumber(3));
     let waiting = topology.partition_ids().filter(|partition| waits(*partition)).count();
     let moved = || {
         let now = stays.topology().unwrap();
-        let two = |partition: &PartitionId| now.present(*partition, &now.buckets[&BucketId(0)]).len() == 2;
+        let two = |partition: &PartitionId| {
+            now.replica_set(*partition, &now.buckets[&BucketId(0)]).present().len() == 2
+        };
         now.partition_ids().filter(two).count()
     };
     until("the others move", || moved() + waiting == topology.partition_ids().count()).await;

@@ -150,7 +150,7 @@ pub fn check_buckets<'a>(
     let mut trial = here.clone();
     for settings in buckets {
         match trial.bucket_named(&settings.name) {
-            None => trial = trial.with_bucket(settings.clone())?,
+            None => trial = trial.next().with_bucket(settings.clone())?,
             Some(known) if known.kind != settings.kind => {
                 return Err(Error::invalid(format!(
                     "bucket {:?} is {} here and {} in the backup: create the new cluster with the setting \

@@ -312,7 +312,7 @@ mod tests {
         carts.resolver = Resolver::Siblings;
         carts.ttl_ms = Some(5);
         carts.r = Level::Count(2);
-        topology.with_bucket(carts).unwrap()
+        topology.next().with_bucket(carts).unwrap()
     }
 
     #[test]
@@ -326,16 +326,19 @@ mod tests {
         let join = |topology: &Topology, id: &str, location: &str| {
             let location = Location::parse(location).unwrap();
             let member = Member { location, ..Member::named(id) };
-            topology.with_member(member).unwrap().0
+            topology.next().with_member(member).unwrap().0
         };
-        let mut topology = join(&join(&sample().with_seal(), "d", "gcp/us/2"), "e", "do/asia/1");
+        let mut topology = join(&join(&sample().next().with_seal(), "d", "gcp/us/2"), "e", "do/asia/1");
         for (bucket, n) in [(0, Replicas::Count(1)), (1, Replicas::Count(2)), (0, Replicas::Count(4))] {
             let bucket = topology.buckets[&BucketId(bucket)].clone();
-            topology = topology.with_altered_bucket(BucketSettings { n, ..bucket }).unwrap();
+            topology = topology.next().with_altered_bucket(BucketSettings { n, ..bucket }).unwrap();
         }
         let reports =
             topology.members.keys().map(|node| (*node, ringkeep_ring::moves::Report::default())).collect();
-        topology = topology.with_advance(&topology.advance(&reports)).unwrap();
+        topology = topology
+            .next()
+            .with_advance(&ringkeep_ring::MovePlanner::new(&topology, &reports).advance())
+            .unwrap();
         assert!(topology.buckets.values().all(|bucket| !bucket.earlier.is_empty()));
         topology.voters.truncate(1);
         topology = topology.with_era(NodeNumber(3), &[NodeNumber(3)].into()).unwrap();

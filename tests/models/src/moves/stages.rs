@@ -7,6 +7,7 @@ use std::time::Duration;
 
 use ringkeep_base::{ClusterId, NodeNumber, PartitionId};
 use ringkeep_eventual::coordinator::quorum::Requirement;
+use ringkeep_ring::MovePlanner;
 use ringkeep_ring::moves::{MoveStep, Report, Reports};
 use ringkeep_ring::preference::Nodes;
 use ringkeep_ring::{BucketSettings, Consistency, Level, Member, Replicas, Stage as Moving, Topology};
@@ -112,13 +113,13 @@ impl World {
         let mut first = Topology::found(ClusterId([1; 16]), [2; 16], 1, bucket, members, true).unwrap();
         if play.lost {
             world.add(&first);
-            first = first.with_replacement(member(3), "node2").unwrap().0;
+            first = first.next().with_replacement(member(3), "node2").unwrap().0;
         } else {
             for index in 3..3 + play.leaving {
-                first = first.with_member(member(index)).unwrap().0;
+                first = first.next().with_member(member(index)).unwrap().0;
             }
             for index in 3 - play.leaving..3 {
-                first = first.with_leave(&format!("node{index}")).unwrap();
+                first = first.next().with_leave(&format!("node{index}")).unwrap();
             }
         }
         let after = world.add(&first);
@@ -140,12 +141,15 @@ impl World {
         let mut next = vec![None; SETS * SETS];
         for (index, next) in next.iter_mut().enumerate().filter(|_| !is_last) {
             let reports = reports(topology, index / SETS, index % SETS, self.play.skips);
-            *next = topology.with_advance(&topology.advance(&reports)).map(|next| self.add(&next));
+            *next = topology
+                .next()
+                .with_advance(&MovePlanner::new(topology, &reports).advance())
+                .map(|next| self.add(&next));
         }
         self.stages[at].next = next;
         if self.stages[at].newcomers != 0 && !std::mem::replace(&mut self.returned, true) {
             let back = MoveStep { base: topology.epoch, abandon: [PARTITION].into(), ..MoveStep::default() };
-            self.stages[at].back = topology.with_advance(&back).map(|back| self.add(&back));
+            self.stages[at].back = topology.next().with_advance(&back).map(|back| self.add(&back));
         }
         u8::try_from(at).unwrap()
     }

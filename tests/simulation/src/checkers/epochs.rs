@@ -135,7 +135,7 @@ mod tests {
         let mut epochs = vec![ring(3)];
         let mut topology = ring(3);
         for index in [3, 4] {
-            topology = topology.with_member(member(index)).expect("the topology is valid").0;
+            topology = topology.next().with_member(member(index)).expect("the topology is valid").0;
             epochs.push(topology.clone());
             let done = |topology: &Topology| -> Reports {
                 let stages = topology.moves.keys().map(|one| (*one, topology.changed_at(*one)));
@@ -144,7 +144,10 @@ mod tests {
                 let report = Report { epoch, copied: stages.clone(), dropped: stages, ..Report::default() };
                 topology.members.keys().map(|node| (*node, report.clone())).collect()
             };
-            while let Some(next) = topology.with_advance(&topology.advance(&done(&topology))) {
+            while let Some(next) = topology
+                .next()
+                .with_advance(&ringkeep_ring::MovePlanner::new(&topology, &done(&topology)).advance())
+            {
                 topology = next;
                 epochs.push(topology.clone());
             }

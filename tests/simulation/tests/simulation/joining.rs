@@ -206,7 +206,7 @@ fn partitions_whose_next_owner_dies_return_to_those_that_are_there() {
             let is = |key: &String| {
                 let partition = topology.partition_of(settings.id, key.as_bytes());
                 topology.moves.get(&partition) == Some(&Stage::Joint)
-                    && topology.following(partition, settings)[..] == [dies]
+                    && topology.replica_set(partition, settings).following()[..] == [dies]
             };
             (0..KEYS).map(key).filter(is).collect()
         };

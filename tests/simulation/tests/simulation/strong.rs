@@ -140,7 +140,7 @@ pub(crate) async fn create(store: &Store, name: &str, n: u8) -> Bucket {
 pub(crate) fn owners(store: &Store, bucket: &str, key: &str) -> Vec<u32> {
     let topology = store.topology().unwrap();
     let bucket = topology.bucket_named(bucket).unwrap();
-    let owners = topology.present(topology.partition_of(bucket.id, key.as_bytes()), bucket);
+    let owners = topology.replica_set(topology.partition_of(bucket.id, key.as_bytes()), bucket).present();
     owners.iter().map(|owner| owner.0 - 1).collect()
 }
 

@@ -39,7 +39,7 @@ fn put(replica: &Replica, bucket: u32, key: &str, value: &str) -> Bytes {
 }
 
 fn root(replica: &Replica) -> Option<u128> {
-    replica.tree_root(PARTITION, |_| true)
+    replica.trees.root(PARTITION, |_| true)
 }
 
 fn build(replica: &Replica) {
@@ -48,7 +48,7 @@ fn build(replica: &Replica) {
 
 /// The root after a rebuild.
 fn counted(replica: &Replica) -> Option<u128> {
-    replica.doubt_trees(PARTITION);
+    replica.trees.doubt(PARTITION);
     assert_eq!(root(replica), None);
     build(replica);
     root(replica)
@@ -62,14 +62,14 @@ fn trees_follow_what_is_minted_and_what_is_merged() {
         let key = format!("key:{}", number % 70);
         let record = put(&ours, number % 3, &key, &number.to_string());
         assert_ne!(root(&ours), root(&theirs));
-        theirs.merge(PARTITION, BucketId(number % 3), key.as_bytes(), &record, theirs.now()).unwrap();
+        theirs.merge(PARTITION, BucketId(number % 3), key.as_bytes(), &record, theirs.clock.now()).unwrap();
         assert_eq!(root(&ours), root(&theirs));
     }
     let follows = root(&ours);
     assert_eq!(follows, counted(&ours));
     assert_eq!(follows, counted(&theirs));
     // Only shared buckets are compared.
-    let some = |replica: &Replica| replica.tree_root(PARTITION, |bucket| bucket.0 > 0);
+    let some = |replica: &Replica| replica.trees.root(PARTITION, |bucket| bucket.0 > 0);
     assert_eq!(some(&ours), some(&theirs));
     assert_ne!(some(&ours), follows);
 }
@@ -80,7 +80,7 @@ fn a_clean_end_keeps_the_trees_and_another_end_does_not() {
     let first = open(&disk, 1);
     (0..2_000).for_each(|number| drop(put(&first, 1, &format!("key:{number}"), "value")));
     let before = root(&first);
-    first.store_trees().unwrap();
+    first.trees.store(first.engine().as_ref()).unwrap();
     let late = Mint {
         copy: PARTITION.into(),
         bucket: BucketId(1),
@@ -100,24 +100,24 @@ fn a_clean_end_keeps_the_trees_and_another_end_does_not() {
     put(&second, 1, "key:0", "another");
     disk.kill();
     let third = open(&disk, 1);
-    assert_eq!((root(&third), third.trees_wanted()), (None, vec![PARTITION]));
+    assert_eq!((root(&third), third.trees.wanted()), (None, vec![PARTITION]));
     build(&third);
-    assert!(third.trees_wanted().is_empty() && root(&third).is_some_and(|root| Some(root) != before));
+    assert!(third.trees.wanted().is_empty() && root(&third).is_some_and(|root| Some(root) != before));
 }
 
 #[test]
 fn a_tree_that_is_too_small_is_rebuilt_with_more_leaves() {
     let replica = open(&MemoryDisk::new(), 1);
     let mut number = 0;
-    while replica.trees_wanted().is_empty() {
+    while replica.trees.wanted().is_empty() {
         put(&replica, 1, &format!("key:{number}"), "value");
         number += 1;
     }
-    let bits = |replica: &Replica| replica.tree_summaries(PARTITION, |_| true).unwrap()[0].bits;
+    let bits = |replica: &Replica| replica.trees.summaries(PARTITION, |_| true).unwrap()[0].bits;
     let (before, sum) = (bits(&replica), root(&replica));
     assert!(sum.is_some());
     build(&replica);
-    assert!(bits(&replica) > before && replica.trees_wanted().is_empty());
+    assert!(bits(&replica) > before && replica.trees.wanted().is_empty());
     assert_eq!(root(&replica), sum);
 }
 
@@ -133,7 +133,7 @@ proptest! {
         for number in 0..1_500 {
             put(&replica, 1 + number % 2, &format!("key:{:04}", number % 900), "first");
         }
-        replica.doubt_trees(PARTITION);
+        replica.trees.doubt(PARTITION);
         let mut done = false;
         for (bucket, number, step) in writes {
             put(&replica, bucket, &format!("key:{number:04}"), "second");

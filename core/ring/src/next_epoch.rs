@@ -1,0 +1,249 @@
+//! Builds the topology of the next epoch. Only this type changes a topology, so every change gets an epoch of its
+//! own. This file has the steps of partition moves; `members` and `buckets` have the other changes.
+
+use std::collections::BTreeSet;
+use std::ops::{Deref, DerefMut};
+
+use super::moves::{MoveStep, Stage, alike};
+use super::placement::Placement;
+use super::topology::Topology;
+use super::{BucketSettings, Replicas};
+use ringkeep_base::ids::Time;
+use ringkeep_base::{BucketId, NodeNumber, PartitionId};
+
+/// The topology of the next epoch, while it is changed. Each public method makes one change, and returns the result.
+#[derive(Debug)]
+pub struct NextEpoch(pub(super) Topology);
+
+impl Deref for NextEpoch {
+    type Target = Topology;
+
+    fn deref(&self) -> &Topology {
+        &self.0
+    }
+}
+
+impl DerefMut for NextEpoch {
+    fn deref_mut(&mut self) -> &mut Topology {
+        &mut self.0
+    }
+}
+
+impl NextEpoch {
+    /// Returns the next epoch, from which data may exist and owners change only through moves.
+    #[must_use]
+    pub fn with_seal(self) -> Topology {
+        Topology { sealed: true, ..self.0 }
+    }
+
+    /// Returns the next epoch, which no longer reports the data that was lost before it.
+    #[must_use]
+    pub fn with_loss_accepted(self) -> Topology {
+        Topology { lost: BTreeSet::new(), ..self.0 }
+    }
+
+    /// Returns the next epoch, in which a restore has begun or ended.
+    #[must_use]
+    pub fn with_restoring(self, restoring: Option<u64>, floor: Time) -> Topology {
+        Topology { restoring, version_floor: self.version_floor.max(floor), ..self.0 }
+    }
+
+    /// Returns the next epoch after this step, or `None` if the step is outdated or empty.
+    #[must_use]
+    pub fn with_advance(self, advance: &MoveStep) -> Option<Topology> {
+        if (advance.base.era, advance.base.number.saturating_add(1)) != (self.epoch.era, self.epoch.number)
+            || advance.is_empty()
+        {
+            return None;
+        }
+        let mut next = self;
+        for partition in &advance.abandon {
+            next.abandon(*partition);
+        }
+        for member in next.0.members.values_mut().filter(|member| advance.skipped.contains(&member.number)) {
+            member.skipped = next.0.epoch;
+        }
+        for partition in &advance.finish {
+            next.finish(*partition);
+        }
+        for (node, partitions) in &advance.dropped {
+            for partition in partitions {
+                next.drop_copy(*node, *partition);
+            }
+        }
+        for partition in &advance.start {
+            if !next.moves.contains_key(partition) && next.differs(*partition) {
+                next.enter(*partition, Some(Stage::Joint));
+            }
+        }
+        next.release(&advance.gone);
+        Some(next.0)
+    }
+
+    fn enter(&mut self, partition: PartitionId, stage: Option<Stage>) {
+        match stage {
+            Some(stage) => drop(self.moves.insert(partition, stage)),
+            None => drop(self.moves.remove(&partition)),
+        }
+        if let Some(changed) = self.0.changed.get_mut(usize::from(partition.0)) {
+            *changed = self.0.epoch;
+        }
+    }
+
+    fn abandon(&mut self, partition: PartitionId) {
+        if self.moves.get(&partition) == Some(&Stage::Joint) {
+            self.enter(partition, None);
+        }
+    }
+
+    /// Lets the next owners take over. A node that loses ownership for one bucket has data to delete, even if
+    /// it still owns the partition for another.
+    fn finish(&mut self, partition: PartitionId) {
+        if !self.is_joint(partition) {
+            return;
+        }
+        let left = |bucket| {
+            let next = self.replica_set(partition, bucket).following();
+            self.replica_set(partition, bucket).present().into_iter().filter(move |node| !next.contains(node))
+        };
+        let leavers = self.kinds(partition).into_iter().flat_map(left);
+        let leavers: BTreeSet<_> = leavers.filter(|node| !self.is_removed(*node)).collect();
+        self.adopt(partition);
+        self.enter(partition, (!leavers.is_empty()).then_some(Stage::Dropping(leavers)));
+    }
+
+    /// Applies the target row and the configured replica counts to a partition.
+    fn adopt(&mut self, partition: PartitionId) {
+        if let Some(target) = &self.0.target {
+            self.0.placement.adopt(target, partition);
+        }
+        for bucket in self.buckets.values_mut().filter(|bucket| !bucket.earlier.is_empty()) {
+            bucket.earlier.retain(|_, partitions| {
+                partitions.remove(&partition);
+                !partitions.is_empty()
+            });
+        }
+    }
+
+    /// Records a deleted copy. This changes no owners, so requests with the previous epoch stay valid.
+    fn drop_copy(&mut self, node: NodeNumber, partition: PartitionId) {
+        if let Some(Stage::Dropping(leavers)) = self.moves.get_mut(&partition) {
+            leavers.remove(&node);
+            if leavers.is_empty() {
+                self.moves.remove(&partition);
+            }
+        }
+    }
+
+    /// Sets the target placement.
+    pub(super) fn aim(&mut self, target: &Placement) {
+        if !self.sealed {
+            let before = std::mem::replace(&mut self.placement, target.clone());
+            return self.enter_changed(|now, partition, bucket| {
+                before.owners(partition, &bucket.n) == now.replica_set(partition, bucket).present()
+            });
+        }
+        self.moved = true;
+        let before = self.target.replace(target.clone()).unwrap_or_else(|| self.placement.clone());
+        self.align();
+        self.redirect(|now, partition, bucket| {
+            alike(&before.owners(partition, &bucket.n), &now.replica_set(partition, bucket).following())
+        });
+    }
+
+    /// Gives the placement and the target the same data centres: those that have nodes in either.
+    fn align(&mut self) {
+        let Some(target) = &mut self.0.target else { return };
+        let (now, next) = (self.0.placement.narrowed(), target.narrowed());
+        let names = &now.names() | &next.names();
+        (self.0.placement, *target) = (now.widened(&names), next.widened(&names));
+    }
+
+    /// Changes the replica count of a bucket. Its partitions get their new owners through moves.
+    pub(super) fn resize(&mut self, bucket: BucketId, n: &Replicas) {
+        let partitions: BTreeSet<PartitionId> = self.partition_ids().collect();
+        let (goal, sealed) = (self.goal().clone(), self.sealed);
+        let Some(settings) = self.0.buckets.get_mut(&bucket).filter(|old| old.n != *n) else { return };
+        let before = std::mem::replace(&mut settings.n, n.clone());
+        let same = |now: &Topology, partition, next: &BucketSettings| {
+            next.id != bucket
+                || alike(&goal.owners(partition, &before), &now.replica_set(partition, next).following())
+        };
+        if !sealed {
+            return self.enter_changed(same);
+        }
+        let resting = settings.earlier.values().fold(partitions, |rest, moving| &rest - moving);
+        settings.earlier.remove(n);
+        if !resting.is_empty() {
+            settings.earlier.insert(before.clone(), resting);
+        }
+        self.moved = true;
+        self.redirect(same);
+    }
+
+    /// Changes owners at once, while there is no data, and marks the partitions for which `same` is false.
+    fn enter_changed(&mut self, same: impl Fn(&Topology, PartitionId, &BucketSettings) -> bool) {
+        for partition in self.partition_ids() {
+            if !self.buckets.values().all(|bucket| same(self, partition, bucket)) {
+                self.enter(partition, None);
+            }
+        }
+        self.release(&BTreeSet::new());
+    }
+
+    /// Applies a new target: joint partitions whose next owners have changed return to their current owners.
+    /// `same` returns whether a bucket's next owners are unchanged.
+    fn redirect(&mut self, same: impl Fn(&Topology, PartitionId, &BucketSettings) -> bool) {
+        let joint: Vec<_> =
+            self.moves.keys().copied().filter(|partition| self.is_joint(*partition)).collect();
+        for partition in joint {
+            if !self.buckets.values().all(|bucket| same(self, partition, bucket)) {
+                self.abandon(partition);
+            }
+        }
+        self.take_over();
+    }
+
+    /// Applies rows and replica counts at once if a partition's owners stay the same, as no data has to move.
+    pub(super) fn take_over(&mut self) {
+        if self.is_moving() {
+            for partition in self.partition_ids() {
+                if !self.differs(partition) {
+                    self.abandon(partition);
+                    self.adopt(partition);
+                }
+            }
+        }
+        self.release(&BTreeSet::new());
+    }
+
+    /// Stops waiting for a removed member to delete its copies.
+    pub(super) fn excuse(&mut self, node: NodeNumber) {
+        let partitions: Vec<_> = self.moves.keys().copied().collect();
+        for partition in partitions {
+            self.drop_copy(node, partition);
+        }
+    }
+
+    /// Completes finished changes: clears a reached target, and removes departing members that are in no
+    /// list. Members that leave must also be in `empty`, because they may still hold fallback copies.
+    fn release(&mut self, empty: &BTreeSet<NodeNumber>) {
+        if self.target.as_ref().is_some_and(|target| *target == self.placement) {
+            self.placement = self.placement.narrowed();
+            self.target = None;
+        }
+        let may_go = |node: &NodeNumber| !self.sealed || self.is_removed(*node) || empty.contains(node);
+        let gone = self.departing.keys().copied().filter(|node| may_go(node) && !self.lists(*node));
+        let gone: Vec<_> = gone.collect();
+        if !gone.is_empty() {
+            self.align();
+        }
+        for node in gone {
+            self.departing.remove(&node);
+            if let Some(member) = self.members.remove(&node).filter(|member| !member.ephemeral) {
+                self.departed.insert(super::members::id_hash(&member.id));
+            }
+        }
+        self.arrive();
+    }
+}
