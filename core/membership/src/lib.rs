@@ -9,7 +9,6 @@ pub mod gossip;
 pub mod members;
 pub mod messages;
 mod news;
-mod own;
 pub mod state;
 pub mod verdict;
 mod watch;

@@ -11,7 +11,7 @@ use super::detector::{Evidence, Timing};
 use super::news::News;
 use super::state::{Digest, GossipState};
 use super::watch::Watchlist;
-use ringkeep_base::ids::{Epoch, NodeNumber};
+use ringkeep_base::ids::{Epoch, NodeNumber, PartitionId};
 
 /// How far gossip may raise a start number above the one that the member showed itself, as it may have
 /// restarted unnoticed. Higher ones are refused until the member confirms them.
@@ -327,6 +327,33 @@ impl Members {
     /// The states of all other members that were heard.
     pub fn states(&self) -> impl Iterator<Item = &GossipState> {
         self.entries.values().filter_map(|entry| entry.state.as_ref())
+    }
+
+    /// Starts a gossip round: raises the heartbeat and updates this node's state.
+    pub fn beat(
+        &mut self,
+        epoch: Epoch,
+        address: &str,
+        load: u32,
+        recovering: BTreeSet<PartitionId>,
+        problems: Vec<String>,
+    ) {
+        self.own.heartbeat += 1;
+        let own = &mut self.own;
+        let same = own.recovering == recovering && own.problems == problems && own.address == address;
+        // No news: every member changes them at the same time or often.
+        (own.epoch, own.load) = (epoch, load);
+        if !same {
+            address.clone_into(&mut own.address);
+            (own.recovering, own.problems) = (recovering, problems);
+            self.own.version += 1;
+        }
+    }
+
+    /// Announces the address of this node's Redis gateway.
+    pub fn speak_redis_at(&mut self, address: &str) {
+        address.clone_into(&mut self.own.redis);
+        self.own.version += 1;
     }
 }
 

@@ -14,7 +14,6 @@ mod owners;
 pub mod placement;
 mod planner;
 pub mod preference;
-mod report;
 pub mod topology;
 #[cfg(test)]
 mod vectors;

@@ -68,7 +68,7 @@ fn next(topology: &Topology, event: &Event, joined: usize, member: fn(usize) -> 
         }
         Event::Step(heard) => {
             let hears = |node: NodeNumber| heard >> (node.0 % 16) & 1 == 1 && !topology.is_removed(node);
-            topology.next().with_advance(&MovePlanner::new(&topology, &reports(topology, hears)).advance())
+            topology.next().with_advance(&MovePlanner::new(topology, &reports(topology, hears)).advance())
         }
         Event::Abandon(at) => {
             let joint: Vec<_> = topology.moves.keys().copied().collect();

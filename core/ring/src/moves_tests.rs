@@ -61,7 +61,7 @@ fn reports(topology: &Topology, who: impl Fn(NodeNumber) -> bool) -> Reports {
 
 fn step(topology: &Topology) -> Option<Topology> {
     let staying = |node| !topology.is_removed(node);
-    topology.next().with_advance(&MovePlanner::new(&topology, &reports(topology, staying)).advance())
+    topology.next().with_advance(&MovePlanner::new(topology, &reports(topology, staying)).advance())
 }
 
 /// Runs steps until nothing is left to do, and returns their number.
@@ -192,7 +192,7 @@ fn a_leaver_stays_listed_until_it_dropped_everything_and_goes_then() {
     let silent = |topology: &Topology| {
         let mut reported = reports(topology, |_| true);
         reported.get_mut(&leaver).unwrap().dropped.clear();
-        topology.next().with_advance(&MovePlanner::new(&topology, &reported).advance())
+        topology.next().with_advance(&MovePlanner::new(topology, &reported).advance())
     };
     while let Some(next) = silent(&topology) {
         topology = next;

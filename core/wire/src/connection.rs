@@ -15,9 +15,8 @@ use tokio::sync::{Notify, oneshot};
 
 use super::frame::{Frame, HEADER_BYTES, Kind, Outgoing};
 use super::grant::Grant;
-use super::greeting::introduce;
 use super::handler::Handler;
-use super::hello::{Hello, Role};
+use super::hello::{Hello, Role, VERSION_NONE};
 use super::lateness::{self, Arrivals};
 use super::limits::Limits;
 use super::message::EMPTY;
@@ -31,7 +30,6 @@ use super::scratch::with_scratch;
 use super::transport::{Duplex, FrameReceiver, FrameSender, Transport};
 use answering::Answers;
 use charging::{Admitted, NoRoom, REFUSAL, charging, writes};
-use ending::EndOnDrop;
 use ringkeep_base::Backoff;
 use ringkeep_base::account::{Account, Scope};
 use ringkeep_base::env::{Deadline, Env};
@@ -40,7 +38,6 @@ use ringkeep_base::latch::Latch;
 
 mod answering;
 mod charging;
-mod ending;
 
 /// Minimum time between two checks for expired deadlines, so that one check handles many of them.
 const SWEEP_INTERVAL: Duration = Duration::from_millis(2);
@@ -481,4 +478,99 @@ impl Connection {
             }
         }
     }
+
+    /// Accepts no new requests, so that callers reconnect. Closes once all pending requests are answered.
+    fn retire(self: &Arc<Self>) {
+        if !self.retired.swap(true, Ordering::AcqRel) {
+            let connection = Arc::clone(self);
+            self.env.spawn(async move {
+                while connection.waiting() > 0 {
+                    connection.env.sleep(POLL_INTERVAL).await;
+                }
+                connection.finish().await;
+            });
+        }
+    }
+
+    /// Waits until the connection has ended.
+    pub async fn closed(&self) {
+        self.closing.wait().await;
+    }
+
+    /// Waits until all requests of the peer are answered and the responses are sent, then closes.
+    pub(crate) async fn finish(&self) {
+        while self.open.load(Ordering::Acquire)
+            && (self.answering.load(Ordering::Acquire) > 0 || !self.sender.is_idle())
+        {
+            self.env.sleep(POLL_INTERVAL).await;
+        }
+        self.end(None);
+    }
+
+    /// Closes the connection. Queued frames are still sent; pending requests fail.
+    pub fn close(&self) {
+        self.end(None);
+    }
+
+    /// Ends the connection. Only the first reason is kept.
+    fn end(&self, reason: Option<Error>) {
+        if let Some(reason) = reason {
+            self.reason.lock().get_or_insert(reason);
+        }
+        self.open.store(false, Ordering::Release);
+        let waiting = self.pending.lock().close();
+        self.closing.set();
+        self.sender.close();
+        for done in waiting {
+            done(Err(self.ended().maybe_applied_if(true)));
+        }
+    }
+
+    /// The error for requests on a closed connection.
+    fn ended(&self) -> Error {
+        let text = match &*self.reason.lock() {
+            None => format!("the connection to {} is closed", self.remote),
+            Some(reason) => format!("the connection to {} is closed: {}", self.remote, reason.message()),
+        };
+        Error::new(ErrorKind::Closed, text)
+    }
+}
+
+/// How often a closing connection checks whether its responses have been sent.
+const POLL_INTERVAL: Duration = Duration::from_millis(1);
+
+/// Ends the connection when one of its tasks ends, whether by return, panic or the stop of the environment.
+struct EndOnDrop(Arc<Connection>);
+
+impl Drop for EndOnDrop {
+    fn drop(&mut self) {
+        self.0.end(None);
+    }
+}
+
+/// Sends our hello, and returns the peer's hello and the agreed protocol version.
+pub(super) async fn introduce(duplex: &mut Duplex, hello: &Hello) -> Result<(Hello, u8)> {
+    send_hello(&*duplex.sender, hello)?;
+    let frame = duplex.receiver.receive_hello().await?.ok_or_else(|| {
+        Error::new(ErrorKind::Closed, format!("{} closed the connection before its hello", duplex.remote))
+    })?;
+    match frame.kind {
+        Kind::Hello => {
+            let theirs = Hello::decode(frame.body)?;
+            duplex.grant.as_ref().map_or(Ok(()), |grant| grant.check_id(&theirs))?;
+            let version = hello.versions.agree(theirs.versions)?;
+            Ok((theirs, version))
+        }
+        Kind::Failed => {
+            Response::decode(frame.kind, frame.body)?.into_result()?;
+            Err(Error::corrupt("a failure without an error"))
+        }
+        other => Err(Error::corrupt(format!("{other:?} where a hello was due"))),
+    }
+}
+
+pub(super) fn send_hello(sender: &dyn FrameSender, hello: &Hello) -> Result<()> {
+    let mut head = Vec::new();
+    hello.encode(&mut head);
+    sender.send(Outgoing { version: VERSION_NONE, kind: Kind::Hello, id: 0, head: &head, tail: &EMPTY })
 }

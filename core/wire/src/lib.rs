@@ -14,7 +14,6 @@ mod election;
 mod failure;
 mod frame;
 mod grant;
-mod greeting;
 mod handler;
 mod hello;
 mod ingest;

@@ -9,9 +9,9 @@ use tokio_util::sync::CancellationToken;
 
 use super::access_level::AccessLevel;
 use super::connection::Connection;
+use super::connection::send_hello;
 use super::connection_limit::ConnectionLimit;
 use super::frame::{Kind, Outgoing};
-use super::greeting::send_hello;
 use super::handler::Handler;
 use super::hello::{Hello, Role, VERSION_NONE};
 use super::limits::Limits;

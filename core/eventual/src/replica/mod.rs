@@ -4,9 +4,7 @@
 mod clock;
 mod collect;
 mod copies;
-mod damage;
 mod fallbacks;
-mod full;
 mod group;
 mod hints;
 mod leftover_records;

@@ -7,7 +7,6 @@
 //! - `Gossip` exchanges states with other members, which spreads news and detects failures.
 //! - `Joining` makes this node a member, and `Moves` drives the moves of partitions.
 
-mod addresses;
 mod agreement;
 mod current;
 mod founding;

@@ -14,15 +14,14 @@ use super::directory::Directory;
 use super::dropped::Dropped;
 use super::entries::Entries;
 use super::gaps::Gaps;
-use super::log::Log;
+use super::log::{Log, is_disk_failure};
 use super::metadata::NodeMetadata;
 use super::pace::Pace;
-use super::progress::Progress;
 use super::reading::Reading;
 use super::stack::Stack;
 use super::table::MemoryTable;
 use super::tables::Tables;
-use crate::engine::{Batch, Cached, Lost, Lsn, Opening, ScanPage, dropped};
+use crate::engine::{Batch, Cached, EngineStats, Lost, Lsn, Opening, ScanPage, dropped};
 use crate::key::{ENGINE, is_own, own_bounds};
 use ringkeep_base::error::{Error, ErrorKind, Result};
 
@@ -483,5 +482,54 @@ impl Shared {
         let closed = Error::new(ErrorKind::Closed, "the engine is closed");
         self.log.abandon(&closed);
         self.damage.end(closed);
+    }
+
+    pub(super) fn stats(&self) -> EngineStats {
+        let (memory_bytes, sealed) = {
+            let stack = self.stack.read();
+            (stack.bytes(), stack.sealed.len() as u64)
+        };
+        let (background_failures, is_refused) = {
+            let progress = self.progress();
+            (progress.failures, progress.is_refused())
+        };
+        let view = self.tables.view();
+        EngineStats {
+            applied: self.log.applied(),
+            synced: self.log.synced(),
+            memory_bytes,
+            log_bytes: self.log.size().0,
+            table_bytes: view.bytes,
+            tables: view.tables as u64,
+            runs: view.runs as u64,
+            sealed,
+            background_failures,
+            torn_bytes: self.found.torn_bytes,
+            damages: self.damage.count(),
+            is_full: self.log.reserve.is_spent(),
+            memory_percent: None,
+            is_failing: is_refused || self.log.is_failing(),
+        }
+    }
+}
+
+/// Signals between callers and background threads, guarded by one mutex.
+#[derive(Debug, Default)]
+pub(super) struct Progress {
+    pub(super) stop: bool,
+    pub(super) merge_failed: bool,
+    pub(super) merge_requested: bool,
+    pub(super) reclaim_requested: bool,
+    /// A rewrite of all tables starts once this batch is in tables.
+    pub(super) reclaim_after: Option<Lsn>,
+    /// Error of the last flush; cleared by the next success.
+    pub(super) failure: Option<Error>,
+    pub(super) failures: u64,
+}
+
+impl Progress {
+    /// Whether flushes fail because the disk does.
+    pub(super) fn is_refused(&self) -> bool {
+        self.failure.as_ref().is_some_and(is_disk_failure)
     }
 }

@@ -117,7 +117,7 @@ async fn a_closed_connection_still_sends_what_was_queued() {
         head: b"head",
         tail: &tail,
     };
-    super::super::greeting::send_hello(&*dialed.sender, &hello()).unwrap();
+    super::super::connection::send_hello(&*dialed.sender, &hello()).unwrap();
     (0..5).for_each(|id| dialed.sender.send(frame(id)).unwrap());
     dialed.sender.close();
     assert_eq!(dialed.sender.send(frame(9)).unwrap_err().kind(), ErrorKind::Closed);
@@ -137,7 +137,7 @@ async fn queued_answers_are_charged_until_the_client_has_read_them() {
     let (client, accepted) = tokio::join!(transport.dial(&address), listener.accept());
     let (mut client, accepted) = (client.unwrap(), accepted.unwrap().proving.await.unwrap());
     accepted.sender.charge_to(&account);
-    super::super::greeting::send_hello(&*accepted.sender, &hello()).unwrap();
+    super::super::connection::send_hello(&*accepted.sender, &hello()).unwrap();
     let (kind, tail) = (crate::Kind::ControlResponse, Bytes::from(vec![9; 1_000]));
     // More than the sockets buffer.
     for _ in 0..30_000 {
