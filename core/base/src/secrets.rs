@@ -36,7 +36,9 @@ pub fn redact(text: &str) -> Cow<'_, str> {
 pub fn check_public(name: &str, text: &str) -> Result<()> {
     match redact(text) {
         Cow::Borrowed(_) => Ok(()),
-        Cow::Owned(_) => Err(Error::invalid(format!("{name} looks like a token or a key, but is public"))),
+        Cow::Owned(_) => Err(Error::invalid(format!(
+            "{name} looks like a token or a key, but is public: give it another value"
+        ))),
     }
 }
 

@@ -72,7 +72,9 @@ impl std::str::FromStr for Kind {
         match name {
             "strong" => Ok(Self::Strong),
             "eventual" => Ok(Self::Eventual),
-            _ => Err(Error::invalid(format!("kind {name:?} is neither strong nor eventual"))),
+            _ => Err(Error::invalid(format!(
+                "kind {name:?} is neither strong nor eventual: set kind=strong or kind=eventual"
+            ))),
         }
     }
 }
@@ -364,11 +366,11 @@ pub fn parse_pairs(text: &str) -> Result<Vec<(String, String)>> {
             // A token with an unescaped `&` is split. The rest is secret, too, so do not show it.
             let secret = pairs.iter().find(|(known, _)| known == "token" || known == "secret");
             let shown = secret.map_or_else(|| format!("{pair:?}"), |(name, _)| format!("after the {name}"));
-            Error::invalid(format!("option {shown} has no '='"))
+            Error::invalid(format!("option {shown} has no '=': write NAME=VALUE"))
         })?;
         let name = decode(name, &|| "the name of an option".to_owned())?;
         if pairs.iter().any(|(known, _)| *known == name) {
-            return Err(Error::invalid(format!("option {name:?} is given twice")));
+            return Err(Error::invalid(format!("option {name:?} is given twice: remove one")));
         }
         let value = decode(value, &|| format!("the value of option {name:?}"))?;
         pairs.push((name, value));

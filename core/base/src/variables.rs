@@ -50,7 +50,7 @@ impl Variables {
         let (others, tests) = (OTHERS.map(Self::name), TESTS.map(Self::name));
         for (variable, value) in &self.0 {
             match (settings.get(variable), value.to_str()) {
-                (_, None) => builder.fault(variable, "the value is not UTF-8"),
+                (_, None) => builder.fault(variable, "the value is not UTF-8: set it again as text"),
                 (Some(name), Some(text)) => builder.set_text(variable, name, text),
                 _ if others.contains(variable) || tests.contains(variable) => {}
                 (None, Some(text)) if is_service_link(variable, text) => {}
@@ -69,7 +69,7 @@ impl Variables {
         let mut builder = SettingsBuilder::default();
         match path.map(Path::to_str) {
             Some(Some(path)) => builder.set_text("", "path", path),
-            Some(None) => builder.fault("", "the path is not UTF-8"),
+            Some(None) => builder.fault("", "the path is not UTF-8: choose another directory"),
             None => {}
         }
         if let Some(file) = self.get("config") {
@@ -184,7 +184,10 @@ mod tests {
             assert_eq!(error.message(), format!("{variable}: unknown variable. {advice}"));
         }
         let error = Variables::new([("RINGKEEP_SEEDS", OsString::from_vec(vec![0xff]))]).node_settings(None);
-        assert_eq!(error.unwrap_err().message(), "RINGKEEP_SEEDS: the value is not UTF-8");
+        assert_eq!(
+            error.unwrap_err().message(),
+            "RINGKEEP_SEEDS: the value is not UTF-8: set it again as text"
+        );
     }
 
     #[test]

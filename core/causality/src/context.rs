@@ -53,15 +53,23 @@ pub fn open(
     key: &[u8],
     token: &[u8],
 ) -> Result<CausalContext> {
-    let (head, seen) = token
-        .split_first_chunk::<HEAD_LEN>()
-        .ok_or_else(|| Error::invalid(format!("a context cannot have {} bytes", token.len())))?;
+    let (head, seen) = token.split_first_chunk::<HEAD_LEN>().ok_or_else(|| {
+        Error::invalid(format!(
+            "a context cannot have {} bytes: pass the context of a read unchanged",
+            token.len()
+        ))
+    })?;
     let [version, claimed @ ..] = *head;
     if version != VERSION {
-        return Err(Error::invalid(format!("context version {version} is not {VERSION}")));
+        return Err(Error::invalid(format!(
+            "context version {version} is not {VERSION}: pass the context of a read unchanged"
+        )));
     }
     if u128::from_le_bytes(claimed) != tag(secret, cluster, bucket, key, seen) {
-        return Err(Error::invalid("the context belongs to another cluster, bucket or key, or was changed"));
+        return Err(Error::invalid(
+            "the context belongs to another cluster, bucket or key, or was changed: read this key, and use \
+            its context",
+        ));
     }
     CausalContext::decode(seen).map_err(|error| Error::invalid(format!("context: {}", error.message())))
 }

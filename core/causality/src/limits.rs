@@ -30,7 +30,8 @@ impl Limits {
             return Ok(());
         }
         let message = format!(
-            "the key would have {live} siblings (at most {}) in {bytes} bytes (at most {})",
+            "the key would have {live} siblings (at most {}) in {bytes} bytes (at most {}): read it, \
+                merge the siblings, and put with the context",
             self.siblings_max, self.record_bytes_max
         );
         Err(Error::new(ErrorKind::TooManySiblings, message)

@@ -153,7 +153,7 @@ impl Call {
 /// `InvalidArgument` if it is empty or too long.
 pub fn check_key(key: &[u8], bytes_max: usize) -> Result<()> {
     match key.len() {
-        0 => Err(Error::invalid("the key is empty")),
+        0 => Err(Error::invalid("the key is empty: give it at least one byte")),
         bytes if bytes > bytes_max => {
             Err(Error::invalid(format!("the key has {bytes} bytes, more than {bytes_max}")))
         }

@@ -71,7 +71,10 @@ impl RequestChecks {
     pub fn key(&self, key: &[u8]) -> Result<()> {
         let most = self.settings.limits.key_bytes as usize;
         if key.is_empty() || key.len() > most {
-            return Err(Error::invalid(format!("the key has {} bytes, not 1 to {most}", key.len())));
+            return Err(Error::invalid(format!(
+                "the key has {} bytes, not 1 to {most}: use another key, or raise limits.key_bytes",
+                key.len()
+            )));
         }
         Ok(())
     }
@@ -80,7 +83,10 @@ impl RequestChecks {
     pub fn value(&self, value: &[u8]) -> Result<()> {
         let most = self.settings.limits.value_bytes as usize;
         if value.len() > most {
-            return Err(Error::invalid(format!("the value has {} bytes, more than {most}", value.len())));
+            return Err(Error::invalid(format!(
+                "the value has {} bytes, more than {most}: split it, or raise limits.value_bytes",
+                value.len()
+            )));
         }
         Ok(())
     }
@@ -89,7 +95,10 @@ impl RequestChecks {
     pub fn record(&self, record: &[u8]) -> Result<()> {
         let most = self.settings.limits.frame_bytes as usize;
         if record.len() > most {
-            return Err(Error::invalid(format!("the record has {} bytes, more than {most}", record.len())));
+            return Err(Error::invalid(format!(
+                "the record has {} bytes, more than {most}: merge its siblings, or raise limits.frame_bytes",
+                record.len()
+            )));
         }
         Ok(())
     }
@@ -101,7 +110,11 @@ pub fn check_kind(bucket: &BucketSettings, kind: Kind) -> Result<()> {
         return Ok(());
     }
     let (is, needs) = if kind == Kind::Strong { ("eventual", "a strong") } else { ("strong", "an eventual") };
-    Err(Error::invalid(format!("the bucket {:?} is {is}; this request needs {needs} bucket", bucket.name)))
+    Err(Error::invalid(format!(
+        "the bucket {:?} is {is}; this request needs {needs} bucket. Open the bucket again, or use another \
+        one",
+        bucket.name
+    )))
 }
 
 /// The bucket of a request, if the sender knows its current rules. The error is the response to send.

@@ -78,7 +78,9 @@ impl TopologyChange {
             Self::Leave(id) | Self::Remove(id)
                 if topology.member_with_id(id).is_none() && !topology.has_departed(id) =>
             {
-                return Err(Error::invalid(format!("node {id} is not a member")));
+                return Err(Error::invalid(format!(
+                    "node {id} is not a member: `ringkeep status` shows the ids"
+                )));
             }
             Self::Leave(id) => topology.departure(id).is_some() || topology.has_departed(id),
             Self::Remove(id) => {
@@ -88,9 +90,9 @@ impl TopologyChange {
             _ => false,
         };
         match self {
-            Self::Leave(id) | Self::Remove(id) if again => {
-                Err(Error::invalid(format!("node {id} is already leaving, or has left")))
-            }
+            Self::Leave(id) | Self::Remove(id) if again => Err(Error::invalid(format!(
+                "node {id} is already leaving, or has left: `ringkeep status` shows which"
+            ))),
             Self::Join(member) | Self::Replace(member, _) if again => Err(Error::invalid(format!(
                 "node {} is leaving or was removed: start it on an empty directory, as a new node",
                 member.id
@@ -147,14 +149,18 @@ impl TopologyChange {
             Self::Seal => Ok(Some(topology.next().with_seal())),
             Self::CreateBucket(settings) => match topology.bucket_named(&settings.name) {
                 Some(known) if known.same_as(settings) => Ok(None),
-                Some(_) => {
-                    Err(Error::invalid(format!("bucket {:?} exists with other settings", settings.name)))
-                }
+                Some(_) => Err(Error::invalid(format!(
+                    "bucket {:?} exists with other settings: alter it, or choose another name",
+                    settings.name
+                ))),
                 None => Ok(Some(topology.next().with_bucket(settings.clone())?)),
             },
             Self::AlterBucket { name, changes } => {
                 let known = topology.bucket_named(name).ok_or_else(|| {
-                    Error::new(ErrorKind::NoSuchBucket, format!("bucket {name:?} does not exist"))
+                    Error::new(
+                        ErrorKind::NoSuchBucket,
+                        format!("bucket {name:?} does not exist: check its name, or create it"),
+                    )
                 })?;
                 let altered = known.altered(changes)?;
                 if altered == *known {

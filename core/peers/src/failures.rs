@@ -51,7 +51,10 @@ impl Failures {
         }
         let maybe_applied = last.maybe_applied();
         let error = self.coordinated.unwrap_or_else(|| {
-            let text = format!("no member could coordinate the request{}", reasons(&self.members));
+            let text = format!(
+                "no member could coordinate the request{}. Check the members with `ringkeep status`",
+                reasons(&self.members)
+            );
             // Every level needs at least one coordinator.
             let detail = Detail::Quorum { needed: 1, received: 0, replicas: self.members };
             Error::new(last.kind(), text).with_detail(detail)
@@ -86,7 +89,7 @@ mod tests {
         failures.add(NodeNumber(1), failed(ErrorKind::QuorumUnavailable, "n1: refused"));
         failures.add(NodeNumber(2), failed(ErrorKind::Timeout, "n2: too slow").maybe_applied_if(true));
         let error = failures.into_error();
-        assert!(error.message().ends_with("; n1: refused; n2: too slow"), "{error}");
+        assert!(error.message().contains("; n1: refused; n2: too slow. Check the members"), "{error}");
         assert!(error.maybe_applied() && error.kind() == ErrorKind::Timeout);
         let Detail::Quorum { replicas, .. } = error.detail() else { panic!("{error:?}") };
         assert_eq!(replicas.get("n2").map(String::as_str), Some("too slow"));

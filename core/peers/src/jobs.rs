@@ -194,7 +194,11 @@ pub fn follow(env: &Env, peers: &Arc<Peers>, first: JobReport) -> JobWatch {
                 Err(_) => continue,
             };
             let kind = watch.look(|report| report.kind.clone());
-            let text = format!("lost contact with n{}, which ran the {kind}: {}", id.node, lost.message());
+            let text = format!(
+                "lost contact with n{}, which ran the {kind}: {}. Start it again once that member is back",
+                id.node,
+                lost.message()
+            );
             let error = Error::new(ErrorKind::QuorumUnavailable, text).maybe_applied_if(true);
             watch.change(|report| report.outcome = Some(Err(error)));
         }

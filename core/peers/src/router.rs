@@ -327,7 +327,12 @@ pub(super) fn behind(node: NodeNumber, epoch: Epoch) -> Error {
 
 /// The error of a request about a bucket that does not exist, or not any more.
 pub fn gone(bucket: BucketId) -> Error {
-    Error::new(ErrorKind::NoSuchBucket, format!("bucket number {bucket} does not exist"))
+    Error::new(
+        ErrorKind::NoSuchBucket,
+        format!(
+            "bucket number {bucket} does not exist: it was dropped. Create it again, or use another bucket"
+        ),
+    )
 }
 
 pub(super) fn unexpected(response: &Response) -> Error {

@@ -27,5 +27,8 @@ pub fn current(source: &dyn TopologySource) -> Result<Arc<Topology>> {
 
 /// The error of a store without a topology.
 pub fn no_cluster() -> Error {
-    Error::new(ErrorKind::QuorumUnavailable, "this store does not belong to a cluster yet")
+    Error::new(
+        ErrorKind::QuorumUnavailable,
+        "this store does not belong to a cluster yet: wait for ready, and check its seeds",
+    )
 }

@@ -428,8 +428,8 @@ impl Router {
             let ended =
                 self.ask_leader(sending, &mut one, first.take()).await.and_then(|done| match done.outcome {
                     Outcome::Unknown if one.again || request.retry.is_some() => {
-                        let text =
-                            "the key's leader does not know any more whether the request was carried out";
+                        let text = "the key's leader does not know any more whether the request was carried \
+                                out: read the key to find out";
                         Err(Error::new(ErrorKind::Timeout, text))
                     }
                     _ => Ok(done),

@@ -52,7 +52,9 @@ impl Replicas {
     pub fn validate(&self) -> Result<()> {
         let range = |count: u8| {
             if count == 0 || count > REPLICAS_MAX {
-                return Err(Error::invalid(format!("n={count} is not between 1 and {REPLICAS_MAX}")));
+                return Err(Error::invalid(format!(
+                    "n={count} is not between 1 and {REPLICAS_MAX}: set n=3 unless you need another count"
+                )));
             }
             Ok(())
         };
@@ -61,7 +63,8 @@ impl Replicas {
             Self::PerDc(counts) => {
                 if counts.is_empty() || counts.len() > REPLICA_DATA_CENTRES_MAX {
                     return Err(Error::invalid(format!(
-                        "n names {} data centres, not 1 to {REPLICA_DATA_CENTRES_MAX}",
+                        "n names {} data centres, not 1 to {REPLICA_DATA_CENTRES_MAX}: give a count for \
+                            each, or one number",
                         counts.len()
                     )));
                 }
@@ -77,7 +80,10 @@ impl Replicas {
 /// Checks the name of a data centre, which is one part of a location.
 pub(crate) fn validate_data_centre(name: &str) -> Result<()> {
     if name.is_empty() || name.len() > 256 || name.contains('/') || name.chars().any(char::is_control) {
-        return Err(Error::invalid(format!("data centre {name:?} is not a valid part of a location")));
+        return Err(Error::invalid(format!(
+            "data centre {name:?} is not a valid part of a location: use the first part of a member's \
+            location"
+        )));
     }
     Ok(())
 }
@@ -156,7 +162,7 @@ pub struct BucketChanges {
 fn milliseconds<'de, D: Deserializer<'de>>(deserializer: D) -> Result<Option<u64>, D::Error> {
     let Some(ms) = Option::<f64>::deserialize(deserializer)? else { return Ok(None) };
     if !(0.0..=MILLISECONDS_MAX).contains(&ms) {
-        let text = format!("{ms} ms is not a time between 0 and {MILLISECONDS_MAX} ms");
+        let text = format!("{ms} ms is not a time between 0 and {MILLISECONDS_MAX} ms: check its unit");
         return Err(serde::de::Error::custom(text));
     }
     #[expect(clippy::cast_possible_truncation, clippy::cast_sign_loss, reason = "checked above")]
@@ -247,7 +253,8 @@ impl BucketSettings {
             || self.name.chars().any(char::is_control)
         {
             return Err(Error::invalid(format!(
-                "bucket name {:?} is not 1 to {BUCKET_NAME_BYTES_MAX} bytes without control characters",
+                "bucket name {:?} is not 1 to {BUCKET_NAME_BYTES_MAX} bytes without control characters: \
+                    choose another",
                 self.name.chars().take(64).collect::<String>()
             )));
         }

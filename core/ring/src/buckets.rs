@@ -23,10 +23,16 @@ impl NextEpoch {
     pub fn with_bucket(self, bucket: BucketSettings) -> Result<Topology> {
         bucket.validate()?;
         if self.bucket_named(&bucket.name).is_some() {
-            return Err(Error::invalid(format!("bucket {:?} exists already", bucket.name)));
+            return Err(Error::invalid(format!(
+                "bucket {:?} exists already: open it, or choose another name",
+                bucket.name
+            )));
         }
         if self.buckets.len() >= BUCKETS_MAX {
-            return Err(Error::invalid(format!("the cluster has {BUCKETS_MAX} buckets, which is the limit")));
+            return Err(Error::invalid(format!(
+                "the cluster has {BUCKETS_MAX} buckets, which is the limit: drop some, or separate keys by \
+                prefixes instead"
+            )));
         }
         self.check_places(&bucket)?;
         let id = BucketId(self.next_bucket);
@@ -93,7 +99,8 @@ impl Topology {
         match counts.keys().find(|name| !known.contains(name.as_str())) {
             None => Ok(()),
             Some(name) => Err(Error::invalid(format!(
-                "n of bucket {:?} names data centre {name:?}, which has no member; there are {}",
+                "n of bucket {:?} names data centre {name:?}, which has no member; there are {}. Name \
+                    one of these, or start a node there",
                 bucket.name,
                 known.into_iter().collect::<Vec<_>>().join(", ")
             ))),
@@ -147,7 +154,12 @@ impl Topology {
 }
 
 fn no_such_bucket(bucket: BucketId) -> Error {
-    Error::new(ErrorKind::NoSuchBucket, format!("bucket number {bucket} does not exist"))
+    Error::new(
+        ErrorKind::NoSuchBucket,
+        format!(
+            "bucket number {bucket} does not exist: it was dropped. Create it again, or use another bucket"
+        ),
+    )
 }
 
 #[cfg(test)]

@@ -32,7 +32,8 @@ impl Topology {
         let begun = (self.epoch.era >> NODE_BITS) + 1;
         if begun >= 1 << (u32::BITS - NODE_BITS) {
             return Err(Error::invalid(
-                "this cluster cannot be recovered again: the maximum number of recoveries is reached",
+                "this cluster cannot be recovered again: the maximum number of recoveries is reached. \
+                    Restore a backup into a new cluster",
             ));
         }
         let era = begun << NODE_BITS | (by.0 & ((1 << NODE_BITS) - 1));
@@ -49,7 +50,10 @@ impl Topology {
         let mut next = Self { epoch, rebuilt_from: self.epoch, next_node, next_bucket, ..self.clone() };
         next.voters = voters::choose(&self.voters, &remaining, &|_| true);
         if next.voters.is_empty() {
-            return Err(Error::invalid("every reachable member is leaving the cluster"));
+            return Err(Error::invalid(
+                "every reachable member is leaving the cluster: start a member that stays, then recover \
+                again",
+            ));
         }
         // Requests with an epoch of an older era are stale, however high its number.
         next.changed.fill(epoch);

@@ -70,7 +70,10 @@ impl FromStr for Consistency {
     fn from_str(name: &str) -> Result<Self> {
         Self::ALL.into_iter().find(|level| level.as_str() == name).ok_or_else(|| {
             let names: Vec<_> = Self::ALL.into_iter().map(Self::as_str).collect();
-            Error::invalid(format!("consistency {name:?} is none of {}", names.join(", ")))
+            Error::invalid(format!(
+                "consistency {name:?} is none of {}: choose one of them",
+                names.join(", ")
+            ))
         })
     }
 }
@@ -150,10 +153,13 @@ impl Level {
     /// `InvalidArgument` for 0 or more than the bucket's owners. `what` names the option, `"r"` or `"w"`.
     pub fn validate(self, what: &str, n: &Replicas) -> Result<()> {
         match self {
-            Self::Count(0) => Err(Error::invalid(format!("{what}=0 is too low; the minimum is 1"))),
-            Self::Count(count) if usize::from(count) > n.total() => {
-                Err(Error::invalid(format!("{what}={count} exceeds the bucket's {} owners", n.total())))
-            }
+            Self::Count(0) => Err(Error::invalid(format!(
+                "{what}=0 is too low; the minimum is 1. Raise it, or leave it out"
+            ))),
+            Self::Count(count) if usize::from(count) > n.total() => Err(Error::invalid(format!(
+                "{what}={count} exceeds the bucket's {} owners: lower it, or raise n",
+                n.total()
+            ))),
             Self::Count(_) | Self::Consistency(_) => Ok(()),
         }
     }

@@ -30,14 +30,17 @@ impl Location {
     pub fn parse(path: &str) -> Result<Self> {
         if path.len() > LOCATION_BYTES_MAX || path.split('/').count() > LOCATION_PARTS_MAX {
             return Err(Error::invalid(format!(
-                "location is longer than {LOCATION_BYTES_MAX} bytes or {LOCATION_PARTS_MAX} parts"
+                "location is longer than {LOCATION_BYTES_MAX} bytes or {LOCATION_PARTS_MAX} parts: \
+                    shorten it, as in eu/zone1/rack2"
             )));
         }
         if !path.is_empty() && path.split('/').any(str::is_empty) {
-            return Err(Error::invalid(format!("location {path:?} has an empty part")));
+            return Err(Error::invalid(format!(
+                "location {path:?} has an empty part: write it like eu/zone1/rack2"
+            )));
         }
         if path.chars().any(char::is_control) {
-            return Err(Error::invalid("location has a control character"));
+            return Err(Error::invalid("location has a control character: write it like eu/zone1/rack2"));
         }
         check_public("location", path)?;
         Ok(Self(path.to_owned()))

@@ -43,7 +43,10 @@ impl NextEpoch {
         let old = self.known(lost)?;
         let (from, to) = (old.location.data_centre(), member.location.data_centre());
         if from != to {
-            return Err(Error::invalid(format!("node {lost} is in data centre {from:?}, not in {to:?}")));
+            return Err(Error::invalid(format!(
+                "node {lost} is in data centre {from:?}, not in {to:?}: give the new node a location there, \
+                or join it without replace"
+            )));
         }
         let is_alike = old.location == member.location && old.capacity == member.capacity;
         let old = old.number;
@@ -163,7 +166,8 @@ impl NextEpoch {
         check_data_centres(&then)?;
         if self.staying_members().is_empty() {
             return Err(Error::invalid(format!(
-                "n{number} is the last node that could store the data in the meantime"
+                "n{number} is the last node that could store the data in the meantime: add another node \
+                    first"
             )));
         }
         self.check_levels()
@@ -198,7 +202,9 @@ impl NextEpoch {
             )));
         }
         if self.members.len() >= MEMBERS_MAX {
-            return Err(Error::invalid(format!("the cluster has {MEMBERS_MAX} members, which is the limit")));
+            return Err(Error::invalid(format!(
+                "the cluster has {MEMBERS_MAX} members, which is the limit: remove some first"
+            )));
         }
         let number = NodeNumber(self.next_node);
         let following = self.next_node.checked_add(1);
@@ -212,16 +218,20 @@ impl NextEpoch {
 
     fn without(self, number: NodeNumber, departure: Departure) -> Result<Self> {
         if self.departing.get(&number) == Some(&departure) {
-            return Err(Error::invalid(format!("n{number} is already leaving")));
+            return Err(Error::invalid(format!("n{number} is already leaving: wait with `ringkeep wait`")));
         }
         if self.departed.len() + self.departing.len() >= DEPARTED_MAX {
-            return Err(Error::invalid(format!("{DEPARTED_MAX} members have left, which is the limit")));
+            return Err(Error::invalid(format!(
+                "{DEPARTED_MAX} members have left, which is the limit: restore a backup into a new cluster"
+            )));
         }
         let mut next = self;
         next.departing.insert(number, departure);
         next.relocating.remove(&number);
         if next.remaining_members().is_empty() {
-            return Err(Error::invalid(format!("n{number} is the last node")));
+            return Err(Error::invalid(format!(
+                "n{number} is the last node: add another node first, or just stop this one"
+            )));
         }
         if next.staying_members().is_empty() {
             // No other node could hold the data, so relocating members stay where they are.
@@ -270,7 +280,8 @@ impl Topology {
                 };
                 if needed > owners {
                     return Err(Error::invalid(format!(
-                        "bucket {:?} asks for {name}={needed}, and only {owners} owners would be left",
+                        "bucket {:?} asks for {name}={needed}, and only {owners} owners would be left: \
+                            lower it, or add a node first",
                         bucket.name
                     )));
                 }
@@ -281,7 +292,8 @@ impl Topology {
                 let was = self.members.values().any(|member| member.location.data_centre() == name);
                 if was {
                     return Err(Error::invalid(format!(
-                        "bucket {:?} has replicas in data centre {name:?}, which would have no node left",
+                        "bucket {:?} has replicas in data centre {name:?}, which would have no node \
+                            left: change its n, or add a node there first",
                         bucket.name
                     )));
                 }
@@ -309,14 +321,18 @@ impl Topology {
     }
 
     fn known(&self, id: &str) -> Result<&Member> {
-        self.member_with_id(id).ok_or_else(|| Error::invalid(format!("node {id} is not a member")))
+        self.member_with_id(id).ok_or_else(|| {
+            Error::invalid(format!("node {id} is not a member: `ringkeep status` shows the ids"))
+        })
     }
 
     fn remaining(&self, id: &str) -> Result<NodeNumber> {
         let number = self.known(id)?.number;
         match self.departing.get(&number) {
             None => Ok(number),
-            Some(_) => Err(Error::invalid(format!("node {id} is already leaving"))),
+            Some(_) => {
+                Err(Error::invalid(format!("node {id} is already leaving: wait with `ringkeep wait`")))
+            }
         }
     }
 

@@ -84,7 +84,8 @@ impl Member {
         }
         if !(self.capacity > 0.0 && self.capacity <= CAPACITY_MAX) {
             return Err(Error::invalid(format!(
-                "capacity={} is not above 0 and at most {CAPACITY_MAX}",
+                "capacity={} is not above 0 and at most {CAPACITY_MAX}: give the node's size relative \
+                    to the others, such as 1 or 2",
                 self.capacity
             )));
         }
@@ -403,7 +404,10 @@ impl Topology {
 pub(super) fn check_data_centres(members: &BTreeMap<NodeNumber, Member>) -> Result<()> {
     let names: BTreeSet<_> = members.values().map(|member| member.location.data_centre()).collect();
     if names.len() > DATA_CENTRES_MAX {
-        return Err(Error::invalid(format!("{} data centres, more than {DATA_CENTRES_MAX}", names.len())));
+        return Err(Error::invalid(format!(
+            "{} data centres, more than {DATA_CENTRES_MAX}: give the node the location of an existing one",
+            names.len()
+        )));
     }
     Ok(())
 }
@@ -411,7 +415,8 @@ pub(super) fn check_data_centres(members: &BTreeMap<NodeNumber, Member>) -> Resu
 fn check_partitions(partitions: u32) -> Result<()> {
     if !partitions.is_power_of_two() || partitions > PARTITIONS_MAX {
         return Err(Error::invalid(format!(
-            "partitions={partitions} is not a power of two up to {PARTITIONS_MAX}"
+            "partitions={partitions} is not a power of two up to {PARTITIONS_MAX}: leave it out for the \
+                default"
         )));
     }
     Ok(())

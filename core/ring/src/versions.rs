@@ -15,7 +15,11 @@ impl NextEpoch {
         self.check_versions(versions)?;
         let mut next = self;
         let member = next.members.values_mut().find(|member| member.id == id);
-        member.ok_or_else(|| Error::invalid(format!("node {id} is not a member")))?.versions = versions;
+        member
+            .ok_or_else(|| {
+                Error::invalid(format!("node {id} is not a member: `ringkeep status` shows the ids"))
+            })?
+            .versions = versions;
         Ok(next.0)
     }
 }

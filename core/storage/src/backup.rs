@@ -121,7 +121,10 @@ impl Manifest {
         let length = match fs::metadata(&path) {
             Ok(metadata) => metadata.len(),
             Err(error) if error.kind() == IoErrorKind::NotFound => {
-                let text = format!("{} is not a backup: it has no {MANIFEST}", directory.display());
+                let text = format!(
+                    "{} is not a backup: it has no {MANIFEST}. Give the directory of a finished backup",
+                    directory.display()
+                );
                 return Err(Error::invalid(text));
             }
             Err(error) => return Err(Error::io(path.display(), error)),
@@ -141,7 +144,11 @@ impl Manifest {
         }
         let manifest: Self = serde_json::from_str(json).map_err(|error| damaged(&error.to_string()))?;
         if manifest.format != FORMAT {
-            let text = format!("{} has the format {:?}, not {FORMAT:?}", path.display(), manifest.format);
+            let text = format!(
+                "{} has the format {:?}, not {FORMAT:?}: restore it with the release that made it",
+                path.display(),
+                manifest.format
+            );
             return Err(Error::new(ErrorKind::VersionMismatch, text));
         }
         let inside = |path: &str| {
@@ -233,7 +240,11 @@ pub fn check_tables(directory: &Path, files: &[FileSum]) -> Result<()> {
     for (table, checksum) in disk::tables_in(&data_of(directory))? {
         let (path, sum) = (Path::new(DATA).join(table), hex(&checksum.to_be_bytes()));
         if sums.get(path.as_path()) != Some(&sum.as_str()) {
-            let text = format!("{} differs from what this node wrote: its disk is damaged", path.display());
+            let text = format!(
+                "{} differs from what this node wrote: its disk is damaged. Back up another node, and check \
+                the disk",
+                path.display()
+            );
             return Err(Error::corrupt(text));
         }
     }

@@ -155,7 +155,10 @@ fn next_line(input: &mut (dyn BufRead + Send), number: u64) -> Result<Option<Vec
     let mut bounded = input.take(LINE_BYTES_MAX);
     let read = bounded.read_until(b'\n', &mut line).map_err(|error| Error::io("import", error))?;
     if read as u64 == LINE_BYTES_MAX {
-        return Err(Error::invalid(format!("line {number} is longer than {LINE_BYTES_MAX} bytes")));
+        return Err(Error::invalid(format!(
+            "line {number} is longer than {LINE_BYTES_MAX} bytes: write one JSON object per line, as export \
+            does"
+        )));
     }
     Ok((read > 0).then_some(line))
 }
@@ -182,7 +185,7 @@ fn bytes_of(what: &str, text: Option<String>, base64: Option<String>) -> Result<
         (Some(text), None) => Ok(Bytes::from(text)),
         (None, Some(base64)) => match decode(base64.as_bytes()) {
             Some(bytes) => Ok(Bytes::from(bytes)),
-            None => Err(Error::invalid(format!("{what}64 is not valid base64"))),
+            None => Err(Error::invalid(format!("{what}64 is not valid base64: correct this line"))),
         },
         _ => Err(Error::invalid(format!("give either {what} or {what}64"))),
     }

@@ -51,7 +51,7 @@ impl Drop for Running {
 }
 
 pub(crate) fn closed() -> Error {
-    Error::new(ErrorKind::Closed, "the store was closed")
+    Error::new(ErrorKind::Closed, "the store was closed: open it again")
 }
 
 impl Job {
@@ -154,7 +154,10 @@ async fn ended(store: &StoreInner, watch: &JobWatch) -> Result<()> {
 
 fn over(report: &JobReport, timeout: Duration) -> Error {
     let percent = report.progress * 100.0;
-    let text = format!("it is still running, {percent:.0} % done after {timeout:?}: {}", report.detail);
+    let text = format!(
+        "it is still running, {percent:.0} % done after {timeout:?}: {}. Wait again, or cancel it",
+        report.detail
+    );
     Error::new(ErrorKind::Timeout, text)
 }
 

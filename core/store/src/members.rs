@@ -70,7 +70,10 @@ impl Store {
                     return Ok(());
                 }
                 if deadline.passed() {
-                    let text = format!("{} partitions are still moving", topology.moving());
+                    let text = format!(
+                        "{} partitions are still moving: wait longer. `ringkeep status` shows the progress",
+                        topology.moving()
+                    );
                     return Err(Error::new(ErrorKind::Timeout, text).during("moved"));
                 }
                 store.env().sleep(POLL_INTERVAL).await;

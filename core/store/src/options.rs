@@ -186,10 +186,12 @@ pub(crate) fn level(
             Err(Error::invalid(format!("consistency and {name} together: give one of them")))
         }
         (Some(named), None) => Ok(Some(Level::Consistency(named))),
-        (None, Some(0)) => Err(Error::invalid(format!("{name}=0: at least one owner must answer"))),
-        (None, Some(count)) if count > n => {
-            Err(Error::invalid(format!("{name}={count} exceeds the bucket's {n} owners")))
-        }
+        (None, Some(0)) => Err(Error::invalid(format!(
+            "{name}=0: at least one owner must answer. Raise it, or leave it out"
+        ))),
+        (None, Some(count)) if count > n => Err(Error::invalid(format!(
+            "{name}={count} exceeds the bucket's {n} owners: lower it, or raise n"
+        ))),
         (None, Some(count)) => Ok(Some(Level::Count(u8::try_from(count).unwrap_or(u8::MAX)))),
         (None, None) => Ok(None),
     }
@@ -198,10 +200,10 @@ pub(crate) fn level(
 /// Checks that a timeout is above zero and at most one day.
 pub(crate) fn check_timeout(timeout: Duration) -> Result<Duration> {
     if timeout.is_zero() {
-        return Err(Error::invalid("timeout=0: it must be above zero"));
+        return Err(Error::invalid("timeout=0: it must be above zero. Leave it out for the default"));
     }
     if timeout > Duration::from_millis(TIMEOUT_MS_MAX) {
-        return Err(Error::invalid(format!("timeout={} s exceeds a day", timeout.as_secs())));
+        return Err(Error::invalid(format!("timeout={} s exceeds a day: check its unit", timeout.as_secs())));
     }
     Ok(timeout)
 }

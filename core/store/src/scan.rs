@@ -140,7 +140,7 @@ impl Scan {
         let bytes = self.options.prefix.len().max(self.options.end.len());
         if bytes > KEY_BYTES_MAX {
             return Err(Error::invalid(format!(
-                "prefix or end has {bytes} bytes, more than {KEY_BYTES_MAX}"
+                "prefix or end has {bytes} bytes, more than {KEY_BYTES_MAX}: shorten it"
             )));
         }
         if deadline.passed() {
@@ -162,7 +162,8 @@ impl Scan {
         // Scans of strong buckets are always up to date, because the leaders answer.
         if resolved.kind == Kind::Strong && strong::check_read(&self.options.read)? {
             return Err(Error::invalid(
-                "a scan of a strong bucket needs a majority: only get and read accept consistency=one",
+                "a scan of a strong bucket needs a majority: only get and read accept consistency=one. \
+                    Leave it out",
             ));
         }
         let request = self.request(&resolved, deadline, caller(self.options.read.event_loop))?;

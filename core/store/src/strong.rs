@@ -138,7 +138,8 @@ pub(super) fn executed(
             Err(condition_failed(key, found))
         }
         Outcome::Forgotten { .. } | Outcome::Unknown => {
-            let text = "the write was carried out, but its result is not known any more";
+            let text = "the write was carried out, but its result is not known any more: read the key, and do not \
+                repeat the write";
             Err(Error::new(ErrorKind::Timeout, text).maybe_applied_if(true))
         }
     }

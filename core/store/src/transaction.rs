@@ -433,7 +433,8 @@ impl Transaction {
     }
 }
 
-const CONFLICTS: &str = "other writers changed the same keys until the deadline passed";
+const CONFLICTS: &str = "other writers changed the same keys until the deadline passed: try again, raise the timeout, or spread \
+    the writes over more keys";
 
 /// The error of a read that would break the snapshot.
 fn outdated() -> Error {

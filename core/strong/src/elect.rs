@@ -85,7 +85,13 @@ impl Strong {
                 return Ok(None);
             }
             if !owners.contains(&self.deps.number) {
-                let gone = || Error::new(ErrorKind::QuorumUnavailable, "all owners of the key were removed");
+                let gone = || {
+                    Error::new(
+                        ErrorKind::QuorumUnavailable,
+                        "all owners of the key were removed: wait until new owners have taken over, then import \
+                    the lost data",
+                    )
+                };
                 return owners.first().copied().map(Some).ok_or_else(gone);
             }
             planted!(TermOutlivesRestart => {
@@ -116,7 +122,11 @@ impl Strong {
             let pause = self.deps.env.random_below(u64::try_from(PAUSE.as_micros()).unwrap_or(1));
             self.deps.env.sleep(Duration::from_micros(pause).min(deadline.remaining())).await;
         }
-        Err(Error::new(ErrorKind::QuorumUnavailable, "the owners of the key could not agree on a leader"))
+        Err(Error::new(
+            ErrorKind::QuorumUnavailable,
+            "the owners of the key could not agree on a leader: try again. Check the members with `ringkeep \
+            status`",
+        ))
     }
 
     /// Whether a leader needs no new term: it is one of the current owners, and has no learners to promote.

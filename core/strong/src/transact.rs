@@ -358,7 +358,7 @@ impl Strong {
         let now = self.deps.hlc.read(self.deps.env.reading());
         let ahead_ms = transaction.seen.unix_ms().saturating_sub(now.unix_ms());
         if ahead_ms > self.limits.clock_skew_max_ms {
-            let text = format!("the client's clock is {ahead_ms} ms ahead of this node's");
+            let text = format!("the client's clock is {ahead_ms} ms ahead of this node's. Check NTP");
             return Err(Error::new(ErrorKind::ClockSkew, text));
         }
         Ok(())
@@ -474,9 +474,14 @@ impl Strong {
             Ok(Ok(())) => return,
             Ok(Err(error)) => (error, false),
             Err(late) if !unstored.batches.is_empty() => (late, false),
-            Err(_) => {
-                (Error::new(ErrorKind::Timeout, "no majority of the key's owners answered in time"), true)
-            }
+            Err(_) => (
+                Error::new(
+                    ErrorKind::Timeout,
+                    "no majority of the key's owners answered in time. Check the members with `ringkeep \
+                    status`, or raise the timeout",
+                ),
+                true,
+            ),
         };
         for Waiting { index, shard, mut settled } in waiting.drain(..) {
             if settled.try_recv().is_err() {
@@ -556,7 +561,8 @@ impl Drop for Unstored<'_> {
 fn stepped_down() -> Error {
     Error::new(
         ErrorKind::QuorumUnavailable,
-        "the key's leader has stepped down: no majority of the owners follows it",
+        "the key's leader has stepped down: no majority of the owners follows it. Check the members \
+            with `ringkeep status`",
     )
 }
 

@@ -209,7 +209,10 @@ impl Connection {
         let (id, wake) = match inserted {
             Inserted::Waiting { id, wake } => (id, wake),
             Inserted::Full(done) => {
-                let text = format!("{requests_max} requests to {} are in flight", self.remote);
+                let text = format!(
+                    "{requests_max} requests to {} are in flight: try again, with fewer at once",
+                    self.remote
+                );
                 return done(Err(Error::new(ErrorKind::Overloaded, text)));
             }
             Inserted::Closed(done) => return done(Err(self.ended())),
@@ -314,7 +317,10 @@ impl Connection {
         if u32::try_from(bytes).is_ok_and(|bytes| bytes <= most) {
             return self.sender.send(frame);
         }
-        Err(Error::invalid(format!("a message of {bytes} bytes exceeds the frame limit of {most}")))
+        Err(Error::invalid(format!(
+            "a message of {bytes} bytes exceeds the frame limit of {most}: send less at once, or raise \
+            limits.frame_bytes"
+        )))
     }
 
     async fn read(self: &Arc<Self>, mut receiver: Box<dyn FrameReceiver>, answers: &mut Answers) {
@@ -422,7 +428,10 @@ impl Connection {
         if bytes > most as usize {
             self.refuse(
                 id,
-                Error::invalid(format!("the request has {bytes} bytes; limits.frame_bytes is {most}")),
+                Error::invalid(format!(
+                    "the request has {bytes} bytes; limits.frame_bytes is {most}. Send less at once, or \
+                    raise it"
+                )),
             );
             return Ok(Taken::Done);
         }

@@ -34,7 +34,10 @@ impl Token {
         let text = text.into();
         if text.is_empty() || text.len() > Self::BYTES_MAX {
             let length = text.len();
-            return Err(Error::invalid(format!("a token has 1 to {} bytes, not {length}", Self::BYTES_MAX)));
+            return Err(Error::invalid(format!(
+                "a token has 1 to {} bytes, not {length}: create one with `ringkeep token`",
+                Self::BYTES_MAX
+            )));
         }
         Ok(Self(text))
     }
@@ -108,9 +111,11 @@ impl Grant {
     /// `Unauthorized` with both ids.
     pub(super) fn check_id(&self, hello: &Hello) -> Result<()> {
         match &self.node {
-            Some(node) if hello.role != Role::Client && **node != *hello.id => {
-                Err(refusal(format!("the certificate belongs to member {node}, not to {}", hello.id)))
-            }
+            Some(node) if hello.role != Role::Client && **node != *hello.id => Err(refusal(format!(
+                "the certificate belongs to member {node}, not to {}: give each node its own \
+                    certificate",
+                hello.id
+            ))),
             _ => Ok(()),
         }
     }
@@ -159,7 +164,10 @@ impl Grant {
             return Ok(());
         }
         let list = buckets.iter().map(String::as_str).collect::<Vec<_>>().join(", ");
-        Err(refusal(format!("token {:?} is only valid for these buckets: {list}", self.name())))
+        Err(refusal(format!(
+            "token {:?} is only valid for these buckets: {list}. Use another token",
+            self.name()
+        )))
     }
 
     fn name(&self) -> &str {
@@ -172,13 +180,18 @@ impl Grant {
         }
         Err(refusal(match &self.token {
             Some(token) => {
-                format!("token {token:?} does not have the right to {what}: its role is {}", self.level)
+                format!(
+                    "token {token:?} does not have the right to {what}: its role is {}. Use a token with a \
+                    higher role",
+                    self.level
+                )
             }
             None if self.level == AccessLevel::Nobody && needed == AccessLevel::Reader => {
                 format!("this needs a token, or a certificate with the name {}", needed.name())
             }
             None => format!(
-                "the certificate does not give the right to {what}: it lacks the name {}",
+                "the certificate does not give the right to {what}: it lacks the name {}. Use a \
+                    certificate with this name",
                 needed.name()
             ),
         }))

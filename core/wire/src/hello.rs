@@ -98,7 +98,10 @@ impl Hello {
             return Ok(());
         }
         let theirs = &self.cluster_name;
-        Err(Error::invalid(format!("the cluster names differ: {ours:?} here, {theirs:?} on the other side")))
+        Err(Error::invalid(format!(
+            "the cluster names differ: {ours:?} here, {theirs:?} on the other side. Check cluster_name and \
+            the addresses"
+        )))
     }
 
     /// Appends the encoded hello. Texts that exceed their limits are truncated.

@@ -206,7 +206,10 @@ fn check_descriptors(socket: &impl AsRawFd) -> Result<()> {
     if leaves_descriptors(socket) {
         return Ok(());
     }
-    Err(Error::new(ErrorKind::Overloaded, "the process has few file descriptors left"))
+    Err(Error::new(
+        ErrorKind::Overloaded,
+        "the process has few file descriptors left: raise its limit (ulimit -n)",
+    ))
 }
 
 struct Accepting {

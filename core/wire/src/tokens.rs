@@ -67,7 +67,12 @@ impl Tokens {
     /// # Errors
     /// `Unauthorized` if the token is not in the file.
     pub fn grant(&self, token: &Token) -> Result<Grant> {
-        let unknown = || Error::new(ErrorKind::Unauthorized, "the token is not known here");
+        let unknown = || {
+            Error::new(
+                ErrorKind::Unauthorized,
+                "the token is not known here: check it, and that tls.tokens of this node lists it",
+            )
+        };
         self.current().get(&hash(token)).cloned().ok_or_else(unknown)
     }
 
@@ -121,7 +126,7 @@ fn read(path: &Path) -> Result<Grants> {
         let (id, token) = (principal_id("token", name.as_bytes()), Some(name.as_str().into()));
         let grant = Grant { id, token, buckets: buckets.map(Arc::new), ..Grant::of(role) };
         if grants.insert(sha256, grant).is_some() {
-            return Err(fault(&format!("{name:?} is the same token as another")));
+            return Err(fault(&format!("{name:?} is the same token as another: remove one of them")));
         }
     }
     Ok(Arc::new(grants))

@@ -90,8 +90,12 @@ fn check_token(tokens: &Tokens, right: Right, headers: &HeaderMap) -> Result<Opt
     let needed = if right == Right::Administer { AccessLevel::Admin } else { AccessLevel::Reader };
     let shown = text(headers, &AUTHORIZATION).strip_prefix("Bearer ").unwrap_or_default();
     let grant = Token::new(shown).and_then(|token| tokens.grant(&token));
-    let grant =
-        grant.map_err(|_| Refused::new(StatusCode::UNAUTHORIZED, "this node requires a valid token"))?;
+    let grant = grant.map_err(|_| {
+        Refused::new(
+            StatusCode::UNAUTHORIZED,
+            "this node requires a valid token: send one in the header Authorization",
+        )
+    })?;
     if grant.level < needed || grant.buckets.is_some() {
         let name = grant.token.unwrap_or_default();
         let text = format!("token {name:?} does not allow this: it needs the role {needed} for all buckets");
@@ -111,7 +115,8 @@ fn check_own_page(host: &str, headers: &HeaderMap) -> Result<(), Refused> {
     }
     let content = text(headers, &CONTENT_TYPE);
     if content.split(';').next().map(str::trim) != Some("application/json") {
-        let text = format!("the content type is {content:?}, not application/json");
+        let text =
+            format!("the content type is {content:?}, not application/json: set the header Content-Type");
         return Err(Refused::new(StatusCode::UNSUPPORTED_MEDIA_TYPE, text));
     }
     Ok(())

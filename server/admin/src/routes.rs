@@ -287,8 +287,9 @@ async fn show(shared: &Shared, endpoint: Endpoint, query: &Query) -> Result<Answ
         Endpoint::Ring => answer::json(ok, &views::ring(node, query.bucket()).await?),
         Endpoint::History => {
             let after = query.after_ms.as_deref().unwrap_or("0");
-            let after =
-                after.parse().map_err(|_| Error::invalid(format!("after_ms={after:?} is not a time")))?;
+            let after = after.parse().map_err(|_| {
+                Error::invalid(format!("after_ms={after:?} is not a time: give Unix milliseconds"))
+            })?;
             answer::json(ok, &shared.history.after(after))
         }
         Endpoint::Buckets => answer::json(ok, &node.buckets()?),

@@ -87,8 +87,12 @@ pub(super) struct Ring {
 }
 
 pub(super) async fn ring(node: &Node, bucket: &str) -> Result<Ring> {
-    let no_cluster =
-        || Error::new(ErrorKind::QuorumUnavailable, "this node does not belong to a cluster yet");
+    let no_cluster = || {
+        Error::new(
+            ErrorKind::QuorumUnavailable,
+            "this node does not belong to a cluster yet: wait, and check its seeds",
+        )
+    };
     let topology = node.topology().ok_or_else(no_cluster)?;
     let bucket = node.bucket(bucket);
     let (owners, leaders) = (bucket.owners()?, bucket.leaders().await?);

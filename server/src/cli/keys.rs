@@ -213,7 +213,11 @@ fn named(name: &str, bytes: &[u8]) -> (String, serde_json::Value) {
 }
 
 fn bytes_of(digits: &str) -> Result<Bytes, Error> {
-    let fault = || Error::invalid("the context is not an even number of hexadecimal digits");
+    let fault = || {
+        Error::invalid(
+            "the context is not an even number of hexadecimal digits: copy it from the output of `ringkeep get`",
+        )
+    };
     hex::decode(digits).map(Bytes::from).ok_or_else(fault)
 }
 

@@ -162,9 +162,10 @@ fn ask(path: &Path, options: &ClientOptions, request: &LocalRequest) -> Outcome 
     let mut progress = Progress::new(out);
     for line in BufReader::new(stream).lines() {
         let line = line.map_err(|error| match error.kind() {
-            io::ErrorKind::WouldBlock => {
-                Error::new(ErrorKind::Timeout, format!("the node has not answered for {timeout:?}"))
-            }
+            io::ErrorKind::WouldBlock => Error::new(
+                ErrorKind::Timeout,
+                format!("the node has not answered for {timeout:?}: check its log"),
+            ),
             _ => Error::io(SOCKET, error),
         })?;
         match serde_json::from_str(&line).map_err(io::Error::from)? {
@@ -189,5 +190,8 @@ fn ask(path: &Path, options: &ClientOptions, request: &LocalRequest) -> Outcome 
             }
         }
     }
-    Err(Failure::Store(Error::new(ErrorKind::Closed, "the node stopped before it was done")))
+    Err(Failure::Store(Error::new(
+        ErrorKind::Closed,
+        "the node stopped before it was done: start it, and repeat the command",
+    )))
 }

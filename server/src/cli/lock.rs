@@ -187,7 +187,11 @@ impl Lock {
     }
 
     fn tell_loss(&self) {
-        self.tell(format!("the lock {:?} was lost while the command was running", self.name));
+        self.tell(format!(
+            "the lock {:?} was lost while the command was running: check whether the command has finished, \
+            and raise --ttl",
+            self.name
+        ));
     }
 
     fn tell(&self, text: String) {

@@ -131,7 +131,11 @@ pub(super) fn token(token: &Token) -> Outcome {
     let table: toml::Table = toml::from_str(&known)
         .map_err(|error| fault(format!("{}: {}", token.file.display(), settings::fault(&known, &error))))?;
     if table.contains_key(&token.name) {
-        return Err(fault(format!("{} already has a token {:?}", token.file.display(), token.name)));
+        return Err(fault(format!(
+            "{} already has a token {:?}: choose another name, or remove it from the file",
+            token.file.display(),
+            token.name
+        )));
     }
     let secret = random()?;
     let mut entry = toml::Table::new();

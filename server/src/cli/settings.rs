@@ -85,7 +85,7 @@ impl Gathered {
                     self.refuse_visible("tls.key");
                 }
                 Some((name, text)) => self.set_text("--set", name, text),
-                None => self.node.fault("--set", format!("{pair:?} has no '='")),
+                None => self.node.fault("--set", format!("{pair:?} has no '=': write NAME=VALUE")),
             }
         }
         let flag = |on: bool| on.then(|| "true".to_owned());

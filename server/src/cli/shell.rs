@@ -107,8 +107,8 @@ fn remember(editor: &mut Editor<Completion, FileHistory>, history: Option<&PathB
 
 /// Runs a line. Returns whether it ends the shell.
 async fn carry_out(line: &str, client: &Client, options: &ClientOptions) -> Result<bool, Failure> {
-    let words =
-        shlex::split(line).ok_or_else(|| Failure::Usage(vec!["a closing quote is missing".to_owned()]))?;
+    let words = shlex::split(line)
+        .ok_or_else(|| Failure::Usage(vec!["a closing quote is missing: add it".to_owned()]))?;
     if words.is_empty() {
         return Ok(false);
     }

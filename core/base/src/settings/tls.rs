@@ -27,7 +27,8 @@ impl Eq for TlsSettings {}
 
 impl TlsSettings {
     /// The error for settings that lack a file.
-    pub const INCOMPLETE: &str = "tls needs cert, key and ca";
+    pub const INCOMPLETE: &str =
+        "tls needs cert, key and ca: set all three, or create them with `ringkeep certs`";
 
     /// Checks the settings of a client, which needs no certificate if it has a token.
     ///
@@ -37,9 +38,10 @@ impl TlsSettings {
         self.check_paths()?;
         match (has_token, self.is_set()) {
             (false, false) => Ok(()),
-            (true, _) if self.ca.is_none() => {
-                Err(Error::invalid("a token needs tls.ca: without TLS, it would be sent unencrypted"))
-            }
+            (true, _) if self.ca.is_none() => Err(Error::invalid(
+                "a token needs tls.ca: without TLS, it would be sent unencrypted. Set tls.ca to the \
+                    cluster's authority",
+            )),
             (true, _) if self.cert.is_none() && self.key.is_none() => Ok(()),
             _ => self.check(),
         }

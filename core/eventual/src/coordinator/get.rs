@@ -65,7 +65,7 @@ impl Coordinator {
                 Err(_) => *replicas.newest_epoch.lock(),
             };
             if !self.catch_up(&replicas, reported, request.deadline).await {
-                let text = "the deadline passed while the owners were changing";
+                let text = "the deadline passed while the owners were changing: try again";
                 return read.and_then(|_| Err(Error::new(ErrorKind::Timeout, text)));
             }
         }
@@ -170,7 +170,7 @@ impl Coordinator {
     /// # Errors
     /// `Io` if the disk fails or hangs, `Timeout`.
     pub(super) async fn until_synced(&self, lsn: Lsn, alone: bool, deadline: Deadline) -> Result<()> {
-        let hangs = || Error::new(ErrorKind::Io, "this node's disk does not answer");
+        let hangs = || Error::new(ErrorKind::Io, "this node's disk does not answer: check the disk");
         if !alone && self.context.replica.engine().is_hanging() {
             return Err(hangs());
         }

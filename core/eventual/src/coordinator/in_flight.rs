@@ -47,7 +47,8 @@ impl InFlightLimit {
             Ok(Ok(taken)) => Ok(taken),
             Ok(Err(_)) | Err(_) => Err(Error::new(
                 ErrorKind::Overloaded,
-                "too many requests from this node to other members are in flight",
+                "too many requests from this node to other members are in flight: try again, with fewer \
+                    at once",
             )),
         }
     }

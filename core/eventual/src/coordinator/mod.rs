@@ -159,7 +159,7 @@ impl Coordinator {
             return Err(Error::new(
                 ErrorKind::ClockSkew,
                 format!(
-                    "the caller's clock is {} ms ahead of this node's; {} ms are allowed",
+                    "the caller's clock is {} ms ahead of this node's; {} ms are allowed. Check NTP",
                     floor.unix_ms() - now,
                     self.clock_skew_max_ms
                 ),
@@ -241,7 +241,12 @@ impl Coordinator {
 }
 
 fn no_such_bucket(bucket: BucketId) -> Error {
-    Error::new(ErrorKind::NoSuchBucket, format!("bucket number {bucket} does not exist"))
+    Error::new(
+        ErrorKind::NoSuchBucket,
+        format!(
+            "bucket number {bucket} does not exist: it was dropped. Create it again, or use another bucket"
+        ),
+    )
 }
 
 /// The epoch that a replica reported, if that is why it refused.

@@ -197,7 +197,7 @@ impl Coordinator {
                 return Err(error);
             }
             if request.deadline.passed() {
-                let text = "the deadline passed while the owners were changing";
+                let text = "the deadline passed while the owners were changing: try again";
                 return Err(Error::new(ErrorKind::Timeout, text).maybe_applied_if(true));
             }
             let requirement;
@@ -263,7 +263,10 @@ impl Coordinator {
         self.context.replica.prefetch(mint.copy, mint.bucket, &mint.key).await;
         loop {
             if deadline.passed() {
-                return Err(Error::new(ErrorKind::Timeout, "the deadline passed before the write began"));
+                return Err(Error::new(
+                    ErrorKind::Timeout,
+                    "the deadline passed before the write began: try again, or raise the timeout",
+                ));
             }
             match self.context.replica.mint(mint) {
                 Ok(minted) => return Ok(minted),

@@ -252,9 +252,16 @@ pub(super) fn unavailable(
     replicas: BTreeMap<String, String>,
 ) -> Error {
     let message = if there < needed {
-        format!("{name}={needed} needs {needed} owners and the cluster has {there} for this key")
+        format!(
+            "{name}={needed} needs {needed} owners and the cluster has {there} for this key: lower it, or \
+            add nodes"
+        )
     } else {
-        format!("{name}={needed} needs {needed} of {there} {whom}, {received} answered{}", reasons(&replicas))
+        format!(
+            "{name}={needed} needs {needed} of {there} {whom}, {received} answered{}. Check the members \
+            with `ringkeep status`",
+            reasons(&replicas)
+        )
     };
     Error::new(ErrorKind::QuorumUnavailable, message).with_detail(quorum_detail(needed, received, replicas))
 }

@@ -147,8 +147,8 @@ impl Coordinator {
 fn not_stored(error: Error) -> Error {
     let Detail::Quorum { needed, received, replicas } = error.detail() else { return error };
     let text = format!(
-        "the owners' versions differ, and the merged one is stored on {received} of the {needed} owners that \
-         must have it{}",
+        "the owners' versions differ, and the merged one is stored on {received} of the {needed} owners \
+            that must have it{}. Check the members with `ringkeep status`",
         reasons(replicas)
     );
     Error::new(error.kind(), text).with_detail(error.detail().clone())

@@ -232,7 +232,7 @@ impl Coordinator {
 }
 
 fn changing() -> Error {
-    Error::new(ErrorKind::Timeout, "the deadline passed while the owners were changing")
+    Error::new(ErrorKind::Timeout, "the deadline passed while the owners were changing: try again")
 }
 
 /// Most bytes of one member's list.

@@ -149,7 +149,8 @@ impl Count for Tally {
         let (needed, received) = (self.requirement.needed(), self.answered.len());
         let replicas = self.reasons();
         let message = format!(
-            "the deadline passed: {} needs {needed} {}, {received} answered{}",
+            "the deadline passed: {} needs {needed} {}, {received} answered{}. Check the members with \
+                `ringkeep status`, or raise the timeout",
             self.name,
             self.whom(),
             reasons(&replicas)
@@ -354,7 +355,11 @@ mod tests {
         assert_eq!(coverage.failed(NodeNumber(4), &failure("slow")), Progress::Wait);
         assert_eq!(coverage.clone().failed(NodeNumber(1), &failure("slow")), Progress::Impossible);
         assert_eq!(coverage.answered(NodeNumber(1)), Progress::Impossible);
-        assert!(coverage.error().message().ends_with("; n2: refused; n4: slow"), "{}", coverage.error());
+        assert!(
+            coverage.error().message().contains("; n2: refused; n4: slow. Check the members"),
+            "{}",
+            coverage.error()
+        );
         assert!(Coverage::all(std::iter::empty()).is_met());
     }
 

@@ -129,7 +129,7 @@ pub(super) fn next_record(
     // later writes.
     let ahead_ms = seen.unix_ms().saturating_sub(tick.unix_ms());
     if seen > stored.clock.greatest() && ahead_ms > limits.clock_skew_max_ms {
-        let text = format!("the context is {ahead_ms} ms ahead of this node's clock");
+        let text = format!("the context is {ahead_ms} ms ahead of this node's clock. Check NTP");
         return Err(Error::new(ErrorKind::ClockSkew, text));
     }
     let time = tick.max(seen.next());

@@ -46,7 +46,7 @@ impl Retired {
         }
         let known = self.known.read();
         if bucket.0 < known.next && !known.alive.contains(&bucket) {
-            let text = format!("bucket number {bucket} was dropped");
+            let text = format!("bucket number {bucket} was dropped: create it again, or use another bucket");
             return Err(Error::new(ErrorKind::NoSuchBucket, text));
         }
         Ok(())

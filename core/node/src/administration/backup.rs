@@ -118,10 +118,13 @@ impl Administration {
     pub(super) fn backup_body(self: &Arc<Self>, directory: PathBuf) -> Result<Body> {
         self.serving()?;
         if directory.as_os_str().is_empty() {
-            return Err(Error::invalid("the path is empty"));
+            return Err(Error::invalid("the path is empty: give the path of the backup"));
         }
         if self.settings.path.is_none() {
-            return Err(Error::invalid("this node keeps its data in memory: there are no files to back up"));
+            return Err(Error::invalid(
+                "this node keeps its data in memory: there are no files to back up. Back up the cluster to \
+                one file instead",
+            ));
         }
         prepare(&directory)?;
         let admin = Arc::clone(self);

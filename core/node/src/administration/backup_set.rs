@@ -60,12 +60,15 @@ pub(super) fn check_set(backups: &[Backup], there: &Topology, here: &Topology) -
         let directory = backup.directory.display();
         if backup.topology.cluster != there.cluster || backup.manifest.cluster != there.cluster.to_string() {
             return Err(Error::invalid(format!(
-                "{directory} is a backup of cluster {}, the others are of {}",
+                "{directory} is a backup of cluster {}, the others are of {}: leave it out",
                 backup.topology.cluster, there.cluster
             )));
         }
         if !nodes.insert(backup.node()) {
-            return Err(Error::invalid(format!("{directory} is a second backup of n{}", backup.node())));
+            return Err(Error::invalid(format!(
+                "{directory} is a second backup of n{}: give only the newer one",
+                backup.node()
+            )));
         }
     }
     if there.cluster == here.cluster {

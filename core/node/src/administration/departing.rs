@@ -140,7 +140,8 @@ impl Administration {
         }
         Err(Error::new(
             ErrorKind::Closed,
-            "this node has stopped; the other members continue to move the partitions",
+            "this node has stopped; the other members continue to move the partitions. `ringkeep \
+                status` shows their progress",
         ))
     }
 }

@@ -131,7 +131,10 @@ impl Jobs {
 }
 
 fn unknown(number: u64) -> Error {
-    Error::invalid(format!("this node knows no job {number:016x}: it ended long ago, or before a restart"))
+    Error::invalid(format!(
+        "this node knows no job {number:016x}: it ended long ago, or before a restart. Start it again if \
+        necessary"
+    ))
 }
 
 /// Forgets finished jobs that are too old, then the oldest ones above the limit.
@@ -151,7 +154,10 @@ fn check_limit(table: &mut BTreeMap<u64, JobEntry>, env: &Env) -> Result<()> {
     forget(table, env);
     let running = table.values().filter(|entry| !entry.has_ended()).count();
     if running >= RUNNING_MAX {
-        let text = format!("this node already runs {running} long operations, which is the limit");
+        let text = format!(
+            "this node already runs {running} long operations, which is the limit: wait for one, or cancel \
+            it"
+        );
         return Err(Error::new(ErrorKind::Overloaded, text));
     }
     Ok(())

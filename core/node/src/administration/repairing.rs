@@ -202,7 +202,10 @@ impl Administration {
 
 /// The error for an unknown bucket.
 pub(super) fn no_bucket_named(name: &str) -> Error {
-    Error::new(ErrorKind::NoSuchBucket, format!("bucket {name:?} does not exist"))
+    Error::new(
+        ErrorKind::NoSuchBucket,
+        format!("bucket {name:?} does not exist: check its name, or create it"),
+    )
 }
 
 /// A fraction from 0 to 1.

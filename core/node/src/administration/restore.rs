@@ -55,7 +55,7 @@ pub(super) async fn restore(
         backups.push(Backup { directory: directory.clone(), manifest, topology });
     }
     let Some(newest) = backups.iter().max_by_key(|backup| backup.topology.epoch) else {
-        return Err(Error::invalid("no backup was given"));
+        return Err(Error::invalid("no backup was given: give the directories of the backups"));
     };
     let here = core.topology.current().ok_or_else(ringkeep_peers::no_cluster)?;
     check_set(&backups, &newest.topology, &here)?;
@@ -204,7 +204,11 @@ fn open_backup(core: &NodeCore, backup: &Backup) -> Result<Opened> {
     settings.block_cache_bytes = CACHE_BYTES;
     let engine = DiskEngine::open(&data_of(&scratch.0), settings)?;
     if let Some(lost) = engine.lost_at_opening().first() {
-        let text = format!("the backup {} is damaged: {}", backup.directory.display(), lost.place);
+        let text = format!(
+            "the backup {} is damaged: {}. Use another backup",
+            backup.directory.display(),
+            lost.place
+        );
         return Err(Error::corrupt(text));
     }
     Ok(Opened { engine, _scratch: scratch })
@@ -280,7 +284,10 @@ async fn send(core: &NodeCore, batch: &Ingest) -> Result<()> {
         let failures = join_all(topology.owners(route.partition, settings).into_iter().map(deliver)).await;
         let Some((owner, why)) = failures.into_iter().flatten().next() else { return Ok(()) };
         if tries == TRIES {
-            let text = format!("n{owner} did not accept {} records: {why}", batch.records.len());
+            let text = format!(
+                "n{owner} did not accept {} records: {why}. Run the restore again once it is healthy",
+                batch.records.len()
+            );
             return Err(Error::new(ErrorKind::QuorumUnavailable, text).maybe_applied_if(true));
         }
         tries += 1;

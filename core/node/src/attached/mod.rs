@@ -39,7 +39,8 @@ pub fn socket_in(directory: &Path) -> Result<String> {
     // Absolute, because the program may change its working directory.
     let socket =
         std::path::absolute(directory.join(SOCKET)).map_err(|error| Error::io(directory.display(), error))?;
-    let text = || Error::invalid(format!("the path {} is not UTF-8", socket.display()));
+    let text =
+        || Error::invalid(format!("the path {} is not UTF-8: choose another directory", socket.display()));
     Ok(socket.to_str().ok_or_else(text)?.to_owned())
 }
 
@@ -191,7 +192,7 @@ impl AttachedCore {
                 None if deadline.passed() => {
                     return Err(Error::new(
                         ErrorKind::Locked,
-                        "another process is still closing this directory",
+                        "another process is still closing this directory: try again when it has ended",
                     ));
                 }
                 None => self.env.sleep(PAUSE).await,
@@ -352,7 +353,11 @@ impl AttachedCore {
     }
 
     fn check_open(&self) -> Result<()> {
-        if self.closed() { Err(Error::new(ErrorKind::Closed, "the store was closed")) } else { Ok(()) }
+        if self.closed() {
+            Err(Error::new(ErrorKind::Closed, "the store was closed: open it again"))
+        } else {
+            Ok(())
+        }
     }
 
     /// The backend that currently runs operations: the node, or the client.

@@ -91,7 +91,7 @@ impl ShutdownGate {
 
     /// The error for operations on a closed node.
     pub(crate) fn reason(&self) -> Error {
-        let closed = || Error::new(ErrorKind::Closed, "the store was closed");
+        let closed = || Error::new(ErrorKind::Closed, "the store was closed: open it again");
         self.fenced.get().cloned().unwrap_or_else(closed)
     }
 
@@ -128,7 +128,8 @@ impl ShutdownGate {
     pub(crate) fn supersede(&self) {
         // First, because an operation that fails looks here.
         self.superseded.replace(true);
-        let text = "this node was removed from the cluster, and joins again as a new member";
+        let text = "this node was removed from the cluster, and joins again as a new member: try again when it is \
+            ready";
         self.stop(Error::new(ErrorKind::QuorumUnavailable, text));
     }
 

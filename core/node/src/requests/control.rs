@@ -109,7 +109,10 @@ impl NodeCore {
             // It would be removed again and again, and keep other replicas from getting ready.
             let dialed = self.peers.pool().connection(&join.address, deadline).await;
             let reason = |error: Error| {
-                let text = format!("members cannot reach this node: {}", error.message());
+                let text = format!(
+                    "members cannot reach this node: {}. Check its advertise setting and the firewall",
+                    error.message()
+                );
                 Error::new(ErrorKind::QuorumUnavailable, text)
             };
             // The next connection has the node's number.

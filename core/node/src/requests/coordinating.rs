@@ -102,7 +102,10 @@ impl NodeCore {
         };
         if self.lease.runs_out() && has_others() == Some(true) {
             // Retried until the deadline, because the disk may answer again.
-            return Err(Error::new(ErrorKind::Overloaded, "this node's disk does not answer"));
+            return Err(Error::new(
+                ErrorKind::Overloaded,
+                "this node's disk does not answer: check the disk",
+            ));
         }
         Ok(())
     }
@@ -275,7 +278,14 @@ impl NodeCore {
                 return Ok(Response::StaleEpoch { epoch: topology.epoch });
             }
             Some(settings) => level_of(need, settings.r)?,
-            None => return Err(Error::new(ErrorKind::NoSuchBucket, format!("no bucket number {bucket}"))),
+            None => {
+                return Err(Error::new(
+                    ErrorKind::NoSuchBucket,
+                    format!(
+                        "no bucket number {bucket}: it was dropped. Create it again, or use another bucket"
+                    ),
+                ));
+            }
         };
         let scan = ScanRequest {
             bucket,

@@ -184,7 +184,7 @@ impl NodeCore {
                 return Ok(self.page_of(source, events, last, missed));
             }
             if self.events.has_ended() {
-                return Err(Error::new(ErrorKind::Closed, "the store was closed"));
+                return Err(Error::new(ErrorKind::Closed, "the store was closed: open it again"));
             }
             if last > number {
                 number = last;
@@ -193,7 +193,7 @@ impl NodeCore {
             tokio::select! {
                 biased;
                 () = self.env.stopping() => {
-                    return Err(Error::new(ErrorKind::Closed, "the store was closed"));
+                    return Err(Error::new(ErrorKind::Closed, "the store was closed: open it again"));
                 }
                 _elapsed = deadline.limit(self.events.wait(number)) => {}
             }

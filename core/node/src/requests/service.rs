@@ -74,8 +74,13 @@ impl Handler for Service {
 
     fn grant(&self, token: &Token) -> Result<Grant> {
         let core = self.core.upgrade().ok_or_else(closed)?;
-        let none =
-            || Error::new(ErrorKind::Unauthorized, "this node accepts no tokens: its tls.tokens is not set");
+        let none = || {
+            Error::new(
+                ErrorKind::Unauthorized,
+                "this node accepts no tokens: its tls.tokens is not set. Set it, or connect with a \
+                certificate",
+            )
+        };
         core.tokens.as_ref().ok_or_else(none)?.grant(token)
     }
 

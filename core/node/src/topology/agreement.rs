@@ -107,9 +107,12 @@ impl Agreement {
             let pause = u32::try_from(1 + self.env.random_below(4)).unwrap_or(1);
             self.env.sleep(PAUSE * pause).await;
             if deadline.passed() {
-                return Err(
-                    Error::new(ErrorKind::Timeout, "the voters did not agree in time").maybe_applied_if(true)
-                );
+                return Err(Error::new(
+                    ErrorKind::Timeout,
+                    "the voters did not agree in time: try again. Check the members with `ringkeep \
+                        status`",
+                )
+                .maybe_applied_if(true));
             }
         }
     }
@@ -158,7 +161,8 @@ impl Agreement {
         };
         if up {
             return Err(Error::invalid(format!(
-                "node {id} is running: only a node that is down can be replaced"
+                "node {id} is running: only a node that is down can be replaced. Stop it, or join \
+                    without replace"
             )));
         }
         Ok(())
@@ -361,8 +365,11 @@ impl Agreement {
                 return Ok(());
             }
             if deadline.passed() {
-                let text =
-                    format!("only {there} of {} new voters have confirmed the change", next.voters.len());
+                let text = format!(
+                    "only {there} of {} new voters have confirmed the change. Check the members with \
+                        `ringkeep status`",
+                    next.voters.len()
+                );
                 return Err(Error::new(ErrorKind::Timeout, text).maybe_applied_if(true));
             }
             self.env.sleep(CONFIRM_INTERVAL).await;

@@ -175,7 +175,7 @@ impl Moves {
         match self.gate.fenced() {
             // The other members removed this node before it heard of it.
             Some(error) if error.kind() == ErrorKind::Closed || error.kind() == ErrorKind::Locked => Ok(()),
-            _ => Err(Error::new(ErrorKind::Closed, "the store was closed")),
+            _ => Err(Error::new(ErrorKind::Closed, "the store was closed: open it again")),
         }
     }
 

@@ -304,7 +304,8 @@ impl Paxos {
     pub(crate) async fn answer(self: &Arc<Self>, kind: Kind) -> Result<Kind> {
         let (decree, ballot, value) = match kind {
             Kind::Prepare(prepare) if self.sees_other_addresses(prepare.addresses) => {
-                let text = "this node has a different seed list, or its seeds have other addresses";
+                let text = "this node has a different seed list, or its seeds have other addresses: give all first \
+                    nodes the same seeds";
                 return Err(Error::new(ErrorKind::QuorumUnavailable, text));
             }
             Kind::Prepare(prepare) => (decree_of(prepare.decree)?, ballot_of(prepare.ballot), None),
@@ -380,7 +381,10 @@ fn disagreement(voters: &[Voter], from: NodeNumber, error: &Error) -> Error {
 }
 
 fn too_few(answered: usize, voters: usize, reasons: &str) -> Error {
-    let text = format!("{answered} of {voters} voters agreed, a majority is needed{reasons}");
+    let text = format!(
+        "{answered} of {voters} voters agreed, a majority is needed{reasons}. Start the missing voters. If \
+        they are lost, run `ringkeep recover`"
+    );
     Error::new(ErrorKind::QuorumUnavailable, text)
 }
 

@@ -62,7 +62,10 @@ impl Directory {
         let context = || path.display();
         match fs::metadata(path) {
             Ok(metadata) if !metadata.is_dir() => {
-                return Err(Error::invalid(format!("data directory {} is a file", context())));
+                return Err(Error::invalid(format!(
+                    "data directory {} is a file: set path to a directory",
+                    context()
+                )));
             }
             Ok(_) => {
                 check_contents(path)?;
@@ -219,7 +222,8 @@ impl Directory {
             Ok(text) => Err(Error::new(
                 ErrorKind::VersionMismatch,
                 format!(
-                    "data directory {} has the format {:?}, not {FORMAT_TEXT:?}",
+                    "data directory {} has the format {:?}, not {FORMAT_TEXT:?}: open it with the \
+                        release that wrote it",
                     self.path.display(),
                     text
                 ),
@@ -236,7 +240,9 @@ impl Directory {
 pub(super) fn prepare(path: &Path) -> Result<()> {
     for folder in [path.to_path_buf(), path.join(LOG), path.join(TABLES), path.join(OWN)] {
         fs::DirBuilder::new().mode(0o700).create(&folder).map_err(|error| match error.kind() {
-            IoErrorKind::AlreadyExists => Error::invalid(format!("{} exists already", folder.display())),
+            IoErrorKind::AlreadyExists => {
+                Error::invalid(format!("{} exists already: choose a new directory", folder.display()))
+            }
             _ => Error::io(folder.display(), error),
         })?;
     }
@@ -308,7 +314,8 @@ fn check_contents(path: &Path) -> Result<()> {
     match foreign {
         None => Ok(()),
         Some(name) => Err(Error::invalid(format!(
-            "{} is not a Ringkeep data directory, and not empty: it contains {name:?}",
+            "{} is not a Ringkeep data directory, and not empty: it contains {name:?}. Set path to an \
+                empty directory",
             path.display()
         ))),
     }

@@ -97,7 +97,11 @@ fn holder(lock: &mut File) -> Option<u32> {
 fn locked(path: &Path, lock: &mut File) -> Error {
     let _rewound = std::io::Seek::rewind(lock);
     let pid = holder(lock).unwrap_or(0);
-    let message = format!("data directory {} is open in process {pid}", path.display());
+    let message = format!(
+        "data directory {} is open in process {pid}: stop that process, use another path, or let all \
+        processes open it with attach",
+        path.display()
+    );
     Error::new(ErrorKind::Locked, message).with_detail(Detail::Locked { pid })
 }
 

@@ -372,7 +372,8 @@ impl Log {
                 directory.map_or(Ok(()), |directory| directory.sync_all())
             });
             let synced = synced.map_err(|error| {
-                Error::new(ErrorKind::Io, format!("fdatasync of the log failed, no write is safe: {error}"))
+                Error::new(ErrorKind::Io, format!("fdatasync of the log failed, no write is safe: {error}. Check the disk, then restart \
+                    the node"))
                     .with_source(error)
             });
             if let Err(error) = synced {

@@ -291,8 +291,10 @@ impl Shared {
             }
             self.check_open()?;
             if self.changed.wait_for(&mut progress, STALL_TIMEOUT).timed_out() {
-                let message =
-                    format!("the disk does not keep up: no memtable was flushed for {STALL_TIMEOUT:?}");
+                let message = format!(
+                    "the disk does not keep up: no memtable was flushed for {STALL_TIMEOUT:?}. Write \
+                        more slowly, or check the disk"
+                );
                 return Err(Error::new(ErrorKind::Overloaded, message));
             }
         }

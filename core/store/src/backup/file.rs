@@ -161,7 +161,11 @@ impl<R: BufRead> Reader<R> {
                 return Err(Error::new(ErrorKind::VersionMismatch, text));
             }
             Err(error) if error.is_eof() => return Err(self.truncated()),
-            _ => return Err(Error::invalid("the file is not a backup of a cluster: its first line differs")),
+            _ => {
+                return Err(Error::invalid(
+                    "the file is not a backup of a cluster: its first line differs. Use import for an export",
+                ));
+            }
         }
         Ok(())
     }

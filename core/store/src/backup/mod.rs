@@ -54,7 +54,7 @@ impl Store {
         let (store, path) = (self.clone(), path.to_owned());
         Box::pin(async move {
             if path.as_os_str().is_empty() {
-                return Err(Error::invalid("the path is empty").during(kind));
+                return Err(Error::invalid("the path is empty: give the path of the backup").during(kind));
             }
             check_path("the backup file", &path).map_err(|error| error.during(kind))?;
             // A closed store would never run the job.

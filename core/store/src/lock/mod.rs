@@ -120,7 +120,7 @@ impl Acquire {
         let Self { bucket, key, ttl, wait } = self;
         if ttl < TTL_MIN {
             return Err(Error::invalid(format!(
-                "ttl={} ms is below {} ms",
+                "ttl={} ms is below {} ms: raise it, so that the lock can be renewed in time",
                 ttl.as_millis(),
                 TTL_MIN.as_millis()
             )));
@@ -157,7 +157,9 @@ impl Lock {
         match self.holder.status() {
             Status::Held => Ok(()),
             Status::Lost(reason) => Err(lost(reason)),
-            _ => Err(Error::new(ErrorKind::ConditionFailed, "the lock was released before")),
+            _ => {
+                Err(Error::new(ErrorKind::ConditionFailed, "the lock was released before: acquire it again"))
+            }
         }
         .map_err(|error| error.during("lock"))
     }
@@ -194,11 +196,14 @@ impl Drop for Lock {
 }
 
 fn lost(reason: &str) -> Error {
-    Error::new(ErrorKind::ConditionFailed, format!("the lock is lost: {reason}"))
+    Error::new(
+        ErrorKind::ConditionFailed,
+        format!("the lock is lost: {reason}. Stop the work that it protects, and acquire it again"),
+    )
 }
 
 fn closed() -> Error {
-    Error::new(ErrorKind::Closed, "the store is closed")
+    Error::new(ErrorKind::Closed, "the store is closed: open it again")
 }
 
 impl Holder {
@@ -251,8 +256,12 @@ impl Holder {
                 (_, _, Err(error)) => return Err(error),
             }
             if waiting.passed() {
-                let late =
-                    || Error::new(ErrorKind::Timeout, "the cluster answered too late for the lock's ttl");
+                let late = || {
+                    Error::new(
+                        ErrorKind::Timeout,
+                        "the cluster answered too late for the lock's ttl: raise the ttl",
+                    )
+                };
                 return Err(refusal.unwrap_or_else(late));
             }
             let pause = PAUSE.min(self.ttl / 4);
@@ -297,7 +306,10 @@ impl Holder {
             holder.life.lock().reply(&request, sent, reply.clone(), holder.env().uptime());
             match (result, reply, request) {
                 (Err(error), Reply::Gone(TAKEN), Request::Take) => {
-                    let held = Error::new(ErrorKind::ConditionFailed, "another process holds the lock");
+                    let held = Error::new(
+                        ErrorKind::ConditionFailed,
+                        "another process holds the lock: try again later, or wait for it",
+                    );
                     Err(held.with_detail(error.detail().clone()))
                 }
                 (_, Reply::Gone(_), Request::Take) => Err(Error::invalid(

@@ -202,7 +202,7 @@ struct ClientCore {
 impl ClientCore {
     fn open(&self) -> Result<()> {
         if self.closed.load(Ordering::Acquire) {
-            return Err(Error::new(ErrorKind::Closed, "the store was closed"));
+            return Err(Error::new(ErrorKind::Closed, "the store was closed: open it again"));
         }
         Ok(())
     }
@@ -348,7 +348,7 @@ impl Backend for ClientCore {
             let patience = self.settings.timeout();
             tokio::select! {
                 biased;
-                () = self.env.stopping() => Err(Error::new(ErrorKind::Closed, "the store was closed")),
+                () = self.env.stopping() => Err(Error::new(ErrorKind::Closed, "the store was closed: open it again")),
                 // `close` ends the connections first, so report `Closed` instead of their error.
                 page = self.source.events(&request, patience) => page.or_else(|error| self.open().and(Err(error))),
             }

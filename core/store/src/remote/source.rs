@@ -35,7 +35,9 @@ pub(super) struct FetchedTopology {
     current: Watched<Option<Arc<Topology>>>,
 }
 
-/// End of the error message of a round that timed out.
+/// Follows the reasons why no member answered.
+const ADVICE: &str = ". Check the addresses, and that the nodes are running";
+/// The last reason of a round that timed out.
 const CUT_OFF: &str = "the deadline passed";
 
 /// The last error that says more than that a round timed out.
@@ -44,7 +46,7 @@ struct Reason(Option<Error>);
 
 impl Reason {
     fn add(&mut self, error: Error) {
-        if self.0.is_none() || !error.message().ends_with(CUT_OFF) {
+        if self.0.is_none() || !error.message().trim_end_matches(ADVICE).ends_with(CUT_OFF) {
             self.0 = Some(error);
         }
     }
@@ -162,7 +164,7 @@ impl FetchedTopology {
             (false, true) => ErrorKind::InvalidArgument,
             (false, false) => ErrorKind::QuorumUnavailable,
         };
-        let error = Error::new(kind, format!("no member answered{reasons}"));
+        let error = Error::new(kind, format!("no member answered{reasons}{ADVICE}"));
         Err(error.maybe_applied_if(maybe_applied))
     }
 
@@ -319,7 +321,8 @@ impl FetchedTopology {
 
     /// Asks only this member for its status.
     pub(super) async fn member_status(&self, id: &str, deadline: Deadline) -> Result<MemberStatus> {
-        let unknown = || Error::invalid(format!("no member {id:?} has an address"));
+        let unknown =
+            || Error::invalid(format!("no member {id:?} has an address: `ringkeep status` shows the ids"));
         let address = self.address_of_member(id).ok_or_else(unknown)?;
         let status = Kind::Status(control::proto::Status::default());
         match self.ask_each(vec![address], &status, || deadline).await? {
@@ -371,7 +374,11 @@ impl TopologySource for FetchedTopology {
                     return Ok(());
                 }
                 let error = fetched.err().unwrap_or_else(|| {
-                    Error::new(ErrorKind::QuorumUnavailable, "no member belongs to a cluster yet")
+                    Error::new(
+                        ErrorKind::QuorumUnavailable,
+                        "no member belongs to a cluster yet: wait until the first nodes have found each \
+                        other",
+                    )
                 });
                 // Wait only for errors that can pass, such as a starting member. A wrong address stays wrong.
                 if deadline.remaining() <= ROUND_PAUSE || !error.retryable() {

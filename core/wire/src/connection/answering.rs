@@ -56,7 +56,9 @@ impl Connection {
         };
         let requests_max = self.limits.requests_in_flight_max;
         if self.answering.load(Ordering::Relaxed) >= requests_max {
-            let text = format!("{requests_max} requests of this connection are in flight");
+            let text = format!(
+                "{requests_max} requests of this connection are in flight: try again, with fewer at once"
+            );
             handler.refused("requests", &text);
             return self.reply(id, &Response::Failed(Error::new(ErrorKind::Overloaded, text)), None);
         }

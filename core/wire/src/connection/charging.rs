@@ -21,7 +21,8 @@ const ROOM_WAIT_MAX: Duration = Duration::from_millis(500);
 /// The body of the `Failed` response to requests for which an account has no room. It is encoded only once,
 /// because an overloaded node sends many.
 pub(super) static REFUSAL: LazyLock<Vec<u8>> = LazyLock::new(|| {
-    let text = "this client has too many requests in flight at this node, or too large ones";
+    let text = "this client has too many requests in flight at this node, or too large ones: try again, with fewer \
+        at once";
     let mut body = Vec::new();
     Response::Failed(Error::new(ErrorKind::Overloaded, text)).encode(&mut body);
     body
