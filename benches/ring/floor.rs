@@ -11,9 +11,8 @@ use ringkeep_base::Result;
 use ringkeep_base::env::{BoxFuture, Env};
 use ringkeep_base::error::{Error, ErrorKind};
 use ringkeep_base::ids::Time;
-use ringkeep_wire::{
-    Connection, Handler, Hello, Limits, Mutation, Request, Response, TcpTransport, Transport, serve,
-};
+use ringkeep_causality::Payload;
+use ringkeep_wire::{Connection, Handler, Hello, Limits, Request, Response, TcpTransport, Transport, serve};
 use tokio::sync::oneshot;
 
 use crate::{DOT, ROUTE};
@@ -81,7 +80,7 @@ impl Handler for Node {
         let now = Time(1);
         match request {
             Request::Write { key, change, .. } => {
-                let Mutation::Value(value) = change else {
+                let Payload::Value(value) = change else {
                     return Box::pin(async { Response::Control(Bytes::new()) });
                 };
                 // Copies key and value, so that the map does not keep the read buffer alive.

@@ -10,12 +10,11 @@ use ringkeep_base::Result;
 use ringkeep_base::env::Env;
 use ringkeep_base::error::ErrorKind;
 use ringkeep_base::ids::{BucketId, NodeNumber, Time, TraceId};
+use ringkeep_causality::Payload;
 use ringkeep_commands::{Call, Command};
-use ringkeep_ring::Topology;
+use ringkeep_ring::{RequestedLevel, Topology};
 use ringkeep_wire::strong::{Answer, RequestId, Transact, Transaction};
-use ringkeep_wire::{
-    Connection, Expiry, Hello, Limits, Mutation, Request, RequestedLevel, Response, Route, TcpTransport,
-};
+use ringkeep_wire::{Connection, Expiry, Hello, Limits, Request, Response, Route, TcpTransport};
 
 use crate::load::{KEYS, Lane, LoadResult, PAUSE, Shape, key, observe};
 use crate::node::STRONG;
@@ -98,7 +97,7 @@ impl Workload {
         let value = Bytes::from_static(&VALUE);
         let call = match self.operation {
             Operation::Put => {
-                let (change, need) = (Mutation::Value(value), RequestedLevel::Default);
+                let (change, need) = (Payload::Value(value), RequestedLevel::Default);
                 let (expires, context, floor) = (Expiry::Bucket, None, Time(0));
                 return Request::Write { route, key, change, expires, context, need, floor, timeout_ms };
             }

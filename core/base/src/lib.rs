@@ -1,6 +1,7 @@
 //! Foundation of all other crates: errors, settings, ids, the hybrid logical clock, and the environment that
 //! provides time, randomness and tasks. Nothing here depends on the ring or on replicas.
 
+mod access_level;
 pub mod account;
 mod backoff;
 pub mod env;
@@ -25,6 +26,7 @@ pub mod variables;
 pub mod versions;
 pub mod watched;
 
+pub use access_level::AccessLevel;
 pub use backoff::Backoff;
 pub use env::{Deadline, Env};
 pub use error::{Error, ErrorKind, Result};

@@ -6,9 +6,9 @@ use super::router::unexpected;
 use ringkeep_base::env::Deadline;
 use ringkeep_base::error::Result;
 use ringkeep_base::ids::{BucketId, Dot, Time, TraceId};
-use ringkeep_causality::{CausalContext, Clock, Record};
-use ringkeep_ring::Level;
-use ringkeep_wire::{Expiry, Mutation, Request, RequestedLevel, Response, Route};
+use ringkeep_causality::{CausalContext, Clock, Payload, Record};
+use ringkeep_ring::{Level, RequestedLevel};
+use ringkeep_wire::{Expiry, Request, Response, Route};
 
 /// A request on one key, which a member coordinates.
 pub trait KeyRequest: Sync {
@@ -98,7 +98,7 @@ pub struct WriteRequest {
     /// The key.
     pub key: Bytes,
     /// The new value, or a delete.
-    pub change: Mutation,
+    pub change: Payload,
     /// When the value expires.
     pub expiry: Expiry,
     /// Versions that the writer has seen.

@@ -66,7 +66,7 @@ mod tests {
     use ringkeep_base::env::Env;
     use ringkeep_base::ids::{BucketId, TraceId};
     use ringkeep_commands::Call;
-    use ringkeep_wire::strong::ShardId;
+    use ringkeep_ring::shard::ShardId;
 
     fn delete(bucket: u32, partition: u16, key: &'static str) -> TransactRequest {
         let env = Env::system(tokio::runtime::Handle::current()).unwrap();

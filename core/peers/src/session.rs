@@ -10,7 +10,8 @@ use parking_lot::{Mutex, RwLock};
 use tokio::time::Instant;
 
 use ringkeep_base::ids::{NodeNumber, Time};
-use ringkeep_wire::strong::{RequestId, ShardId};
+use ringkeep_ring::shard::ShardId;
+use ringkeep_wire::strong::RequestId;
 
 /// How long the client counts on from the clock of an answer. Its own clock drifts by milliseconds meanwhile.
 const ESTIMATE_MAX: Duration = Duration::from_secs(60);

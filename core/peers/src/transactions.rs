@@ -20,9 +20,10 @@ use ringkeep_base::ids::{BucketId, Epoch, NodeNumber, PartitionId, Time, TraceId
 use ringkeep_base::planted;
 use ringkeep_commands::{ARGUMENTS_MAX, CALLS_MAX, Call, Calls, Command, Outcome};
 use ringkeep_ring::preference::Nodes;
+use ringkeep_ring::shard::{Position, ShardId};
 use ringkeep_ring::{BucketSettings, Topology};
 use ringkeep_wire::strong::{
-    Answer, Answers, Position, RequestId, Sender, ShardId, Transact, Transacted, Transaction, Transactions,
+    Answer, Answers, RequestId, Sender, Transact, Transacted, Transaction, Transactions,
 };
 use ringkeep_wire::{Request, Response};
 

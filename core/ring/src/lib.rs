@@ -1,6 +1,7 @@
 //! The hash ring: maps keys to partitions and partitions to nodes, and holds the topology record. All
 //! functions are pure: no clock, randomness or I/O.
 
+mod admin;
 pub mod bucket;
 pub mod buckets;
 mod era;
@@ -14,15 +15,17 @@ mod owners;
 pub mod placement;
 mod planner;
 pub mod preference;
+pub mod shard;
 pub mod topology;
 #[cfg(test)]
 mod vectors;
 pub mod versions;
 pub mod voters;
 
+pub use admin::AdminOperation;
 pub use bucket::{BucketChanges, BucketSettings, Kind, Replicas, Resolver};
 pub use hash::{partition, token};
-pub use level::{Consistency, Level, majority, scaled};
+pub use level::{Consistency, Level, RequestedLevel, level_of, majority, need_of, scaled};
 pub use location::Location;
 pub use moves::{Departure, MoveStep, Stage};
 pub use next_epoch::NextEpoch;

@@ -18,9 +18,9 @@ use ringkeep_base::error::{Error, ErrorKind, Result};
 use ringkeep_base::ids::{BucketId, PartitionId};
 use ringkeep_causality::{ContextKey, Payload, Record, Sibling};
 use ringkeep_commands::{Calls, check_key, check_value};
-use ringkeep_peers::{Caller, TransactRequest, need_of, no_cluster};
-use ringkeep_ring::{BucketSettings, Consistency, Kind, Level, Resolver, Topology};
-use ringkeep_wire::RequestedLevel;
+use ringkeep_peers::{Caller, TransactRequest, no_cluster};
+use ringkeep_ring::need_of;
+use ringkeep_ring::{BucketSettings, Consistency, Kind, Level, RequestedLevel, Resolver, Topology};
 
 /// A named keyspace of a store. Cheap to clone.
 #[derive(Clone, Debug)]

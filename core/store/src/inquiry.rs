@@ -17,7 +17,7 @@ use ringkeep_peers::{
     gone, no_cluster,
 };
 use ringkeep_ring::Kind;
-use ringkeep_wire::strong::ShardId;
+use ringkeep_ring::shard::ShardId;
 
 /// Events per request of a stream, and the longest wait for the first one in milliseconds.
 const STREAM: (u32, u32) = (64, 10_000);

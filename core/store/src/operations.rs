@@ -18,11 +18,10 @@ use super::strong;
 use super::version::{Condition, Version};
 use ringkeep_base::env::BoxFuture;
 use ringkeep_base::error::{ErrorKind, Result};
-use ringkeep_causality::{CausalContext, Record, encoding};
+use ringkeep_causality::{CausalContext, Payload, Record, encoding};
 use ringkeep_commands::{Call, FoundValue};
 use ringkeep_peers::{ReadRequest, TransactRequest, WriteRequest, Written};
 use ringkeep_ring::{Consistency, Kind};
-use ringkeep_wire::Mutation;
 
 macro_rules! read_options {
     ($name:ident) => {
@@ -308,9 +307,9 @@ async fn fetch(bucket: &Bucket, key: &Bytes, options: &ReadOptions) -> Result<(R
 }
 
 /// Writes a key and returns the receipt.
-async fn store(bucket: &Bucket, key: &Bytes, change: Mutation, options: &WriteOptions) -> Result<Receipt> {
+async fn store(bucket: &Bucket, key: &Bytes, change: Payload, options: &WriteOptions) -> Result<Receipt> {
     bucket.check_key(key)?;
-    if let Mutation::Value(value) = &change {
+    if let Payload::Value(value) = &change {
         bucket.check_value(value)?;
     }
     Bucket::check_write(options)?;
@@ -319,8 +318,8 @@ async fn store(bucket: &Bucket, key: &Bytes, change: Mutation, options: &WriteOp
     strong::check_write(options, resolved.kind)?;
     if resolved.kind == Kind::Strong {
         let call = match change {
-            Mutation::Value(value) => Call::put(key.clone(), value, expiry(options.ttl)),
-            Mutation::Tombstone => Call::delete(key.clone()),
+            Payload::Value(value) => Call::put(key.clone(), value, expiry(options.ttl)),
+            Payload::Tombstone => Call::delete(key.clone()),
         };
         let request = strong::conditional(bucket, &resolved, call, options, deadline);
         let version = strong::transact(bucket, &resolved, request).await?.version;
@@ -387,7 +386,7 @@ where
         let limit = self.bucket.time_limit(self.options.timeout)?;
         let entry = self.bucket.read_to_merge(self.key.clone(), &self.options).run().await?;
         let value = (self.merge)(entry.siblings())?;
-        let change = value.clone().map_or(Mutation::Tombstone, Mutation::Value);
+        let change = value.clone().map_or(Payload::Tombstone, Payload::Value);
         let (context, timeout) = (Some(entry.context().clone()), limit.left()?);
         let options =
             WriteOptions { context, timeout, ttl: self.options.ttl.or(entry.kept_ttl()), ..self.options };
@@ -426,11 +425,11 @@ impl IntoFuture for Put {
     fn into_future(self) -> Self::IntoFuture {
         Box::pin(async move {
             if let Some(stored) = unless_skewed(
-                store(&self.bucket, &self.key, Mutation::Value(self.value.clone()), &self.options).await,
+                store(&self.bucket, &self.key, Payload::Value(self.value.clone()), &self.options).await,
             ) {
                 return stored.map_err(|error| self.options.after_retry(error).during("put"));
             }
-            store(&self.bucket, &self.key, Mutation::Value(self.value), &self.options)
+            store(&self.bucket, &self.key, Payload::Value(self.value), &self.options)
                 .await
                 .map_err(|error| self.options.after_retry(error).during("put"))
         })
@@ -443,11 +442,11 @@ impl IntoFuture for Delete {
     fn into_future(self) -> Self::IntoFuture {
         Box::pin(async move {
             if let Some(stored) =
-                unless_skewed(store(&self.bucket, &self.key, Mutation::Tombstone, &self.options).await)
+                unless_skewed(store(&self.bucket, &self.key, Payload::Tombstone, &self.options).await)
             {
                 return stored.map_err(|error| self.options.after_retry(error).during("delete"));
             }
-            store(&self.bucket, &self.key, Mutation::Tombstone, &self.options)
+            store(&self.bucket, &self.key, Payload::Tombstone, &self.options)
                 .await
                 .map_err(|error| self.options.after_retry(error).during("delete"))
         })

@@ -10,7 +10,8 @@ use bytes::Bytes;
 
 use ringkeep_base::error::{Error, Result};
 use ringkeep_base::ids::Time;
-use ringkeep_wire::strong::{BatchInfo, Position};
+use ringkeep_ring::shard::Position;
+use ringkeep_wire::strong::BatchInfo;
 
 /// Batches that every replica keeps, in memory and on disk. Few, so that new ones replace others that are still
 /// in the memtable and in the CPU cache. With 1,024, a fifth of the CPU time of a put went into flushes.
@@ -183,8 +184,9 @@ pub(crate) fn slot(number: u64) -> u16 {
 mod tests {
     use super::*;
     use ringkeep_base::ids::{BucketId, PartitionId};
+    use ringkeep_ring::shard::ShardId;
+    use ringkeep_ring::shard::Term;
     use ringkeep_storage::Batch;
-    use ringkeep_wire::strong::{ShardId, Term};
 
     fn encode(number: u64, info: &BatchInfo) -> Bytes {
         let (mut batch, shard) = (Batch::new(), ShardId { partition: PartitionId(0), bucket: BucketId(0) });

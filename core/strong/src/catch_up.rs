@@ -17,9 +17,10 @@ use super::replicate::{MESSAGE_BYTES, Part, Records, Source, bytes_of};
 use super::{changed, keys};
 use ringkeep_base::error::Result;
 use ringkeep_base::planted;
+use ringkeep_ring::shard::{Position, ShardId};
 use ringkeep_storage::Engine;
 use ringkeep_storage::key::{after, prefix_bounds};
-use ringkeep_wire::strong::{BatchInfo, Digest, Page, Position, Progress, ShardId};
+use ringkeep_wire::strong::{BatchInfo, Digest, Page, Progress};
 
 /// The size of a page: small enough not to delay other requests.
 const PAGE_BYTES: usize = 128 << 10;

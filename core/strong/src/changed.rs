@@ -14,9 +14,11 @@ use super::keys;
 use super::shard::{Shard, State};
 use ringkeep_base::error::Result;
 use ringkeep_base::ids::Time;
+use ringkeep_ring::shard::{Position, ShardId};
 use ringkeep_storage::key::{after, prefix_bounds};
 use ringkeep_storage::{Batch, Engine};
-use ringkeep_wire::strong::{BatchInfo, Position, ShardId};
+use ringkeep_wire::strong::BatchInfo;
+use ringkeep_wire::strong::{decode_positions, encode_positions};
 
 /// Later batches are noted in advance, up to this many keys. A key that changes often then costs few writes.
 const AHEAD_KEYS: usize = 1_024;
@@ -55,7 +57,7 @@ impl ChangedKeys {
         let Some(bytes) = engine.get(&keys::changed_span(id, generation))? else {
             return Ok(Self::default());
         };
-        let mut span = Position::decode_all(bytes)?;
+        let mut span = decode_positions(bytes)?;
         if span.last().is_some_and(|end| end.version < base.version) {
             span.clear();
         }
@@ -64,7 +66,7 @@ impl ChangedKeys {
 
     /// Makes the list void in an engine batch. Its entries are deleted later.
     pub(crate) fn give_up(id: ShardId, generation: u64, batch: &mut Batch) -> Noted {
-        batch.put(keys::changed_span(id, generation), Position::encode_all(&[]));
+        batch.put(keys::changed_span(id, generation), encode_positions(&[]));
         Noted { span: Vec::new(), keys: 0 }
     }
 
@@ -157,7 +159,7 @@ impl State {
             let version = batch.concat(&[&version.0.to_le_bytes()]);
             batch.put(keys::changed(id, generation, key), version);
         }
-        batch.put(keys::changed_span(id, generation), Position::encode_all(&span));
+        batch.put(keys::changed_span(id, generation), encode_positions(&span));
         Some(Noted { span, keys: versions.len() })
     }
 }

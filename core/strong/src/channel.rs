@@ -8,7 +8,7 @@ use parking_lot::Mutex;
 use tokio::sync::Notify;
 
 use super::shard::Shard;
-use ringkeep_wire::strong::Term;
+use ringkeep_ring::shard::Term;
 
 /// The queues for each peer. A message is answered as a whole, so slow updates must not share one with others.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
@@ -83,8 +83,8 @@ mod tests {
     use ringkeep_base::Env;
     use ringkeep_base::ids::{BucketId, PartitionId};
     use ringkeep_base::settings::Durability;
+    use ringkeep_ring::shard::ShardId;
     use ringkeep_storage::{MemoryDisk, MemoryEngine};
-    use ringkeep_wire::strong::ShardId;
 
     #[tokio::test]
     async fn shards_that_change_at_the_same_time_share_a_message() {

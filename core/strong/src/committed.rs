@@ -20,8 +20,9 @@ use ringkeep_base::error::Result;
 use ringkeep_base::ids::Time;
 use ringkeep_base::planted;
 use ringkeep_commands::{Call, Reply};
+use ringkeep_ring::shard::ShardId;
 use ringkeep_storage::{Batch, Engine};
-use ringkeep_wire::strong::{BatchInfo, ShardId};
+use ringkeep_wire::strong::BatchInfo;
 
 /// How often a leader announces commits. All its shards share one message to each follower.
 const INTERVAL: Duration = Duration::from_millis(200);

@@ -26,9 +26,10 @@ use ringkeep_base::error::{Error, ErrorKind, Result};
 use ringkeep_base::ids::{Epoch, NodeNumber, Time};
 use ringkeep_base::planted;
 use ringkeep_peers::{current, gone};
+use ringkeep_ring::shard::{Position, ReplicaState, ShardId, Term};
 use ringkeep_ring::{BucketSettings, Topology, majority};
 use ringkeep_storage::Batch;
-use ringkeep_wire::strong::{Ballot, Position, ReplicaState, ShardId, Term, Vote};
+use ringkeep_wire::strong::{Ballot, Vote};
 use ringkeep_wire::{Request, Response};
 
 /// How long to wait for the answer of a slow owner during a poll.

@@ -161,7 +161,10 @@ impl Strong {
 mod tests {
     use bytes::Bytes;
     use ringkeep_base::ids::{NodeNumber, Time};
-    use ringkeep_wire::strong::{BatchInfo, Position, ShardId, Term};
+    use ringkeep_ring::shard::Position;
+    use ringkeep_ring::shard::ShardId;
+    use ringkeep_ring::shard::Term;
+    use ringkeep_wire::strong::BatchInfo;
 
     use super::super::tests::{alone, shard};
     use super::*;

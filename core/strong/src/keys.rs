@@ -10,9 +10,10 @@ use super::record::Record;
 use super::sweep::first_check_ms;
 use ringkeep_base::error::{Error, Result};
 use ringkeep_base::ids::{BucketId, Epoch, NodeNumber, PartitionId};
+use ringkeep_ring::shard::{ReplicaState, ShardId, Term};
 use ringkeep_storage::key::{self, Bounds, EXPIRIES, STRONG};
 use ringkeep_storage::{Batch, Engine};
-use ringkeep_wire::strong::{BatchInfo, ReplicaState, ShardId, Term};
+use ringkeep_wire::strong::BatchInfo;
 
 const BACKLOG: u8 = 0;
 const RECORDS: u8 = 1;

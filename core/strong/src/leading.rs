@@ -21,7 +21,8 @@ use ringkeep_base::ids::{Epoch, NodeNumber, Time};
 use ringkeep_base::planted;
 use ringkeep_ring::majority;
 use ringkeep_ring::preference::Nodes;
-use ringkeep_wire::strong::{LeaseHolder, Position, Progress, Sender, Term};
+use ringkeep_ring::shard::{Position, Term};
+use ringkeep_wire::strong::{LeaseHolder, Progress, Sender};
 
 /// A follower that lacks this many bytes of a shard may count as behind, and one that lacks twice as many does.
 const LAG_BYTES_MAX: usize = 4 << 20;

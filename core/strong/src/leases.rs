@@ -8,7 +8,8 @@ use std::time::Duration;
 
 use ringkeep_base::ids::{NodeNumber, Time};
 use ringkeep_base::planted;
-use ringkeep_wire::strong::{LEASE_HOLDERS_MAX, LeaseHolder, Position, Term};
+use ringkeep_ring::shard::{Position, Term};
+use ringkeep_wire::strong::{LEASE_HOLDERS_MAX, LeaseHolder};
 
 /// How long a grantor keeps its promise, from the arrival of the request. Writes wait as long for a holder that
 /// has crashed.

@@ -18,10 +18,10 @@ use ringkeep_base::ids::{PartitionId, Time};
 use ringkeep_commands::{Command, KEYS_MAX};
 use ringkeep_peers::{current, gone};
 use ringkeep_ring::Topology;
+use ringkeep_ring::shard::{ShardId, Term};
 use ringkeep_storage::key::{after, prefix_bounds};
 use ringkeep_storage::{NextKeys, refill};
 use ringkeep_wire::listing::{Listed, Listing, share};
-use ringkeep_wire::strong::{ShardId, Term};
 
 /// Number of expired values after which a page deletes them and checks its deadline.
 const EXPIRED_MAX: usize = 4_096;

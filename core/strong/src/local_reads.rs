@@ -23,10 +23,9 @@ use ringkeep_base::planted;
 use ringkeep_commands::{Call, Command, FoundValue, Outcome};
 use ringkeep_peers::Caller;
 use ringkeep_ring::preference::Nodes;
+use ringkeep_ring::shard::{Position, ShardId, Term};
 use ringkeep_ring::{Topology, majority};
-use ringkeep_wire::strong::{
-    LEASED_SHARDS_MAX, LeaseAnswer, LeaseHolder, LeaseRequest, Position, ShardId, Term,
-};
+use ringkeep_wire::strong::{LEASED_SHARDS_MAX, LeaseAnswer, LeaseHolder, LeaseRequest};
 use ringkeep_wire::{Request, Response};
 
 /// How often a holder renews its leases. They have no gaps if a round trip takes at most 350 ms.

@@ -10,7 +10,7 @@ use super::Strong;
 use super::record::Countdown;
 use super::shard::State;
 use ringkeep_commands::{Call, Command, KEYS_MAX};
-use ringkeep_wire::strong::ShardId;
+use ringkeep_ring::shard::ShardId;
 
 /// The shortest time between two checkpoints of a lock, in milliseconds. A holder with the default ttl renews
 /// its lock sooner, so it causes none.

@@ -22,8 +22,9 @@ use ringkeep_base::ids::{Epoch, NodeNumber, PartitionId, Time};
 use ringkeep_base::planted;
 use ringkeep_base::watched::Watched;
 use ringkeep_peers::current;
+use ringkeep_ring::shard::{Position, ShardId, Term};
 use ringkeep_ring::{BucketSettings, Departure, Kind, Stage, Topology};
-use ringkeep_wire::strong::{Ballot, Position, ShardId, Term, Vote};
+use ringkeep_wire::strong::{Ballot, Vote};
 use ringkeep_wire::{Request, Response};
 
 use ringkeep_wire::strong::{Answer, Transact, Transaction};

@@ -21,7 +21,8 @@ use ringkeep_base::error::Result;
 use ringkeep_base::ids::Time;
 use ringkeep_base::planted;
 use ringkeep_commands::Outcome;
-use ringkeep_wire::strong::{BatchInfo, Position, RequestId, decode_outcome, encode_outcome};
+use ringkeep_ring::shard::Position;
+use ringkeep_wire::strong::{BatchInfo, RequestId, decode_outcome, encode_outcome};
 
 /// How long an outcome is kept. Callers must repeat a request within this time.
 pub(crate) const KEPT_SECONDS: u32 = 120;

@@ -2,7 +2,7 @@
 
 use super::RequestState::{Answered, Foreign, New, Over, Unknown};
 use super::*;
-use ringkeep_wire::strong::Position;
+use ringkeep_ring::shard::Position;
 
 const BUDGET: usize = 1_000 * ENTRY_BYTES;
 

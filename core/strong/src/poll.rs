@@ -6,8 +6,9 @@ use std::collections::BTreeMap;
 use ringkeep_base::error::{Detail, Error, ErrorKind, Result};
 use ringkeep_base::ids::{Epoch, NodeNumber};
 use ringkeep_ring::preference::Nodes;
+use ringkeep_ring::shard::{ReplicaState, ShardId};
 use ringkeep_ring::{BucketSettings, Topology, majority};
-use ringkeep_wire::strong::{ReplicaState, ShardId, Vote};
+use ringkeep_wire::strong::Vote;
 
 /// The owners that elect the leader of a shard.
 #[derive(Clone, PartialEq, Eq)]

@@ -11,8 +11,8 @@ use ringkeep_base::error::{Error, Result};
 use ringkeep_base::ids::Epoch;
 use ringkeep_commands::{Call, Command, FoundValue, Outcome};
 use ringkeep_peers::Caller;
+use ringkeep_ring::shard::{Position, ShardId};
 use ringkeep_storage::engine::{Cached, Engine};
-use ringkeep_wire::strong::{Position, ShardId};
 
 impl Strong {
     /// Reads a key at once, if this node is its only owner. `epoch` is the last change of the owners. `None` if the

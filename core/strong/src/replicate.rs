@@ -24,8 +24,9 @@ use ringkeep_base::Backoff;
 use ringkeep_base::error::Result;
 use ringkeep_base::ids::{NodeNumber, Time};
 use ringkeep_base::planted;
+use ringkeep_ring::shard::{Position, ShardId, Term};
 use ringkeep_storage::Engine;
-use ringkeep_wire::strong::{BatchInfo, Page, Position, ShardId, Term, Update, Updated};
+use ringkeep_wire::strong::{BatchInfo, Page, Update, Updated};
 use ringkeep_wire::{Request, Response};
 
 /// Messages that may be in flight to one peer.

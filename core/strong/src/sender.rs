@@ -8,7 +8,8 @@ use super::Strong;
 use ringkeep_base::env::Deadline;
 use ringkeep_base::error::{Error, ErrorKind, Result};
 use ringkeep_base::planted;
-use ringkeep_wire::strong::{Position, ReplicaState, Sender, ShardId};
+use ringkeep_ring::shard::{Position, ReplicaState, ShardId};
+use ringkeep_wire::strong::Sender;
 
 /// How long a sender waits for the batch of an early answer. It then repeats the transaction, and the leader waits
 /// for any majority.

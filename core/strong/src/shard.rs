@@ -22,11 +22,10 @@ use super::record::Record;
 use ringkeep_base::error::{Error, ErrorKind, Result};
 use ringkeep_base::ids::{Epoch, Time};
 use ringkeep_base::planted;
+use ringkeep_ring::shard::{Position, ReplicaState, ShardId, Term};
 use ringkeep_storage::engine::{Batch, Engine, Lsn};
 use ringkeep_storage::key::after;
-use ringkeep_wire::strong::{
-    Ballot, BatchInfo, Position, ReplicaState, Section, ShardId, Term, Update, Updated, Vote,
-};
+use ringkeep_wire::strong::{Ballot, BatchInfo, Section, Update, Updated, Vote};
 
 mod catching_up;
 mod following;

@@ -4,8 +4,9 @@
 use super::*;
 use ringkeep_base::ids::{BucketId, NodeNumber, PartitionId, Time};
 use ringkeep_base::settings::{Durability, Settings};
+use ringkeep_ring::shard::Position;
 use ringkeep_storage::{DiskEngine, DiskSettings, MemoryDisk, MemoryEngine};
-use ringkeep_wire::strong::{Page, Position, Progress};
+use ringkeep_wire::strong::{Page, Progress};
 
 fn term(round: u32) -> Term {
     Term { epoch: Epoch::default(), round, leader: NodeNumber(round) }

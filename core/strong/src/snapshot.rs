@@ -15,9 +15,9 @@ use ringkeep_base::env::Deadline;
 use ringkeep_base::error::Result;
 use ringkeep_base::ids::Time;
 use ringkeep_commands::{FoundValue, Outcome, Reply};
+use ringkeep_ring::shard::ShardId;
 use ringkeep_storage::engine::Snapshot;
 use ringkeep_wire::listing::Listed;
-use ringkeep_wire::strong::ShardId;
 
 /// The most keys and bytes in a page. A larger value has its own. It fits into the smallest frame.
 const PAGE: (usize, usize) = (4_096, 512 << 10);

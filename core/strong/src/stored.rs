@@ -6,9 +6,10 @@ use super::keys::{self, HardState};
 use super::record::Record;
 use super::shard::{load_backlog, load_sections};
 use ringkeep_base::error::Result;
+use ringkeep_ring::shard::{Position, ShardId};
 use ringkeep_storage::Engine;
 use ringkeep_storage::key::after;
-use ringkeep_wire::strong::{FoundValue, Position, ShardId};
+use ringkeep_wire::strong::FoundValue;
 
 /// The most keys and bytes to read at once.
 const PAGE: (usize, usize) = (1_024, 1 << 20);

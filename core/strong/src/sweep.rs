@@ -17,8 +17,8 @@ use super::record::{Expiry, Record};
 use super::shard::State;
 use ringkeep_base::error::Result;
 use ringkeep_base::ids::BucketId;
+use ringkeep_ring::shard::ShardId;
 use ringkeep_storage::Batch;
-use ringkeep_wire::strong::ShardId;
 
 /// The most entries in a page, and the most bytes of their records.
 const PAGE: (usize, usize) = (512, 1 << 20);

@@ -13,10 +13,11 @@ use ringkeep_base::settings::Durability;
 use ringkeep_base::throttle::Throttle;
 use ringkeep_commands::{Call, Calls, Command, Outcome};
 use ringkeep_peers::{Check, Introduce, Pool};
+use ringkeep_ring::shard::{Position, Term};
 use ringkeep_ring::{BucketSettings, Member, Replicas};
 use ringkeep_storage::{MemoryDisk, MemoryEngine};
 use ringkeep_wire::listing::Listing;
-use ringkeep_wire::strong::{Answer, BatchInfo, Position, RequestId, Term, Transact, Transaction, Update};
+use ringkeep_wire::strong::{Answer, BatchInfo, RequestId, Transact, Transaction, Update};
 use ringkeep_wire::{Expiry, Hello, TcpTransport};
 
 #[derive(Debug)]

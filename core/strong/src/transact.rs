@@ -28,10 +28,11 @@ use ringkeep_base::planted;
 use ringkeep_base::settings::Durability;
 use ringkeep_commands::{Calls, Command, Outcome, Reply, number};
 use ringkeep_peers::{current, gone};
+use ringkeep_ring::shard::{Position, ShardId};
 use ringkeep_ring::{BucketSettings, Topology};
 use ringkeep_storage::engine::Lsn;
 use ringkeep_wire::strong::{
-    Answer, Answers, BatchInfo, Position, RequestId, ShardId, Transact, Transacted, Transaction, Transactions,
+    Answer, Answers, BatchInfo, RequestId, Transact, Transacted, Transaction, Transactions,
 };
 
 /// The shards in which a node runs the transactions of a request.

@@ -14,7 +14,7 @@ use ringkeep_base::error::Result;
 use ringkeep_base::ids::NodeNumber;
 use ringkeep_peers::{current, gone};
 use ringkeep_ring::Topology;
-use ringkeep_wire::strong::Position;
+use ringkeep_ring::shard::Position;
 
 /// How often a leader looks for owners that should lead in its place.
 const INTERVAL: Duration = Duration::from_secs(10);

@@ -1,151 +1,8 @@
-//! Admin operations. Their names and JSON arguments are the same in every language, and in requests to
-//! members.
-
-use std::path::PathBuf;
-
-use ringkeep_base::error::{Error, Result};
-use ringkeep_ring::{BucketChanges, BucketSettings, Location};
-use serde::{Deserialize, Serialize};
-use serde_json::{Map, Value};
+//! Admin operations in requests to members: their name, and their arguments as JSON.
 
 use super::control::proto::StartJob;
-
-/// An admin operation. Each one is a job. The first four have ended when their job is returned.
-#[derive(Clone, PartialEq, Debug, Serialize, Deserialize)]
-#[serde(rename_all = "snake_case", deny_unknown_fields)]
-pub enum AdminOperation {
-    /// Creates a bucket. Has no effect if it exists with the same settings.
-    CreateBucket(BucketSettings),
-    /// Changes the settings of a bucket.
-    AlterBucket {
-        /// Name of the bucket.
-        name: String,
-        /// The new settings.
-        #[serde(flatten)]
-        changes: BucketChanges,
-    },
-    /// Changes the capacity or location of a member. `None` leaves a value unchanged.
-    AlterMember {
-        /// Id of the member.
-        node_id: String,
-        /// Its new share of the data, relative to other members.
-        capacity: Option<f64>,
-        /// Its new location.
-        location: Option<Location>,
-    },
-    /// Replaces the voters after a majority of them was lost permanently.
-    Recover {},
-    /// Compares all copies of a bucket, or of all buckets, and repairs the differences.
-    Repair {
-        /// Name of the bucket, or `None` for all.
-        bucket: Option<String>,
-    },
-    /// One member's part of a repair: its own copies. A repair starts one at each member.
-    Compare {
-        /// Name of the bucket, or `None` for all.
-        bucket: Option<String>,
-    },
-    /// Deletes a bucket with all its data on every member.
-    DropBucket {
-        /// Name of the bucket.
-        name: String,
-    },
-    /// Lets a member hand over its data, then removes it from the cluster.
-    Leave {
-        /// Id of the member. `None` is the node itself, and only this node can start that.
-        node_id: Option<String>,
-    },
-    /// Removes a dead member permanently. Other members take over its partitions.
-    Remove {
-        /// Id of the dead member.
-        node_id: String,
-        /// Remove the member even if it is up or holds the last reachable copies of some data.
-        #[serde(default)]
-        force: bool,
-    },
-    /// Copies the data of this node to a local directory. Only the node itself can start it.
-    Backup {
-        /// Target directory, which must be empty or missing.
-        path: PathBuf,
-    },
-    /// Reads the whole cluster into one file. The job runs in the process that starts it.
-    BackupFile {
-        /// The file, or `-` for standard output.
-        path: PathBuf,
-    },
-    /// Loads such a file into an empty cluster. The job runs in the process that starts it.
-    RestoreFile {
-        /// The file, or `-` for standard input.
-        path: PathBuf,
-    },
-    /// The members' part of `RestoreFile`: they note that it has begun or ended, and issue later versions than
-    /// the old cluster.
-    Restoring {
-        /// The checksum of the file, or `None` at the end.
-        checksum: Option<u64>,
-        /// When the backup was taken, in Unix milliseconds.
-        taken_ms: u64,
-    },
-}
-
-impl AdminOperation {
-    /// Parses an operation from its name and its arguments, a JSON object.
-    ///
-    /// # Errors
-    /// `InvalidArgument` for an unknown name, and for unknown, missing or invalid arguments.
-    pub fn parse(kind: &str, arguments: Value) -> Result<Self> {
-        let operation = Value::Object(Map::from_iter([(kind.to_owned(), arguments)]));
-        serde_json::from_value(operation).map_err(|error| Error::invalid(format!("{kind}: {error}")))
-    }
-
-    /// Returns the operation's name, which is the same in every language.
-    #[must_use]
-    pub fn kind(&self) -> &'static str {
-        match self {
-            Self::CreateBucket(_) => "create_bucket",
-            Self::AlterBucket { .. } => "alter_bucket",
-            Self::AlterMember { .. } => "alter_member",
-            Self::Recover {} => "recover",
-            Self::Repair { .. } => "repair",
-            Self::Compare { .. } => "compare",
-            Self::DropBucket { .. } => "drop_bucket",
-            Self::Leave { .. } => "leave",
-            Self::Remove { .. } => "remove",
-            Self::Backup { .. } => "backup",
-            Self::BackupFile { .. } => "backup_file",
-            Self::RestoreFile { .. } => "restore_file",
-            Self::Restoring { .. } => "restoring",
-        }
-    }
-
-    /// Returns the name of the only bucket that the operation affects. `None` if it affects all, or members.
-    #[must_use]
-    pub fn bucket(&self) -> Option<&str> {
-        match self {
-            Self::CreateBucket(settings) => Some(&settings.name),
-            Self::AlterBucket { name, .. } | Self::DropBucket { name } => Some(name),
-            Self::Repair { bucket } | Self::Compare { bucket } => bucket.as_deref(),
-            _ => None,
-        }
-    }
-
-    /// Rejects operations that a node accepts only from its own process.
-    fn check_remote(&self) -> Result<()> {
-        match self {
-            Self::Leave { node_id: None } => Err(Error::invalid(
-                "a client is not a member: call leave in the process of the node that should leave",
-            )),
-            Self::Backup { .. } => Err(Error::invalid(
-                "a client stores no data: call backup_file, or call backup in the process of each node, with a \
-                path on its machine",
-            )),
-            Self::BackupFile { .. } | Self::RestoreFile { .. } => {
-                Err(Error::invalid(format!("{} runs only in the process that starts it", self.kind())))
-            }
-            _ => Ok(()),
-        }
-    }
-}
+use ringkeep_base::error::{Error, Result};
+use ringkeep_ring::AdminOperation;
 
 impl TryFrom<&AdminOperation> for StartJob {
     type Error = Error;
@@ -176,6 +33,7 @@ mod tests {
     use serde_json::json;
 
     use super::*;
+    use ringkeep_ring::{BucketChanges, BucketSettings, Location};
 
     #[test]
     fn every_operation_arrives_unchanged_under_its_name() {

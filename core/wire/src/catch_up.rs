@@ -6,8 +6,9 @@ use bytes::{BufMut, Bytes};
 use super::codec::{Reader, flag, put_count, put_short_bytes, read_flags, read_list};
 use super::layout::Layout;
 use super::message::KEY_BYTES_MAX;
-use super::strong::{BatchInfo, Position, UPDATE_PARTS_MAX, put_batches, put_keys, read_batches, read_keys};
+use super::strong::{BatchInfo, UPDATE_PARTS_MAX, put_batches, put_keys, read_batches, read_keys};
 use ringkeep_base::error::{Error, Result};
+use ringkeep_ring::shard::Position;
 
 /// Marks an update as a page of a catch-up. It brings all keys before `to` to the leader's position.
 #[derive(Clone, PartialEq, Eq, Default, Debug)]

@@ -2,9 +2,9 @@
 
 use super::layout::layout;
 use super::read_lease::LEASE_HOLDERS_MAX;
-use super::strong::{LeaseHolder, Position, ShardId, Term};
-use ringkeep_base::error::{Error, Result};
+use super::strong::LeaseHolder;
 use ringkeep_base::ids::Epoch;
+use ringkeep_ring::shard::{Position, ReplicaState, ShardId, Term};
 
 /// Asks an owner of a shard to vote for the sender.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
@@ -19,19 +19,6 @@ pub struct Ballot {
     pub position: Position,
     /// Whether to only report the state, without a vote.
     pub trial: bool,
-}
-
-/// Whether a replica's data is complete.
-#[derive(Clone, Copy, PartialEq, Eq, Debug)]
-#[repr(u8)]
-pub enum ReplicaState {
-    /// The replica has everything that it acknowledged.
-    Whole = 0,
-    /// The machine lost power, so the replica may lack the last batches that it acknowledged. Its
-    /// vote counts only if all other owners vote, too.
-    Doubted = 1,
-    /// Any data may be missing. The replica has no vote until it has caught up with a leader.
-    Incomplete = 2,
 }
 
 /// An owner's answer to a ballot.
@@ -73,15 +60,3 @@ layout!(Vote {
     position,
     holders: (LEASE_HOLDERS_MAX, ())
 });
-
-impl ReplicaState {
-    /// Decodes `replica_state as u8`.
-    ///
-    /// # Errors
-    /// `Corruption` for another number.
-    pub fn decode(byte: u8) -> Result<Self> {
-        let known = [Self::Whole, Self::Doubted, Self::Incomplete];
-        let found = known.into_iter().find(|replica_state| *replica_state as u8 == byte);
-        found.ok_or_else(|| Error::corrupt(format!("a replica has the unknown state {byte}")))
-    }
-}

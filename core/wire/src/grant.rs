@@ -5,18 +5,21 @@ use std::collections::BTreeSet;
 use std::fmt;
 use std::sync::Arc;
 
-use super::access_level::AccessLevel;
-use super::admin::AdminOperation;
 use super::control::{self, Kind};
 use super::frame;
 use super::hello::{Hello, Role};
 use super::origin::principal_id;
 use super::request::Request;
 use crate::ScanPageRequest;
+use ringkeep_base::AccessLevel;
 use ringkeep_base::account::Principal;
 use ringkeep_base::error::{Error, ErrorKind, Result};
 use ringkeep_base::ids::BucketId;
 use ringkeep_commands::Rights;
+use ringkeep_ring::AdminOperation;
+
+/// Suffix of a DNS name that ties a certificate to one member: `ID.node.ringkeep`.
+pub const NODE_SUFFIX: &str = ".node.ringkeep";
 
 /// The secret of a client without a certificate, 1 to `BYTES_MAX` bytes. Its `Debug` output hides the secret.
 #[derive(Clone, PartialEq, Eq)]

@@ -107,8 +107,10 @@ mod tests {
     use bytes::Bytes;
 
     use super::*;
-    use crate::message::{Expiry, Mutation, RequestedLevel, Route};
+    use crate::message::{Expiry, Route};
     use ringkeep_base::ids::{BucketId, Epoch, PartitionId, Time, TraceId};
+    use ringkeep_causality::Payload;
+    use ringkeep_ring::RequestedLevel;
 
     fn ms(ms: u64) -> Duration {
         Duration::from_millis(ms)
@@ -149,7 +151,7 @@ mod tests {
         let mut write = Request::Write {
             route,
             key: Bytes::new(),
-            change: Mutation::Tombstone,
+            change: Payload::Tombstone,
             expires: Expiry::Never,
             context: None,
             need: RequestedLevel::Default,

@@ -3,7 +3,6 @@
 //! Input is checked against limits before memory is
 //! allocated for it. An invalid frame closes its connection and affects no other.
 
-mod access_level;
 mod admin;
 mod catch_up;
 mod codec;
@@ -40,12 +39,10 @@ mod tokens;
 mod transaction;
 mod transport;
 
-pub use access_level::{AccessLevel, NODE_SUFFIX};
-pub use admin::AdminOperation;
 pub use connection::{Connection, Done};
 pub use connection_limit::{ConnectionLimit, ConnectionPermit};
 pub use frame::{Frame, FrameDecoder, HEADER_BYTES, Kind, Outgoing};
-pub use grant::{Grant, Token};
+pub use grant::{Grant, NODE_SUFFIX, Token};
 pub use handler::Handler;
 pub use hello::{FIRST_BYTES_MAX, Hello, Role};
 pub use ingest::Ingest;
@@ -53,8 +50,8 @@ pub use lateness::WRITE_LATE_MAX;
 pub use limits::Limits;
 pub use memory::{Delivery, LinkQuality, MemoryNetwork, MemoryTransport};
 pub use message::{
-    Confirmation, Expiry, KEY_BYTES_MAX, Mutation, PageItem, RequestedLevel, Route, SETTLED_ITEMS_MAX,
-    SettledItem, VALUE_BYTES_MAX, position,
+    Confirmation, Expiry, KEY_BYTES_MAX, PageItem, Route, SETTLED_ITEMS_MAX, SettledItem, VALUE_BYTES_MAX,
+    position,
 };
 pub use origin::principal_at;
 pub use request::{GcRequest, PageRequest, Request, ScanPageRequest};

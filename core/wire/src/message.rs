@@ -7,6 +7,7 @@ use super::layout::{Layout, layout};
 use ringkeep_base::error::{Error, Result};
 use ringkeep_base::ids::{BucketId, Epoch, PartitionId, TraceId};
 pub use ringkeep_commands::Expiry;
+use ringkeep_ring::RequestedLevel;
 
 /// Maximum size of a key in bytes.
 pub const KEY_BYTES_MAX: usize = 4_096;
@@ -49,17 +50,6 @@ pub fn position(bucket: BucketId, key: &[u8]) -> Bytes {
     bytes.into()
 }
 
-/// The consistency level of a request.
-#[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub enum RequestedLevel {
-    /// The default of the bucket.
-    Default,
-    /// A fixed number of replicas.
-    Count(u8),
-    /// A named consistency level, by its code.
-    Level(u8),
-}
-
 impl Layout for RequestedLevel {
     fn put(&self, out: &mut Vec<u8>) {
         let (tag, number) = match *self {
@@ -78,15 +68,6 @@ impl Layout for RequestedLevel {
             (tag, number) => Err(Error::corrupt(format!("message has the unknown level {tag}:{number}"))),
         }
     }
-}
-
-/// The new state of a written key.
-#[derive(Clone, PartialEq, Eq, Debug)]
-pub enum Mutation {
-    /// A value.
-    Value(Bytes),
-    /// A delete.
-    Tombstone,
 }
 
 pub(super) fn put_expiry(out: &mut Vec<u8>, expiry: Expiry) {

@@ -1,8 +1,8 @@
 //! The messages with which an owner gets read leases from the other owners of its shards.
 
 use super::layout::layout;
-use super::strong::{ShardId, Term};
 use ringkeep_base::ids::{NodeNumber, Time};
+use ringkeep_ring::shard::{ShardId, Term};
 
 /// The most shards for which a node holds leases.
 pub const LEASED_SHARDS_MAX: usize = 8_192;

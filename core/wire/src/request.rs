@@ -9,14 +9,13 @@ use super::ingest::Ingest;
 use super::layout::layout;
 use super::listing::Listing;
 use super::merkle::MerkleRequest;
-use super::message::{
-    Expiry, KEY_BYTES_MAX, Mutation, POSITION_BYTES_MAX, RequestedLevel, Route, SETTLED_ITEMS_MAX,
-    SettledItem,
-};
+use super::message::{Expiry, KEY_BYTES_MAX, POSITION_BYTES_MAX, Route, SETTLED_ITEMS_MAX, SettledItem};
 use super::shipment::Shipment;
 use super::strong::{Ballot, LeaseRequest, Update};
 use super::transaction::Transact;
 use ringkeep_base::ids::{BucketId, Epoch, PartitionId, Time, TraceId};
+use ringkeep_causality::Payload;
+use ringkeep_ring::RequestedLevel;
 
 /// A request from one side of a connection to the other.
 #[derive(Clone, PartialEq, Eq, Debug)]
@@ -50,7 +49,7 @@ pub enum Request {
         /// The key.
         key: Bytes,
         /// The new value, or a delete.
-        change: Mutation,
+        change: Payload,
         /// When the value expires.
         expires: Expiry,
         /// The encoded version vector that the writer has seen.

@@ -4,7 +4,7 @@
 use rcgen::{BasicConstraints, CertificateParams, DnType, IsCa, Issuer, KeyPair, PKCS_ED25519};
 use ring::hkdf::{HKDF_SHA256, Salt};
 
-use crate::access_level::AccessLevel;
+use ringkeep_base::AccessLevel;
 use ringkeep_base::error::{Error, ErrorKind, Result};
 use ringkeep_base::settings::{Secret, TlsSettings};
 

@@ -7,7 +7,6 @@ use std::time::Duration;
 
 use tokio_util::sync::CancellationToken;
 
-use super::access_level::AccessLevel;
 use super::connection::Connection;
 use super::connection::send_hello;
 use super::connection_limit::ConnectionLimit;
@@ -18,6 +17,7 @@ use super::limits::Limits;
 use super::origin::{principal_at, principal_id};
 use super::response::Response;
 use super::transport::{Arriving, Duplex, FrameSender, Listener};
+use ringkeep_base::AccessLevel;
 use ringkeep_base::account::{Charge, Principal};
 use ringkeep_base::env::{BoxFuture, Env};
 use ringkeep_base::error::{Error, ErrorKind, Result};

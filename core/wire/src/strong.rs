@@ -13,10 +13,11 @@ use super::message::{EMPTY, KEY_BYTES_MAX};
 use super::scratch::with_scratch;
 use super::transaction::FLAG_TOKEN;
 use ringkeep_base::error::{Error, Result};
-use ringkeep_base::ids::{BucketId, Epoch, NodeNumber, PartitionId, Time};
+use ringkeep_base::ids::Time;
+use ringkeep_ring::shard::{Position, ShardId, Term};
 
 pub use super::catch_up::{Digest, Page, Progress, Section};
-pub use super::election::{Ballot, ReplicaState, Vote};
+pub use super::election::{Ballot, Vote};
 pub use super::read_lease::{LEASE_HOLDERS_MAX, LEASED_SHARDS_MAX, LeaseAnswer, LeaseHolder, LeaseRequest};
 pub use super::transaction::{
     Answer, Answers, RequestId, Sender, TRANSACTIONS_MAX, Transact, Transacted, Transaction, Transactions,
@@ -33,37 +34,6 @@ const INFO_BYTES_MIN: usize = 33;
 const INFO_HEAD_BYTES: usize = 32;
 /// Bytes of a request in a log entry between its token and its outcome: the id and a length.
 const REQUEST_HEAD_BYTES: usize = 20;
-
-/// Identifies a shard: the part of a strong bucket in one partition. Each of its owners has one
-/// replica.
-#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Debug)]
-pub struct ShardId {
-    /// The partition.
-    pub partition: PartitionId,
-    /// The bucket.
-    pub bucket: BucketId,
-}
-
-/// A leader's term. Terms are compared field by field. A replica follows the greatest term that it
-/// has seen.
-#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Default, Debug)]
-pub struct Term {
-    /// The epoch that last changed the shard's owners.
-    pub epoch: Epoch,
-    /// Increases with each election since then. See also `JOINT_ROUND`.
-    pub round: u32,
-    /// The leader.
-    pub leader: NodeNumber,
-}
-
-/// A log position. Replicas at the same position hold the same data.
-#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Default, Debug)]
-pub struct Position {
-    /// The term in which the leader created the batch.
-    pub term: Term,
-    /// The version of all keys that the batch changed. It increases with each batch.
-    pub version: Time,
-}
 
 /// A log entry without its records: its position, the keys that it changed, and the request that created it.
 /// That is enough to find out what another replica lacks, and to recognise a retried request. It stays
@@ -147,33 +117,25 @@ layout!(ShardId { partition, bucket });
 layout!(Term { epoch, round, leader });
 layout!(Position { term, version });
 
-impl Term {
-    /// While the owners change, leaders from this round on commit with a majority of both sets. In earlier
-    /// rounds the new owners are learners.
-    pub const JOINT_ROUND: u32 = 1 << 31;
+/// Encodes a list of positions.
+#[must_use]
+pub fn encode_positions(positions: &[Position]) -> Bytes {
+    let mut out = Vec::new();
+    put_count(&mut out, positions.len());
+    positions.iter().for_each(|position| position.put(&mut out));
+    out.into()
 }
 
-impl Position {
-    /// Encodes a list of positions.
-    #[must_use]
-    pub fn encode_all(positions: &[Self]) -> Bytes {
-        let mut out = Vec::new();
-        put_count(&mut out, positions.len());
-        positions.iter().for_each(|position| position.put(&mut out));
-        out.into()
-    }
+/// Decodes what `encode_positions` returned.
+///
+/// # Errors
+/// `Corruption` if the bytes are invalid.
+pub fn decode_positions(bytes: Bytes) -> Result<Vec<Position>> {
+    read_positions(&mut Reader::new(bytes))
+}
 
-    /// Decodes what `encode_all` returned.
-    ///
-    /// # Errors
-    /// `Corruption` if the bytes are invalid.
-    pub fn decode_all(bytes: Bytes) -> Result<Vec<Self>> {
-        Self::read_all(&mut Reader::new(bytes))
-    }
-
-    fn read_all(reader: &mut Reader) -> Result<Vec<Self>> {
-        read_list(reader, UPDATE_PARTS_MAX, 28, Self::read)
-    }
+fn read_positions(reader: &mut Reader) -> Result<Vec<Position>> {
+    read_list(reader, UPDATE_PARTS_MAX, 28, Position::read)
 }
 
 impl BatchInfo {
@@ -384,7 +346,7 @@ impl Updated {
             }
             Self::Behind { ends } => {
                 out.put_u8(2);
-                out.put_slice(&Position::encode_all(ends));
+                out.put_slice(&encode_positions(ends));
             }
             Self::Diverged { keys } => {
                 out.put_u8(3);
@@ -403,7 +365,7 @@ impl Updated {
         match reader.u8()? {
             0 => Ok(Self::Done),
             1 => Ok(Self::Refused { current_term: Term::read(reader)? }),
-            2 => Ok(Self::Behind { ends: Position::read_all(reader)? }),
+            2 => Ok(Self::Behind { ends: read_positions(reader)? }),
             3 => Ok(Self::Diverged { keys: read_keys(reader)? }),
             4 => Ok(Self::Doubted),
             5 => Ok(Self::CatchingUp(Box::new(Progress::read(reader)?))),

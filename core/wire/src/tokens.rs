@@ -12,9 +12,9 @@ use std::time::Duration;
 use ring::digest::{SHA256, digest};
 use serde::Deserialize;
 
-use super::access_level::AccessLevel;
 use super::grant::{Grant, Token};
 use super::origin::principal_id;
+use ringkeep_base::AccessLevel;
 use ringkeep_base::env::Env;
 use ringkeep_base::error::{Error, ErrorKind, Result};
 use ringkeep_base::reread::Reread;

@@ -8,13 +8,14 @@ use xxhash_rust::xxh3::xxh3_64;
 
 use super::codec::{Reader, flag, put_count, put_epoch, put_length, put_long_bytes, read_flags, read_list};
 use super::failure;
+use super::layout::Layout;
 use super::message::{EMPTY, put_expiry, read_expiry};
-use super::strong::Term;
 use ringkeep_base::error::{Error, Result};
 use ringkeep_base::ids::{BucketId, Epoch, NodeNumber, PartitionId, Time, TraceId};
 use ringkeep_commands::{
     ARGUMENTS_MAX, Arguments, CALLS_MAX, Call, Calls, Command, FoundValue, Outcome, Reply, Rights, rights,
 };
+use ringkeep_ring::shard::Term;
 
 /// The most transactions in a batch.
 pub const TRANSACTIONS_MAX: usize = 1_024;

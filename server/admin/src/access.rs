@@ -6,7 +6,8 @@ use std::net::IpAddr;
 
 use hyper::header::{AUTHORIZATION, CONTENT_TYPE, HOST, HeaderMap, ORIGIN};
 use hyper::{StatusCode, Version};
-use ringkeep_wire::{AccessLevel, Grant, Token, Tokens};
+use ringkeep_base::AccessLevel;
+use ringkeep_wire::{Grant, Token, Tokens};
 
 use super::answer::Refused;
 

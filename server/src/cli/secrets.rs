@@ -9,7 +9,7 @@ use std::path::Path;
 use rcgen::{BasicConstraints, CertificateParams, DnType, IsCa, Issuer, KeyPair};
 use ring::rand::{SecureRandom, SystemRandom};
 use ringkeep::{Error, ErrorKind};
-use ringkeep_wire::AccessLevel;
+use ringkeep_base::AccessLevel;
 use serde_json::json;
 
 use super::arguments::{Certs, Common, Token};

@@ -2,8 +2,9 @@
 
 use std::sync::Arc;
 
+use ringkeep_base::AccessLevel;
 use ringkeep_base::account::{Account, Charge, Principal};
-use ringkeep_wire::{AccessLevel, Grant, Token};
+use ringkeep_wire::{Grant, Token};
 
 use super::command::Command;
 use super::gateway::Shared;

@@ -8,13 +8,14 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 
 use ringkeep::{Env, Error, Node, Result};
+use ringkeep_base::AccessLevel;
 use ringkeep_base::account::Accounts;
 use ringkeep_base::settings::{TlsSettings, is_loopback, parse_address};
 use ringkeep_node as node;
 use ringkeep_ring::bucket::BUCKET_DEFAULT;
 use ringkeep_wire::{
-    AccessLevel, ConnectionLimit, ConnectionPermit, Limits, SecurePort, Tokens, configure,
-    leaves_descriptors, principal_at,
+    ConnectionLimit, ConnectionPermit, Limits, SecurePort, Tokens, configure, leaves_descriptors,
+    principal_at,
 };
 use tokio::io::AsyncWriteExt;
 use tokio::net::{TcpListener, TcpStream};

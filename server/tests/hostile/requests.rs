@@ -13,11 +13,11 @@ use ringkeep_base::hex;
 use ringkeep_base::ids::{BucketId, TraceId};
 use ringkeep_base::versions::VersionRange;
 use ringkeep_commands::{Call, Command, Expected, KEYS_MAX, Rights};
-use ringkeep_ring::Topology;
+use ringkeep_ring::{RequestedLevel, Topology};
 use ringkeep_server::redis::command::{COMMANDS, Keys};
 use ringkeep_wire::control::{self, proto};
 use ringkeep_wire::strong::{Transact, Transaction};
-use ringkeep_wire::{FrameDecoder, Kind, Request, RequestedLevel, Route, ScanPageRequest};
+use ringkeep_wire::{FrameDecoder, Kind, Request, Route, ScanPageRequest};
 
 use crate::attack::{Attack, Message};
 
@@ -191,7 +191,7 @@ impl Generator {
                 (*route, *key, *need, *timeout_ms) =
                     (self.route("eventual"), self.key(), RequestedLevel::Default, 60_000);
             }
-            Request::Write { change, .. } => *change = ringkeep_wire::Mutation::Value(self.argument()),
+            Request::Write { change, .. } => *change = ringkeep_causality::Payload::Value(self.argument()),
             Request::Scan(ScanPageRequest {
                 bucket,
                 epoch,

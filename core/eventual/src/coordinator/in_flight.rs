@@ -9,8 +9,8 @@ use super::{Coordinator, KeyReplicas};
 use ringkeep_base::env::Deadline;
 use ringkeep_base::error::{Error, ErrorKind, Result};
 use ringkeep_base::settings::Settings;
+use ringkeep_causality::Payload;
 use ringkeep_peers::WriteRequest;
-use ringkeep_wire::Mutation;
 
 /// A request takes one permit, and one more for this many bytes that it sends to each member, or holds until
 /// they answer.
@@ -106,8 +106,8 @@ impl Coordinator {
 /// Roughly the bytes that a write sends to each member.
 fn sent_bytes(request: &WriteRequest) -> usize {
     let value = match &request.change {
-        Mutation::Value(value) => value.len(),
-        Mutation::Tombstone => 0,
+        Payload::Value(value) => value.len(),
+        Payload::Tombstone => 0,
     };
     request.key.len() + value
 }

@@ -21,7 +21,7 @@ use ringkeep_causality::Payload;
 use ringkeep_peers::{Caller, WriteRequest, Written};
 use ringkeep_ring::Resolver;
 use ringkeep_storage::Lsn;
-use ringkeep_wire::{Expiry, Mutation, Request};
+use ringkeep_wire::{Expiry, Request};
 
 /// Writes are queued once this many permits are in use. Queuing would only delay the writes of a single caller.
 const QUEUED_FROM: usize = 3;
@@ -223,8 +223,8 @@ impl Coordinator {
     fn mint_of(&self, request: &WriteRequest, replicas: &KeyReplicas) -> Mint {
         let now = self.context.env.unix_ms();
         let (payload, expires) = match &request.change {
-            Mutation::Tombstone => (Payload::Tombstone, None),
-            Mutation::Value(value) => {
+            Payload::Tombstone => (Payload::Tombstone, None),
+            Payload::Value(value) => {
                 let after = match request.expiry {
                     Expiry::Bucket => replicas.settings().ttl_ms,
                     Expiry::Never | Expiry::Keep => None,

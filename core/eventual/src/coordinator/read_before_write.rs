@@ -5,10 +5,10 @@
 use super::{Coordinator, KeyReplicas};
 use ringkeep_base::error::Result;
 use ringkeep_base::planted;
+use ringkeep_causality::Payload;
 use ringkeep_causality::encoding;
 use ringkeep_peers::{ReadRequest, WriteRequest};
-use ringkeep_ring::{Consistency, Level, Resolver};
-use ringkeep_wire::{Mutation, RequestedLevel};
+use ringkeep_ring::{Consistency, Level, RequestedLevel, Resolver};
 
 impl Coordinator {
     /// Whether other owners must be read before this write is minted.
@@ -20,7 +20,7 @@ impl Coordinator {
         match &request.context {
             // With last-write-wins, the clock alone decides.
             None => {
-                request.change == Mutation::Tombstone && replicas.settings().resolver == Resolver::Siblings
+                request.change == Payload::Tombstone && replicas.settings().resolver == Resolver::Siblings
             }
             Some(context) => context.write.is_some_and(|write| {
                 let stored =

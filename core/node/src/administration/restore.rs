@@ -21,13 +21,13 @@ use ringkeep_eventual::Eventual;
 use ringkeep_eventual::repair::{Batcher, Delivery};
 use ringkeep_membership::chain::TopologyChange;
 use ringkeep_peers::{Caller, ScanRequest, TopologySource, current};
-use ringkeep_ring::{BucketChanges, Consistency, Kind, Level, Topology};
+use ringkeep_ring::{BucketChanges, Consistency, Kind, Level, RequestedLevel, Topology};
 use ringkeep_storage::backup::{RESTORING, data_of, unpack};
 use ringkeep_storage::key::{Bounds, DATA, after, copy_bounds, split_data_key};
 use ringkeep_storage::{Batch, DiskEngine, DiskSettings, Engine};
 use ringkeep_store::check_buckets;
 use ringkeep_wire::control::decode_topology;
-use ringkeep_wire::{Ingest, RequestedLevel, Route};
+use ringkeep_wire::{Ingest, Route};
 
 /// Number of batches in flight to owners.
 const CONCURRENCY: usize = 8;

@@ -12,11 +12,12 @@ use ringkeep_base::error::Result;
 use ringkeep_base::ids::BucketId;
 use ringkeep_commands::{Call, Expiry, FoundValue};
 use ringkeep_peers::{TransactRequest, current};
+use ringkeep_ring::shard::ShardId;
 use ringkeep_ring::{Topology, majority};
 use ringkeep_storage::Engine;
 use ringkeep_store::rounds;
 use ringkeep_strong::StoredShard;
-use ringkeep_wire::strong::{ShardId, Transactions};
+use ringkeep_wire::strong::Transactions;
 
 /// The latest replica of each shard, with its engine and the number of backups that have one.
 type Latest<'a> = BTreeMap<ShardId, (&'a dyn Engine, StoredShard, usize)>;

@@ -9,8 +9,8 @@ use ringkeep_base::error::Result;
 use ringkeep_base::histogram::{Distribution, Histogram};
 use ringkeep_base::ids::{BucketId, TraceId};
 use ringkeep_base::throttle::Throttle;
+use ringkeep_causality::Payload;
 use ringkeep_peers::{TopologySource, WriteRequest};
-use ringkeep_wire::Mutation;
 
 /// A kind of operation of applications and clients.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
@@ -42,8 +42,8 @@ impl Operation {
 
     pub(crate) fn of(request: &WriteRequest) -> Self {
         match request.change {
-            Mutation::Value(_) => Self::Put,
-            Mutation::Tombstone => Self::Delete,
+            Payload::Value(_) => Self::Put,
+            Payload::Tombstone => Self::Delete,
         }
     }
 }

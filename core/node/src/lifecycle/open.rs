@@ -19,6 +19,7 @@ use crate::topology::{
     Paxos, Routing, first_topology, founders, is_ephemeral, member,
 };
 use crate::{Node, NodeCore, NodeParts};
+use ringkeep_base::AccessLevel;
 use ringkeep_base::env::Env;
 use ringkeep_base::error::{Error, ErrorKind, Result};
 use ringkeep_base::events::Events;
@@ -32,7 +33,7 @@ use ringkeep_peers::{Check, Introduce, Peers, Pool, Router, TopologySource};
 use ringkeep_ring::{Departure, Location, Topology};
 use ringkeep_storage::{DiskEngine, DiskSettings, Engine, MemoryDisk, MemoryEngine};
 use ringkeep_store::{Backend, Defaults, Store};
-use ringkeep_wire::{AccessLevel, Hello, Listener, Role, TcpTransport, Tokens, Transport, serve};
+use ringkeep_wire::{Hello, Listener, Role, TcpTransport, Tokens, Transport, serve};
 
 /// How often to check for problems.
 const HEALTH_INTERVAL: Duration = Duration::from_secs(1);

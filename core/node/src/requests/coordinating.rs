@@ -22,9 +22,9 @@ use ringkeep_eventual::service::PAGE_ITEMS_MAX;
 use ringkeep_membership::chain::TopologyChange;
 use ringkeep_peers::{
     Caller, ReadRequest, ScanRequest, ScannedPage, TopologySource, TransactRequest, WriteRequest, Written,
-    level_of,
 };
 use ringkeep_ring::Kind;
+use ringkeep_ring::level_of;
 use ringkeep_wire::{Connection, Request, Response, Role, Route, ScanPageRequest};
 
 impl NodeCore {
@@ -194,7 +194,7 @@ impl NodeCore {
             return Err(Error::invalid("not a write"));
         };
         self.checks.key(&key)?;
-        if let ringkeep_wire::Mutation::Value(value) = &change {
+        if let ringkeep_causality::Payload::Value(value) = &change {
             self.checks.value(value)?;
         }
         let topology = match self.checks.current(route) {
@@ -232,7 +232,7 @@ impl NodeCore {
 
     pub(crate) async fn coordinate_read(
         self: &Arc<Self>,
-        (route, key, need): (Route, Bytes, ringkeep_wire::RequestedLevel),
+        (route, key, need): (Route, Bytes, ringkeep_ring::RequestedLevel),
         deadline: Deadline,
         from_member: bool,
     ) -> Result<Response> {

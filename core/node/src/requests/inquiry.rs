@@ -18,8 +18,8 @@ use ringkeep_peers::{
     ReadAnswer, ReplicaInfo, TopologySource, TransactRequest, no_cluster, role,
 };
 use ringkeep_ring::majority;
+use ringkeep_ring::shard::ShardId;
 use ringkeep_wire::control::{self, Kind};
-use ringkeep_wire::strong::ShardId;
 
 /// Maximum wait for an event in one request. Readers ask again, so the wait for a reader that has gone ends.
 const EVENTS_WAIT_MAX: Duration = Duration::from_secs(10);

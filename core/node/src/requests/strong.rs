@@ -25,10 +25,11 @@ use ringkeep_peers::{
     Caller, LocalReplica, ScanRequest, ScannedPage, TopologySource, TransactRequest, TransactResults,
     no_cluster,
 };
+use ringkeep_ring::shard::{Position, ShardId};
 use ringkeep_ring::{BucketSettings, Kind, Topology, majority};
 use ringkeep_strong::{Shards, Strong};
 use ringkeep_wire::listing::{Listed, Listing, share};
-use ringkeep_wire::strong::{Answer, Answers, Position, Sender, ShardId, Transact, Transacted, Transaction};
+use ringkeep_wire::strong::{Answer, Answers, Sender, Transact, Transacted, Transaction};
 use ringkeep_wire::{Connection, Request, Response, Role, Route};
 
 /// This node as an owner, for the router.

@@ -7,10 +7,9 @@ use crate::{TIMEOUT, until};
 use bytes::Bytes;
 use ringkeep::{Env, ErrorKind, Node};
 use ringkeep_base::ids::{BucketId, NodeNumber, PartitionId, Time, TraceId};
+use ringkeep_ring::RequestedLevel;
 use ringkeep_testing::{Cluster, stranger};
-use ringkeep_wire::{
-    Connection, Hello, Ingest, Limits, Request, RequestedLevel, Response, Role, Route, TcpTransport,
-};
+use ringkeep_wire::{Connection, Hello, Ingest, Limits, Request, Response, Role, Route, TcpTransport};
 
 fn metric(node: &Node, name: &str) -> u64 {
     let value = node.metrics().get(name).copied().unwrap_or_default();

@@ -7,14 +7,14 @@ use bytes::Bytes;
 use ringkeep::{Env, ErrorKind, Node, Settings};
 use ringkeep_base::ids::{Actor, BucketId, CopyNumber, Dot, Epoch, NodeNumber, Time, TraceId};
 use ringkeep_base::versions::RELEASE;
-use ringkeep_causality::Clock;
-use ringkeep_ring::{BucketSettings, Replicas, Topology};
+use ringkeep_causality::{Clock, Payload};
+use ringkeep_ring::{BucketSettings, Replicas, RequestedLevel, Topology};
 use ringkeep_testing::{Cluster, Logged, stranger};
 use ringkeep_wire::control::{self, Kind, proto};
 use ringkeep_wire::merkle::MerkleRequest;
 use ringkeep_wire::{
-    Connection, Expiry, GcRequest, Hello, Ingest, Limits, Mutation, PageRequest, Request, RequestedLevel,
-    Response, Role, Route, ScanPageRequest, Shipment, ShippedBatch, TcpTransport,
+    Connection, Expiry, GcRequest, Hello, Ingest, Limits, PageRequest, Request, Response, Role, Route,
+    ScanPageRequest, Shipment, ShippedBatch, TcpTransport,
 };
 
 const CENTURY_MS: u64 = 100 * 365 * 86_400_000;
@@ -249,7 +249,7 @@ fn asked_under(epoch: Epoch, topology: &Topology, now: Time) -> [Vec<Request>; 2
         Request::Write {
             route,
             key: key.clone(),
-            change: Mutation::Value(Bytes::from_static(b"late")),
+            change: Payload::Value(Bytes::from_static(b"late")),
             expires: Expiry::Never,
             context: None,
             need,

@@ -5,13 +5,12 @@ use std::sync::Arc;
 
 use ringkeep::{ErrorKind, Node, ScanOptions};
 use ringkeep_base::ids::{Time, TraceId};
+use ringkeep_causality::Payload;
 use ringkeep_commands::Call;
-use ringkeep_ring::{BucketSettings, Replicas};
+use ringkeep_ring::{BucketSettings, Replicas, RequestedLevel};
 use ringkeep_testing::{Cluster, ClusterOptions, stranger};
 use ringkeep_wire::strong::{Transact, Transaction};
-use ringkeep_wire::{
-    Connection, Expiry, Hello, Limits, Mutation, Request, RequestedLevel, Role, Route, TcpTransport,
-};
+use ringkeep_wire::{Connection, Expiry, Hello, Limits, Request, Role, Route, TcpTransport};
 
 use crate::TIMEOUT;
 
@@ -42,7 +41,7 @@ async fn a_request_for_the_other_kind_of_bucket_is_refused() {
     let (strong, key, need) = (route(&node, "default"), bytes::Bytes::from("k"), RequestedLevel::Default);
     let (value, expires, timeout_ms) = (bytes::Bytes::from("hidden"), Expiry::Never, 60_000);
     let (change, floor, record) =
-        (Mutation::Value(value.clone()), Time(0), stranger::record(1, value.clone()));
+        (Payload::Value(value.clone()), Time(0), stranger::record(1, value.clone()));
     let captured = Time::from_unix_ms(node.env().unix_ms());
     let put = transact(route(&node, "carts"), Call::put(key.clone(), value, expires));
     let write = Request::Write {

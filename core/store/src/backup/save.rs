@@ -20,9 +20,9 @@ use ringkeep_base::error::{Error, ErrorKind, Result};
 use ringkeep_base::ids::Time;
 use ringkeep_commands::{Call, Command, Outcome};
 use ringkeep_peers::TransactRequest;
+use ringkeep_ring::shard::ShardId;
 use ringkeep_ring::{BucketSettings, Kind};
 use ringkeep_wire::listing::Listed;
-use ringkeep_wire::strong::ShardId;
 
 /// Bytes that are written at a time.
 const CHUNK_BYTES: usize = 256 << 10;

@@ -13,6 +13,7 @@ use bytes::Bytes;
 use parking_lot::Mutex;
 
 use crate::{Backend, Defaults, MemberStatus, Status, Store};
+use ringkeep_base::AccessLevel;
 use ringkeep_base::env::{BoxFuture, Deadline, Env};
 use ringkeep_base::error::{Error, ErrorKind, Result};
 use ringkeep_base::ids::{Epoch, Time};
@@ -24,7 +25,7 @@ use ringkeep_peers::{
 };
 use ringkeep_ring::bucket::BUCKET_DEFAULT;
 use ringkeep_ring::{Kind, Location, Topology};
-use ringkeep_wire::{AccessLevel, Hello, Limits, LocalTransport, TcpTransport, Transport};
+use ringkeep_wire::{Hello, Limits, LocalTransport, TcpTransport, Transport};
 use source::FetchedTopology;
 pub use uri::ConnectOptions;
 

@@ -10,10 +10,9 @@ use crate::changed::ChangedKeys;
 use crate::keys::{self, HardState};
 use ringkeep_base::error::Result;
 use ringkeep_base::ids::Time;
+use ringkeep_ring::shard::{Position, ReplicaState, ShardId, Term};
 use ringkeep_storage::engine::{Batch, Engine};
-use ringkeep_wire::strong::{
-    BatchInfo, Page, Position, Progress, ReplicaState, Section, ShardId, Term, Update, Updated,
-};
+use ringkeep_wire::strong::{BatchInfo, Page, Progress, Section, Update, Updated};
 
 /// The most sections of a replica. Each interruption of a catch-up can add one.
 const SECTIONS_MAX: usize = 16;

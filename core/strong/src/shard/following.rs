@@ -7,8 +7,9 @@ use crate::backlog;
 use crate::keys::{self, HardState};
 use ringkeep_base::error::Result;
 use ringkeep_base::planted;
+use ringkeep_ring::shard::{Position, ReplicaState, ShardId};
 use ringkeep_storage::engine::{Batch, Engine, Lsn};
-use ringkeep_wire::strong::{BatchInfo, Position, ReplicaState, ShardId, Update, Updated};
+use ringkeep_wire::strong::{BatchInfo, Update, Updated};
 
 impl State {
     /// Applies an update that is no page of a catch-up, or answers what this replica lacks.

@@ -9,11 +9,13 @@ use crate::ingest::Ingest;
 use crate::layout::Layout;
 use crate::listing::Listing;
 use crate::merkle::MerkleRequest;
-use crate::message::{EMPTY, KEY_BYTES_MAX, Mutation, RequestedLevel, Route, put_expiry, read_expiry};
+use crate::message::{EMPTY, KEY_BYTES_MAX, Route, put_expiry, read_expiry};
 use crate::shipment::Shipment;
 use crate::strong::{Ballot, put_updates, read_updates};
 use crate::transaction::Transact;
 use ringkeep_base::error::{Error, Result};
+use ringkeep_causality::Payload;
+use ringkeep_ring::RequestedLevel;
 
 impl Request {
     /// Appends the message to `head`, except for a large last field, which is returned and follows `head`.
@@ -74,8 +76,8 @@ impl Request {
             put_short_bytes(head, context);
         }
         let (tag, value) = match change {
-            Mutation::Tombstone => (0, &EMPTY),
-            Mutation::Value(value) => (1, value),
+            Payload::Tombstone => (0, &EMPTY),
+            Payload::Value(value) => (1, value),
         };
         head.put_u8(tag);
         value
@@ -143,9 +145,9 @@ impl Request {
             key: reader.short_bytes(KEY_BYTES_MAX)?,
             context: if reader.bool()? { Some(reader.short_bytes(usize::MAX)?) } else { None },
             change: if reader.bool()? {
-                Mutation::Value(reader.rest(crate::VALUE_BYTES_MAX)?)
+                Payload::Value(reader.rest(crate::VALUE_BYTES_MAX)?)
             } else {
-                Mutation::Tombstone
+                Payload::Tombstone
             },
         })
     }

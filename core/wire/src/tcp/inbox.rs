@@ -364,7 +364,7 @@ mod tests {
     async fn clients_that_finish_no_frame_hold_their_memory_for_some_seconds() {
         let env = env();
         let (accounts, client) =
-            (Accounts::new(&env, &Settings::default()), crate::Grant::of(crate::AccessLevel::Reader));
+            (Accounts::new(&env, &Settings::default()), crate::Grant::of(ringkeep_base::AccessLevel::Reader));
         let account = accounts.of(client.principal());
         let mut idle = sent_by_client(&env, &account, 70).await;
         let begun = env.now();

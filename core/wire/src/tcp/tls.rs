@@ -22,9 +22,10 @@ use tokio_rustls::rustls::{
 };
 use tokio_rustls::{TlsAcceptor, TlsConnector, TlsStream};
 
-use crate::access_level::{AccessLevel, NODE_SUFFIX};
 use crate::grant::Grant;
+use crate::grant::NODE_SUFFIX;
 use crate::origin::principal_id;
+use ringkeep_base::AccessLevel;
 use ringkeep_base::error::{Error, ErrorKind, Result};
 use ringkeep_base::reread::Reread;
 use ringkeep_base::settings::{TlsSettings, pem_text};

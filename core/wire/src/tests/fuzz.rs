@@ -10,8 +10,9 @@ use super::golden::frame;
 use super::roundtrip::body;
 use super::samples::{self, any_request, any_response};
 use crate::control::{self, decode_topology, encode_topology};
-use crate::{AdminOperation, FrameDecoder, Hello, Kind, Request, Response, Token};
+use crate::{FrameDecoder, Hello, Kind, Request, Response, Token};
 use ringkeep_fuzzing::any_damage;
+use ringkeep_ring::AdminOperation;
 
 /// Maximum frame size in these tests.
 const FRAME_BYTES_MAX: usize = 64 << 10;

@@ -10,10 +10,11 @@ use super::golden::frame;
 use super::{Echo, control, dial, echo, env, hello, samples, serve_echo, soon};
 use crate::merkle::{MerkleRequest, RECORDS_MAX, REGIONS_MAX, ROOTS_MAX};
 use crate::{
-    AccessLevel, Arriving, Duplex, FIRST_BYTES_MAX, FrameDecoder, Grant, HEADER_BYTES, Hello, Kind, Limits,
-    Listener, Request, Response, Role, TcpTransport, Transport, serve,
+    Arriving, Duplex, FIRST_BYTES_MAX, FrameDecoder, Grant, HEADER_BYTES, Hello, Kind, Limits, Listener,
+    Request, Response, Role, TcpTransport, Transport, serve,
 };
 use crate::{GcRequest, PageRequest, ScanPageRequest};
+use ringkeep_base::AccessLevel;
 use ringkeep_base::env::{BoxFuture, Env};
 use ringkeep_base::error::{ErrorKind, Result};
 use ringkeep_base::ids::TraceId;
@@ -102,7 +103,7 @@ fn keys_values_and_times_over_their_limits_are_refused() {
                 *after = vec![0; 4_101].into();
                 true
             }
-            Request::Write { change: crate::Mutation::Value(value), .. } => {
+            Request::Write { change: ringkeep_causality::Payload::Value(value), .. } => {
                 *value = vec![0; (8 << 20) + 1].into();
                 true
             }
@@ -350,7 +351,7 @@ async fn a_large_request_of_a_reader_is_answered() {
     let connection = dial(&env, &transport, &address, limits).await;
     for (_, mut request) in samples::requests(TraceId(7)) {
         let Request::Write { change, .. } = &mut request else { continue };
-        *change = crate::Mutation::Value(vec![0; 8 << 20].into());
+        *change = ringkeep_causality::Payload::Value(vec![0; 8 << 20].into());
         let error = connection.call(&request, soon(&env)).await.unwrap().into_result().unwrap_err();
         assert_eq!((error.kind(), error.maybe_applied()), (ErrorKind::Unauthorized, false));
     }

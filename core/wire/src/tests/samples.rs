@@ -10,8 +10,8 @@ use proptest::prelude::*;
 use super::merkle_samples as merkle;
 use super::strong_samples as strong;
 use crate::{
-    Confirmation, Expiry, Hello, Ingest, KEY_BYTES_MAX, Mutation, PageItem, Request, RequestedLevel,
-    Response, Role, Route, SettledItem, Shipment, ShippedBatch,
+    Confirmation, Expiry, Hello, Ingest, KEY_BYTES_MAX, PageItem, Request, Response, Role, Route,
+    SettledItem, Shipment, ShippedBatch,
 };
 use crate::{GcRequest, PageRequest, ScanPageRequest};
 use ringkeep_base::error::{Detail, Error, ErrorKind};
@@ -19,6 +19,8 @@ use ringkeep_base::ids::{
     Actor, BucketId, ClusterId, CopyNumber, Dot, Epoch, NodeNumber, PartitionId, Time, TraceId,
 };
 use ringkeep_base::versions::VersionRange;
+use ringkeep_causality::Payload;
+use ringkeep_ring::RequestedLevel;
 
 const ROUTE: Route = Route {
     bucket: BucketId(7),
@@ -137,8 +139,8 @@ pub(super) fn requests(trace: TraceId) -> Vec<(&'static str, Request)> {
         ("fetch", Request::Fetch { route, key: key.clone(), full: true }),
         ("page", page(Some(PartitionId(258)), Some(BucketId(7)), true, false)),
         ("page of every copy", page(None, None, false, true)),
-        ("write", write(Mutation::Value(bytes("value")), some.0, some.1, RequestedLevel::Count(2))),
-        ("write of a tombstone", write(Mutation::Tombstone, Expiry::Bucket, None, RequestedLevel::Level(1))),
+        ("write", write(Payload::Value(bytes("value")), some.0, some.1, RequestedLevel::Count(2))),
+        ("write of a tombstone", write(Payload::Tombstone, Expiry::Bucket, None, RequestedLevel::Level(1))),
         ("read", Request::Read { route, key, need: RequestedLevel::Default, timeout_ms: 5_000 }),
         ("scan", scan),
         ("control request", Request::Control(bytes("protobuf"))),
@@ -250,7 +252,7 @@ fn any_need() -> impl Strategy<Value = RequestedLevel> {
 }
 
 fn any_write() -> impl Strategy<Value = Request> {
-    let change = prop_oneof![Just(Mutation::Tombstone), any_bytes(300).prop_map(Mutation::Value)];
+    let change = prop_oneof![Just(Payload::Tombstone), any_bytes(300).prop_map(Payload::Value)];
     let expires = prop_oneof![
         Just(Expiry::Bucket),
         any::<u64>().prop_map(Expiry::AfterMs),

@@ -6,14 +6,14 @@ use rand::{Rng, SeedableRng};
 
 use crate::listing::{Listed, Listing};
 use crate::strong::{
-    Answer, Ballot, BatchInfo, Digest, FoundValue, LeaseAnswer, LeaseHolder, LeaseRequest, Page, Position,
-    Progress, ReplicaState, RequestId, Section, Sender, ShardId, Term, Transact, Transacted, Transaction,
-    Transactions, Update, Updated, Vote,
+    Answer, Ballot, BatchInfo, Digest, FoundValue, LeaseAnswer, LeaseHolder, LeaseRequest, Page, Progress,
+    RequestId, Section, Sender, Transact, Transacted, Transaction, Transactions, Update, Updated, Vote,
 };
 use crate::{Expiry, Request, Response, Route};
 use ringkeep_base::error::Error;
 use ringkeep_base::ids::{BucketId, Epoch, NodeNumber, PartitionId, Time};
 use ringkeep_commands::{Call, Calls, Command, Expected, Outcome, Reply};
+use ringkeep_ring::shard::{Position, ReplicaState, ShardId, Term};
 
 const SHARD: ShardId = ShardId { partition: PartitionId(258), bucket: BucketId(7) };
 const TERM: Term = Term { epoch: Epoch { era: 1, number: 515 }, round: 3, leader: NodeNumber(2) };

@@ -39,9 +39,6 @@ impl AccessLevel {
     }
 }
 
-/// Suffix of a DNS name that ties a certificate to one member: `ID.node.ringkeep`.
-pub const NODE_SUFFIX: &str = ".node.ringkeep";
-
 impl fmt::Display for AccessLevel {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.write_str(self.name().split('.').next().unwrap_or_default())
