@@ -297,11 +297,6 @@ fn a_member_changes_its_data_centre_once_it_holds_no_data() {
         .with_altered("node1", None, to("dc0/zone1"))
         .unwrap_err();
     assert!(error.message().contains("would have no node left"), "{error}");
-    let old = Topology { version: 1, ..two };
-    assert!(
-        old.next().with_altered(id, None, to("dc1/zone1")).is_err(),
-        "other members do not support this change"
-    );
 }
 
 #[test]

@@ -338,10 +338,7 @@ mod tests {
             "r=2 needs 2 of 3 owners, 1 can answer; n2: refused; n3: its copy is recovering"
         );
         let alone = answers(1, &replies[..1], Resolver::Lww);
-        assert_eq!(
-            reason(&alone[2]),
-            "r=3 needs 3 owners and the cluster has 1 for this key: lower it, or add nodes"
-        );
+        assert_eq!(reason(&alone[2]), "r=3 needs 3 owners and the cluster has 1 for this key");
     }
 
     #[test]

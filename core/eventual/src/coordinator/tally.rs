@@ -355,11 +355,7 @@ mod tests {
         assert_eq!(coverage.failed(NodeNumber(4), &failure("slow")), Progress::Wait);
         assert_eq!(coverage.clone().failed(NodeNumber(1), &failure("slow")), Progress::Impossible);
         assert_eq!(coverage.answered(NodeNumber(1)), Progress::Impossible);
-        assert!(
-            coverage.error().message().contains("; n2: refused; n4: slow. Check the members"),
-            "{}",
-            coverage.error()
-        );
+        assert!(coverage.error().message().ends_with("; n2: refused; n4: slow"), "{}", coverage.error());
         assert!(Coverage::all(std::iter::empty()).is_met());
     }
 

@@ -166,11 +166,8 @@ impl NodeCore {
                 Box::pin(account::attempt(self.env.deadline(self.settings.timeout()), list)).await
             }
             Request::Collect(collect) => {
-                if !from_member {
-                    return Err(Error::invalid("only members may send this request"));
-                }
                 self.topology.catch_up(collect.epoch).await;
-                self.handshakes.check_sender(true, self.handshakes.speaker(hello))?;
+                self.handshakes.check_sender(from_member, self.handshakes.speaker(hello))?;
                 Box::pin(self.replicas()?.collect(collect)).await
             }
             Request::Merkle(request) => {
@@ -188,8 +185,7 @@ impl NodeCore {
             // Closing the node waits for coordinated requests, as for its own operations.
             Request::Read { route, key, need, timeout_ms } => {
                 let _guard = self.gate.enter()?;
-                let deadline = self.limit(timeout_ms);
-                Box::pin(self.coordinate_read((route, key, need), deadline, from_member)).await
+                Box::pin(self.coordinate_read((route, key, need), self.limit(timeout_ms), from_member)).await
             }
             Request::Scan(scan) => {
                 let _guard = self.gate.enter()?;

@@ -81,13 +81,8 @@ fn a_page_with_a_hostile_count_makes_no_room_for_it() {
 
 #[test]
 fn keys_values_and_times_over_their_limits_are_refused() {
-    let encode = |request: &Request| {
-        let mut head = Vec::new();
-        let tail = request.encode(&mut head).clone();
-        Bytes::from([&head[..], &tail[..]].concat())
-    };
-    for (_, request) in samples::requests(TraceId(7)) {
-        let mut request = request;
+    let encode = |request: &Request| super::roundtrip::body(|head| request.encode(head).clone());
+    for (_, mut request) in samples::requests(TraceId(7)) {
         let broken = match &mut request {
             Request::Apply { captured, .. } => {
                 captured.0 = 1 << 63;
