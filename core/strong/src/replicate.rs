@@ -422,9 +422,13 @@ impl Source<'_> {
         Ok((Bytes::copy_from_slice(key), self.engine.get(&stored)?))
     }
 
-    /// Adds the current record of a key, and its size to `bytes`.
-    fn add(&self, key: &[u8], records: &mut Records, bytes: &mut usize) -> Result<()> {
-        let record = self.read(key)?;
+    /// Adds the current record of a key, and its size to `bytes`. `version` is that of its last change. Until that is
+    /// committed, the record needs no read.
+    fn add(&self, key: &[u8], version: Time, records: &mut Records, bytes: &mut usize) -> Result<()> {
+        let written = self.state.leading.as_ref().and_then(|leading| leading.uncommitted(version));
+        let kept =
+            written.and_then(|all| all.get(all.binary_search_by(|(other, _)| other[..].cmp(key)).ok()?));
+        let record = kept.map_or_else(|| self.read(key), |kept| Ok(kept.clone()))?;
         *bytes += bytes_of(&record);
         records.push(record);
         Ok(())
@@ -448,32 +452,33 @@ impl Source<'_> {
             // The usual case.
             let (mut records, mut bytes) = (Vec::with_capacity(1), 0);
             for key in info.keys() {
-                self.add(key, &mut records, &mut bytes)?;
+                self.add(key, info.position().version, &mut records, &mut bytes)?;
             }
             let fits = bytes <= self.bytes_max || records.len() == 1;
             return Ok(fits.then(|| Part::extending(follower.position, vec![info.clone()], records)));
         }
         // Only looked up by key: the order of this map is never used.
-        let mut last: HashMap<&[u8], usize, FxBuildHasher> = HashMap::default();
+        let mut last: HashMap<&[u8], (usize, Time), FxBuildHasher> = HashMap::default();
         for (number, info) in since.clone().enumerate() {
-            last.extend(info.keys().map(|key| (key, number)));
+            last.extend(info.keys().map(|key| (key, (number, info.position().version))));
         }
         let (mut batches, mut records, mut bytes) = (Vec::new(), Vec::new(), 0);
         // Records are current, not historical. So an update may only end after the last change of
         // every key that it contains.
         let (mut open, mut end) = (0, None);
         for key in &follower.diverged {
-            open = open.max(last.remove(&**key).unwrap_or(0));
-            self.add(key, &mut records, &mut bytes)?;
+            let (last, version) = last.remove(&**key).unwrap_or_default();
+            open = open.max(last);
+            self.add(key, version, &mut records, &mut bytes)?;
         }
         if bytes > self.bytes_max && records.len() > 1 {
             return Ok(None);
         }
         for (number, info) in since.enumerate() {
             for key in info.keys() {
-                if let Some(last) = last.remove(key) {
+                if let Some((last, version)) = last.remove(key) {
                     open = open.max(last);
-                    self.add(key, &mut records, &mut bytes)?;
+                    self.add(key, version, &mut records, &mut bytes)?;
                 }
             }
             bytes += backlog::bytes_of(info);

@@ -48,6 +48,10 @@ pub(super) fn alone() -> (Arc<Strong>, Arc<Clock>) {
 }
 
 fn alone_on(disk: &MemoryDisk) -> (Arc<Strong>, Arc<Clock>) {
+    alone_with(disk, Durability::Sync)
+}
+
+fn alone_with(disk: &MemoryDisk, durability: Durability) -> (Arc<Strong>, Arc<Clock>) {
     let clock = Arc::new(Clock(AtomicU64::new(1_000_000)));
     let wall: Arc<dyn WallClock> = Arc::<Clock>::clone(&clock);
     let env = Env::new(tokio::runtime::Handle::current(), wall, 1, String::new());
@@ -57,7 +61,7 @@ fn alone_on(disk: &MemoryDisk) -> (Arc<Strong>, Arc<Clock>) {
     let check: Check = Arc::new(|_| Ok(()));
     let transport = Arc::new(TcpTransport::new(&env, limits));
     let pool = Pool::new(env.clone(), transport, introduce, check, None, limits, Duration::from_secs(1));
-    let engine = MemoryEngine::open(disk, Durability::Sync).unwrap();
+    let engine = MemoryEngine::open(disk, durability).unwrap();
     let engine: Arc<dyn Engine> = Arc::new(engine);
     let hlc = Arc::new(Hlc::above(Time(0)));
     let lease = Lease::new(Arc::clone(&engine), Arc::clone(&hlc), env.clone(), Duration::from_secs(1));
@@ -368,4 +372,38 @@ async fn the_transactions_of_a_batch_end_each_by_itself() {
     let stored = batch(&strong, ["a", "b", "c", "d"].map(|key| transaction([Call::get(key)]))).await;
     let stored: Vec<_> = stored.into_iter().map(|outcome| outcome.unwrap().into_found().is_some()).collect();
     assert_eq!(stored, [true, false, false, true]);
+}
+
+#[tokio::test]
+async fn the_writes_of_a_batch_survive_the_end_of_the_process() {
+    let (disk, keys) = (MemoryDisk::new(), ["a", "b", "c"]);
+    let (strong, _) = alone_with(&disk, Durability::Interval);
+    // The first round elects the leaders.
+    for value in ["old", "new"] {
+        let puts = keys.map(|key| transaction([Call::put(key, value, Expiry::Never)]));
+        assert!(batch(&strong, puts).await.iter().all(Result::is_ok));
+    }
+    disk.kill();
+    let (strong, _) = alone_with(&disk, Durability::Interval);
+    for read in batch(&strong, keys.map(|key| transaction([Call::get(key)]))).await {
+        assert_eq!(read.unwrap().into_found().unwrap().value, "new");
+    }
+}
+
+#[tokio::test]
+async fn a_write_that_only_learners_follow_survives_the_end_of_the_process() {
+    let disk = MemoryDisk::new();
+    let (strong, _) = alone_with(&disk, Durability::Interval);
+    put(&strong, "first", Expiry::Never).await;
+    {
+        let replica = strong.shard(shard(1)).unwrap();
+        let mut state = replica.state.lock();
+        let (me, last) = (NodeNumber(1), state.backlog.position());
+        let sets = [&[me][..], &[me, NodeNumber(2)]].into_iter().map(Into::into).collect();
+        state.leading = Some(leading::Leading::new(last.term, last.version, last, sets, 0));
+    }
+    put(&strong, "k", Expiry::Never).await;
+    disk.kill();
+    let (strong, _) = alone_with(&disk, Durability::Interval);
+    assert!(strong.inspect(shard(1), b"k").unwrap().0.is_some());
 }
