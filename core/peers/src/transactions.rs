@@ -177,7 +177,10 @@ impl TransactRequest {
     /// The message with some of these transactions.
     #[must_use]
     pub fn batch(&self, transactions: Transactions, epoch: Epoch, timeout_ms: u32) -> Transact {
-        let Self { bucket, trace, stale, reply_bytes_max, .. } = *self;
+        let Self { bucket, trace, stale, .. } = *self;
+        // The caller cannot send the commands one by one once they may have been executed.
+        let reply_bytes_max =
+            if transactions.iter().any(|one| one.again) { u32::MAX } else { self.reply_bytes_max };
         Transact { bucket, epoch, trace, stale, forward: false, timeout_ms, reply_bytes_max, transactions }
     }
 
