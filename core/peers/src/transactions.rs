@@ -511,11 +511,6 @@ impl Router {
                         self.note_leader(request, one.partition, done.leader);
                         return Ok(done);
                     }
-                    Ok(Answer::Early(..)) => {
-                        return Err(
-                            Error::corrupt("an early answer was not asked for").maybe_applied_if(true)
-                        );
-                    }
                     Ok(Answer::NotLeader(leader)) => {
                         forward = self.needs_detour(request, local, node, leader);
                         next = Some(if forward { node } else { leader });
@@ -525,19 +520,8 @@ impl Router {
                         forget_time(request, one, error)?;
                         next = Some(node);
                     }
-                    Ok(Answer::Failed(error)) if !goes_elsewhere(&error) => return Err(error),
-                    Err(error)
-                        if error.kind() == ErrorKind::Unauthorized && self.peers.pool().is_client() =>
-                    {
-                        return Err(error);
-                    }
-                    Ok(Answer::Failed(ref error)) | Err(ref error) => {
-                        one.again |= error.maybe_applied();
-                        let error = if answer.is_ok() {
-                            self.member_error(node, error.clone())
-                        } else {
-                            unreachable_member(node, error)
-                        };
+                    refused => {
+                        let error = self.refusal(node, refused, one)?;
                         let ends = is_leader && speaks_for_all(&error, local);
                         failures.leaves(node, error, None);
                         if ends || failures.refusals >= REFUSALS_MAX {
@@ -559,6 +543,28 @@ impl Router {
             // Boxed, because it is rare and would make the future of each request too large.
             Box::pin(self.wait_for_leader(request, topology.epoch, &mut failures, &mut pause, &mut rounds))
                 .await?;
+        }
+    }
+
+    /// Returns why an owner has not carried out a transaction.
+    ///
+    /// # Errors
+    /// The error for the caller, if no other owner would do better.
+    fn refusal(&self, node: NodeNumber, answer: Result<Answer>, one: &mut Transaction) -> Result<Error> {
+        match answer {
+            Ok(Answer::Failed(error)) if goes_elsewhere(&error) => {
+                one.again |= error.maybe_applied();
+                Ok(self.member_error(node, error))
+            }
+            Ok(Answer::Failed(error)) => Err(error),
+            Ok(_) => Err(Error::corrupt("an early answer was not asked for").maybe_applied_if(true)),
+            Err(error) if error.kind() == ErrorKind::Unauthorized && self.peers.pool().is_client() => {
+                Err(error)
+            }
+            Err(error) => {
+                one.again |= error.maybe_applied();
+                Ok(unreachable_member(node, &error))
+            }
         }
     }
 
