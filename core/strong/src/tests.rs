@@ -301,7 +301,7 @@ async fn a_page_reads_few_values_that_it_does_not_return() {
 #[tokio::test]
 async fn a_transaction_returns_no_more_than_fits_into_a_message() {
     let (strong, _) = alone();
-    let (key, value) = (Bytes::from_static(b"k"), vec![0; 4 << 20]);
+    let (key, value) = (Bytes::from_static(b"k"), vec![0; (4 << 20) - 1_024]);
     run(&strong, shard(1), vec![Call::put(key.clone(), value, Expiry::Never)]).await.unwrap();
     let gets = |count| vec![Call::get(key.clone()); count];
     assert!(run(&strong, shard(1), gets(4)).await.is_ok());
@@ -309,6 +309,9 @@ async fn a_transaction_returns_no_more_than_fits_into_a_message() {
     let stale =
         |count| strong.read_stale(shard(1), &gets(count), rules, &mut { strong.limits.results_bytes_max });
     assert!(stale(4).unwrap().is_some());
+    let counts = vec![Command::Incr.call(["n".into()]); 1_000];
+    let refused = run(&strong, shard(1), [gets(4), counts].concat()).await.unwrap_err();
+    assert_eq!(refused.kind(), ErrorKind::InvalidArgument, "small replies count, too");
     let refused = run(&strong, shard(1), gets(5)).await.unwrap_err();
     assert_eq!(refused.kind(), ErrorKind::InvalidArgument);
     let refused = stale(5).unwrap_err();

@@ -35,6 +35,10 @@ use ringkeep_wire::strong::{
     Answer, Answers, BatchInfo, RequestId, Transact, Transacted, Transaction, Transactions,
 };
 
+/// The bytes of an answer besides its values: for each transaction, which may have an error, and for each command. No
+/// transaction is executed whose answer would not fit into a message.
+const FRAMING_BYTES: (usize, usize) = (256, 24);
+
 /// The shards in which a node runs the transactions of a request.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum Shards {
@@ -184,8 +188,11 @@ impl Strong {
         bucket: &'a BucketSettings,
         shards: Shards,
     ) -> Run<'a> {
-        let (arrived, room) =
-            (self.deps.env.now(), self.limits.results_bytes_max.min(request.reply_bytes_max as usize));
+        let framing =
+            FRAMING_BYTES.0 * (request.transactions.len() + 4) + FRAMING_BYTES.1 * request.calls().count();
+        let room =
+            self.limits.results_bytes_max.saturating_sub(framing).min(request.reply_bytes_max as usize);
+        let arrived = self.deps.env.now();
         let unstored = Unstored { strong: self, batches: SmallVec::new() };
         Run { request, topology, bucket, shards, arrived, room, waiting: SmallVec::new(), unstored }
     }
