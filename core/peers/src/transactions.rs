@@ -4,8 +4,9 @@
 
 use std::collections::BTreeMap;
 
-use futures_util::{StreamExt, stream};
+use futures_util::future::join_all;
 use smallvec::{SmallVec, smallvec};
+use tokio::sync::Semaphore;
 
 use super::failures::Failures;
 use super::request::Caller;
@@ -29,8 +30,8 @@ use ringkeep_wire::{Request, Response};
 
 /// A batch has at most this many commands, and bytes of arguments. A larger transaction has its own.
 const BATCH: (usize, usize) = (512, 512 << 10);
-/// The most batches of a request that are in flight, and the most transactions that are retried at a time.
-const CONCURRENCY: (usize, usize) = (16, 64);
+/// The most batches of a request that are in flight to one node.
+const IN_FLIGHT_MAX: usize = 8;
 /// Rounds over all owners before a transaction fails. An election fits into this time.
 const ROUNDS: u32 = 8;
 /// Pauses between rounds.
@@ -282,65 +283,73 @@ impl Router {
         Ok(now)
     }
 
-    /// Sends each transaction to its likely leader, in batches. Then retries those that are left.
+    /// Sends each transaction to its likely leader, in batches. No batch waits for the retries of another.
     async fn transact_all(&self, sending: Sending<'_>, all: Transactions) -> Result<TransactResults> {
         let (request, topology) = (sending.request, current(self.source.as_ref())?);
-        let bucket = topology.buckets.get(&request.bucket).ok_or_else(|| gone(request.bucket))?;
-        let ask = |(node, indexes): (NodeNumber, Vec<usize>)| {
-            let transactions: Transactions =
-                indexes.iter().filter_map(|index| all.get(*index).cloned()).collect();
-            let (topology, first) = (&*topology, transactions.first().map(|first| first.partition));
-            async move {
-                let answers = self.ask(sending, (topology, bucket), node, transactions, false).await;
-                if let Some(partition) = first.filter(|_| is_silence(&answers)) {
-                    Box::pin(self.check_owners(sending, partition)).await;
-                }
-                (node, indexes, answers)
-            }
+        let rules = (&*topology, topology.buckets.get(&request.bucket).ok_or_else(|| gone(request.bucket))?);
+        let batches = self.batches(sending, rules, &all);
+        let slots: BTreeMap<_, _> =
+            batches.iter().map(|(node, _)| (*node, Semaphore::new(IN_FLIGHT_MAX))).collect();
+        let run = |(node, indexes): &(Option<NodeNumber>, Vec<usize>)| {
+            let transactions = indexes.iter().filter_map(|index| all.get(*index).cloned()).collect();
+            self.run_batch(sending, rules, node.zip(slots.get(node)), transactions)
         };
-        let mut asked: Vec<Option<Asked>> = all.iter().map(|_| None).collect();
-        let batches = self.batches(sending, (&topology, bucket), &all);
-        let mut batches = stream::iter(batches).map(ask).buffer_unordered(CONCURRENCY.0);
-        while let Some((node, indexes, answers)) = batches.next().await {
-            let mut answers = answers.map(Answers::into_iter);
-            for index in indexes {
-                let answer = answers.as_mut().map(Iterator::next).map_err(|error| error.clone()).transpose();
-                asked
-                    .get_mut(index)
-                    .into_iter()
-                    .zip(answer)
-                    .for_each(|(place, answer)| *place = Some((node, answer)));
+        let mut results: Vec<_> = all.iter().map(|_| None).collect();
+        for ((_, indexes), ended) in batches.iter().zip(join_all(batches.iter().map(run)).await) {
+            for (index, result) in indexes.iter().zip(ended) {
+                results.get_mut(*index).into_iter().zip([result]).for_each(|(place, result)| *place = result);
             }
         }
-        drop(batches);
-        let (mut results, mut left, mut clock) = (SmallVec::with_capacity(all.len()), Vec::new(), Time(0));
-        for (index, (one, first)) in all.into_iter().zip(asked).enumerate() {
+        Ok(TransactResults(results.into_iter().flatten().collect()))
+    }
+
+    /// Sends a batch to a node, which has slots for the batches in flight. Then retries the transactions that are left,
+    /// each by itself. Returns a result for each.
+    async fn run_batch(
+        &self,
+        sending: Sending<'_>,
+        rules: (&Topology, &BucketSettings),
+        target: Option<(NodeNumber, &Semaphore)>,
+        all: Transactions,
+    ) -> Vec<Option<Result<Transacted>>> {
+        let (request, mut answers) = (sending.request, None);
+        if let Some((node, slots)) = target {
+            let slot = slots.acquire().await;
+            // An earlier batch may have failed meanwhile.
+            if self.peers.reaches(node) {
+                let asked = self.ask(sending, rules, node, all.clone(), false).await;
+                drop(slot);
+                if let Some(first) = all.first().filter(|_| is_silence(&asked)) {
+                    Box::pin(self.check_owners(sending, first.partition)).await;
+                }
+                answers = Some((node, asked.map(Answers::into_iter)));
+            }
+        }
+        let (mut results, mut left, mut clock) = (Vec::with_capacity(all.len()), Vec::new(), Time(0));
+        for one in all {
+            let first = answers.as_mut().and_then(|(node, answers)| {
+                Some((
+                    *node,
+                    answers.as_mut().map(Iterator::next).map_err(|error| error.clone()).transpose()?,
+                ))
+            });
             results.push(match first {
                 Some((_, Ok(Answer::Transacted(done)))) if done.outcome != Outcome::Unknown => {
                     self.note_leader(request, one.partition, done.leader);
                     self.end(request, one.id);
                     clock = done.now;
-                    Ok(done)
+                    Some(Ok(done))
                 }
                 first => {
-                    left.push((index, one, first));
-                    Err(Error::new(ErrorKind::Internal, ""))
+                    left.push(Box::pin(self.complete(sending, one, first)));
+                    None
                 }
             });
         }
         self.session.heard(clock, self.env.now());
-        let complete = |(index, one, first)| async move { (index, self.complete(sending, one, first).await) };
-        let mut completing = stream::iter(left).map(complete).buffer_unordered(CONCURRENCY.1);
-        while let Some((index, result)) = completing.next().await {
-            let results: &mut [Result<Transacted>] = &mut results;
-            results
-                .get_mut(index..)
-                .into_iter()
-                .flatten()
-                .zip([result])
-                .for_each(|(place, result)| *place = result);
-        }
-        Ok(TransactResults(results))
+        let open = results.iter_mut().filter(|result| result.is_none());
+        open.zip(join_all(left).await).for_each(|(place, result)| *place = Some(result));
+        results
     }
 
     /// Groups transactions by the node to ask first. Returns their indexes. This node comes last, so that the others
@@ -350,14 +359,12 @@ impl Router {
         sending: Sending<'_>,
         (topology, bucket): (&Topology, &BucketSettings),
         all: &[Transaction],
-    ) -> Vec<(NodeNumber, Vec<usize>)> {
+    ) -> Vec<(Option<NodeNumber>, Vec<usize>)> {
         let (mut batches, mut open) = (Vec::new(), BTreeMap::<_, (Vec<usize>, usize, usize)>::new());
         for (index, one) in all.iter().enumerate() {
             let owners = topology.leaders(one.partition, bucket);
             let leader = self.known_leader(sending, one.partition, &owners);
-            let Some(node) = leader.or_else(|| self.nearest(topology, &owners, sending.local)) else {
-                continue;
-            };
+            let node = leader.or_else(|| self.nearest(topology, &owners, sending.local));
             let (indexes, calls, bytes) = open.entry(node).or_default();
             let size = (one.calls.len().max(1), one.calls.iter().map(Call::byte_len).sum::<usize>());
             if !indexes.is_empty() && (*calls + size.0 > BATCH.0 || *bytes + size.1 > BATCH.1) {
@@ -368,7 +375,7 @@ impl Router {
             (*calls, *bytes) = (*calls + size.0, *bytes + size.1);
         }
         batches.extend(open.into_iter().map(|(node, (indexes, ..))| (node, indexes)));
-        batches.sort_by_key(|(node, _)| sending.local.is_some_and(|local| local.number() == *node));
+        batches.sort_by_key(|(node, _)| sending.local.is_some_and(|local| Some(local.number()) == *node));
         batches
     }
 
@@ -392,7 +399,9 @@ impl Router {
         let changed = transactions.iter().map(|one| topology.changed_for(one.partition, bucket)).max();
         let (epoch, count) = (topology.required_epoch(changed.unwrap_or_default()), transactions.len());
         let attempt = self.attempt(request.deadline, true);
-        let batch = Transact { forward, ..request.batch(transactions, epoch, timeout_ms(attempt)) };
+        // A node answers a batch as a whole. It must give up on slow shards while the other answers still count.
+        let timeout_ms = timeout_ms(attempt).div_ceil(if count > 1 { 2 } else { 1 });
+        let batch = Transact { forward, ..request.batch(transactions, epoch, timeout_ms) };
         let response = match local.filter(|local| local.number() == node) {
             Some(local) => local.answer(batch).await.map_or_else(Response::Failed, Response::Transacted),
             None => self.peers.call(node, Request::Transact(batch), attempt).await?,

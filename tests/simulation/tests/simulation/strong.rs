@@ -477,3 +477,54 @@ fn a_leader_with_a_full_disk_is_replaced_once_the_others_have_space() {
         jobs(first).put("{j}a", "3").await.unwrap();
     });
 }
+
+#[test]
+fn many_keys_take_one_request_for_each_leader() {
+    World::run(Plan::new(16, 3, Durability::Interval), async |world| {
+        let World { cluster, .. } = world;
+        cluster.start_all().await.unwrap();
+        let jobs = create(&cluster.outside(7).await.unwrap().store, "jobs", 3).await;
+        let keys = || (0..100).map(|number| format!("key{number}"));
+        // The first round finds the leaders.
+        for _ in 0..2 {
+            cluster.network().record();
+            drop(cluster.network().take_log());
+            assert!(jobs.put_many(keys().map(|key| (key.clone(), key))).await.iter().all(Result::is_ok));
+            for (found, key) in jobs.get_many(keys()).await.into_iter().zip(keys()) {
+                assert_eq!(found.unwrap().unwrap(), key);
+            }
+        }
+        let sent = cluster.network().take_log();
+        let asked = sent.iter().filter(|frame| frame.kind == ringkeep_wire::Kind::Transact).count();
+        assert!((2..=6).contains(&asked), "{asked} requests");
+    });
+}
+
+#[test]
+fn keys_without_a_majority_do_not_fail_the_others_in_their_batch() {
+    World::run(Plan::new(17, 5, Durability::Interval), async |world| {
+        let World { cluster, .. } = world;
+        cluster.start_all().await.unwrap();
+        let jobs = create(&cluster.outside(7).await.unwrap().store, "jobs", 3).await;
+        let keys = || (0..100).map(|number| format!("key{number}"));
+        let put_many = || jobs.put_many(keys().map(|key| (key, "v")));
+        assert!(put_many().await.iter().all(Result::is_ok));
+        for node in [3, 4] {
+            cluster.apply(&Fault::Pause { node });
+        }
+        let timeout = std::time::Duration::from_secs(1);
+        let mut alone = Vec::new();
+        // The first round elects new leaders.
+        for _ in 0..2 {
+            alone.clear();
+            for key in keys() {
+                alone.push(jobs.put(key, "v").timeout(timeout).await.is_ok());
+            }
+        }
+        assert!(alone.contains(&true) && alone.contains(&false));
+        let stored = put_many().timeout(timeout).await.into_iter().map(|stored| stored.is_ok());
+        assert_eq!(stored.collect::<Vec<_>>(), alone);
+        let found = jobs.get_many(keys()).timeout(timeout).await.into_iter().map(|found| found.is_ok());
+        assert_eq!(found.collect::<Vec<_>>(), alone);
+    });
+}
