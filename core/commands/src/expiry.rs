@@ -109,6 +109,7 @@ impl Condition {
 /// `EXPIRE`, `PEXPIRE`, `EXPIREAT` and `PEXPIREAT`.
 pub(crate) fn expire(view: &mut dyn View, call: &Call) -> Done {
     let (now, name) = (view.now_ms(), call.command.spec().name);
+    let condition = Condition::parse(call.options(2))?;
     let count = number(call.argument(1)).ok_or_else(|| Reply::error(NOT_AN_INTEGER))?;
     let unit_ms = if name.starts_with('p') { 1 } else { 1_000 };
     let expiry = expiry_of(count, unit_ms, name.ends_with("at"), now).ok_or_else(|| invalid_expiry(name))?;
@@ -117,7 +118,6 @@ pub(crate) fn expire(view: &mut dyn View, call: &Call) -> Done {
         Expiry::AfterMs(ttl_ms) => now.saturating_add(ttl_ms),
         _ => now,
     };
-    let condition = Condition::parse(call.options(2))?;
     change(view, call.key(), expiry, |before| condition.holds(before, at))
 }
 

@@ -16,7 +16,7 @@ mod view;
 pub use call::{
     ARGUMENTS_MAX, Arguments, CALLS_MAX, Call, Calls, Expected, check_key, check_value, number, rights,
 };
-pub use reply::{NOT_AN_INTEGER, OVERFLOW, Outcome, Replies, Reply, TOO_LONG};
+pub use reply::{NOT_AN_INTEGER, OVERFLOW, Outcome, REPLIES_TOO_LARGE, Replies, Reply, TOO_LONG};
 pub use table::{Command, Keys, Rights, Spec, takes};
 pub use view::{Expiry, FoundValue, KEYS_MAX, View};
 

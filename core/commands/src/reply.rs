@@ -16,6 +16,10 @@ pub const OVERFLOW: &str = "increment or decrement would overflow";
 /// The error for a value that would become too large.
 pub const TOO_LONG: &str = "string exceeds maximum allowed size (proto-max-bulk-len)";
 
+/// The error for a transaction whose replies exceed the room in its answer.
+pub const REPLIES_TOO_LARGE: &str =
+    "the results of the transaction exceed limits.frame_bytes: read fewer keys at once";
+
 /// The replies to the commands of a transaction, in their order.
 pub type Replies = SmallVec<[Reply; 1]>;
 

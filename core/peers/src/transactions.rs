@@ -3,6 +3,7 @@
 //! is executed twice.
 
 use std::collections::BTreeMap;
+use std::time::Duration;
 
 use futures_util::future::join_all;
 use smallvec::{SmallVec, smallvec};
@@ -14,12 +15,12 @@ use super::retry;
 use super::router::{REFUSALS_MAX, Router, behind, gone, timeout_ms, unexpected, unreachable_member};
 use super::source::current;
 use ringkeep_base::Backoff;
-use ringkeep_base::account;
+use ringkeep_base::account::{self, Charge, Scope};
 use ringkeep_base::env::{BoxFuture, Deadline};
 use ringkeep_base::error::{Error, ErrorKind, Result};
 use ringkeep_base::ids::{BucketId, Epoch, NodeNumber, PartitionId, Time, TraceId};
 use ringkeep_base::planted;
-use ringkeep_commands::{ARGUMENTS_MAX, CALLS_MAX, Call, Calls, Command, Outcome};
+use ringkeep_commands::{ARGUMENTS_MAX, CALLS_MAX, Call, Calls, Command, Outcome, REPLIES_TOO_LARGE};
 use ringkeep_ring::preference::Nodes;
 use ringkeep_ring::shard::{Position, ShardId};
 use ringkeep_ring::{BucketSettings, Topology};
@@ -32,6 +33,14 @@ use ringkeep_wire::{Request, Response};
 const BATCH: (usize, usize) = (512, 512 << 10);
 /// The most batches of a request that are in flight to one node.
 const IN_FLIGHT_MAX: usize = 8;
+/// The replies to a client's write that the charge for its request covers, and those to a batch if its account has
+/// room, in bytes. If a transaction needs more, it is repeated with `ROOM_GROWTH` times as much.
+const ROOM: (u32, u32) = (4 << 10, 1 << 20);
+const ROOM_GROWTH: u32 = 64;
+/// No frame is larger.
+const ROOM_MAX: u32 = 16 << 20;
+/// How often a transaction looks whether its client's account has room.
+const POLL_INTERVAL: Duration = Duration::from_millis(2);
 /// Rounds over all owners before a transaction fails. An election fits into this time.
 const ROUNDS: u32 = 8;
 /// Pauses between rounds.
@@ -152,7 +161,7 @@ impl TransactRequest {
     /// Whether the commands only share their transactions, so that the caller can also send them one by one.
     #[must_use]
     pub fn has_independent_calls(&self) -> bool {
-        self.reply_bytes_max < u32::MAX
+        self.reply_bytes_max < ROOM_MAX
     }
 
     /// Checks that each transaction fits into a message.
@@ -178,10 +187,7 @@ impl TransactRequest {
     /// The message with some of these transactions.
     #[must_use]
     pub fn batch(&self, transactions: Transactions, epoch: Epoch, timeout_ms: u32) -> Transact {
-        let Self { bucket, trace, stale, .. } = *self;
-        // The caller cannot send the commands one by one once they may have been executed.
-        let reply_bytes_max =
-            if transactions.iter().any(|one| one.again) { u32::MAX } else { self.reply_bytes_max };
+        let Self { bucket, trace, stale, reply_bytes_max, .. } = *self;
         Transact { bucket, epoch, trace, stale, forward: false, timeout_ms, reply_bytes_max, transactions }
     }
 
@@ -216,6 +222,9 @@ pub trait LocalReplica: Sync {
 struct Sending<'a> {
     request: &'a TransactRequest,
     local: Option<&'a dyn LocalReplica>,
+    /// The most bytes of the replies that another node may send. The answer to a write cannot be refused once it
+    /// arrives, so a client's account must have room for it before.
+    room: u32,
 }
 
 /// A node and its answer to one transaction. The error is that of the connection.
@@ -234,7 +243,9 @@ impl Router {
         local: Option<&dyn LocalReplica>,
     ) -> Result<TransactResults> {
         request.check_size()?;
-        let (sending, mut all) = (Sending { request, local }, request.transactions.clone());
+        let is_charged = request.calls().any(Call::writes) && Scope::current().is_some();
+        let room = request.reply_bytes_max.min(if is_charged { ROOM.0 } else { ROOM_MAX });
+        let (sending, mut all) = (Sending { request, local, room }, request.transactions.clone());
         if let [one] = &mut *all
             && let Some(name) = &request.retry
         {
@@ -276,7 +287,7 @@ impl Router {
     /// Asks any owner of a partition for the time.
     async fn ask_time(&self, request: &TransactRequest, partition: PartitionId) -> Result<Time> {
         let empty = TransactRequest::new(request.shard(partition), [], request.deadline, request.trace);
-        let sending = Sending { request: &TransactRequest { stale: true, ..empty }, local: None };
+        let sending = Sending { request: &TransactRequest { stale: true, ..empty }, local: None, room: 0 };
         let answer = self.ask_leader(sending, &mut Transaction::new(partition, []), None).await;
         let now = answer.map_err(|error| error.maybe_applied_if(false))?.now;
         self.session.heard(now, self.env.now());
@@ -317,8 +328,11 @@ impl Router {
             let slot = slots.acquire().await;
             // An earlier batch may have failed meanwhile.
             if self.peers.reaches(node) {
-                let asked = self.ask(sending, rules, node, all.clone(), false).await;
-                drop(slot);
+                let wanted = request.reply_bytes_max.min(ROOM.1);
+                let charge = if wanted > sending.room { reserve(wanted) } else { None };
+                let room = if charge.is_some() { wanted } else { sending.room };
+                let asked = self.ask(Sending { room, ..sending }, rules, node, all.clone(), false).await;
+                drop((slot, charge));
                 if let Some(first) = all.first().filter(|_| is_silence(&asked)) {
                     Box::pin(self.check_owners(sending, first.partition)).await;
                 }
@@ -382,7 +396,7 @@ impl Router {
     /// Sends a batch to a node, which may be this one. The error is that of the connection.
     async fn ask(
         &self,
-        Sending { request, local }: Sending<'_>,
+        Sending { request, local, room }: Sending<'_>,
         (topology, bucket): (&Topology, &BucketSettings),
         node: NodeNumber,
         mut transactions: Transactions,
@@ -401,8 +415,11 @@ impl Router {
         let attempt = self.attempt(request.deadline, true);
         // A node answers a batch as a whole. It must give up on slow shards while the other answers still count.
         let timeout_ms = timeout_ms(attempt).div_ceil(if count > 1 { 2 } else { 1 });
-        let batch = Transact { forward, ..request.batch(transactions, epoch, timeout_ms) };
-        let response = match local.filter(|local| local.number() == node) {
+        // This node charges its own replies before it changes anything.
+        let here = local.filter(|local| local.number() == node);
+        let reply_bytes_max = here.map_or(room, |_| room.max(request.reply_bytes_max));
+        let batch = Transact { forward, reply_bytes_max, ..request.batch(transactions, epoch, timeout_ms) };
+        let response = match here {
             Some(local) => local.answer(batch).await.map_or_else(Response::Failed, Response::Transacted),
             None => self.peers.call(node, Request::Transact(batch), attempt).await?,
         };
@@ -438,15 +455,16 @@ impl Router {
     ) -> Result<Transacted> {
         let request = sending.request;
         loop {
-            let ended =
-                self.ask_leader(sending, &mut one, first.take()).await.and_then(|done| match done.outcome {
-                    Outcome::Unknown if one.again || request.retry.is_some() => {
-                        let text = "the key's leader does not know any more whether the request was carried \
+            let ended = self.ask_with_room(sending, &mut one, first.take()).await.and_then(|done| match done
+                .outcome
+            {
+                Outcome::Unknown if one.again || request.retry.is_some() => {
+                    let text = "the key's leader does not know any more whether the request was carried \
                                 out: read the key to find out";
-                        Err(Error::new(ErrorKind::Timeout, text))
-                    }
-                    _ => Ok(done),
-                });
+                    Err(Error::new(ErrorKind::Timeout, text))
+                }
+                _ => Ok(done),
+            });
             let done = ended.map_err(|error| {
                 // An earlier attempt may have been executed, even if the last one was not.
                 let maybe = (error.maybe_applied() || one.again) && one.writes();
@@ -466,6 +484,38 @@ impl Router {
             // Nothing was executed. The leader accepts a new request if that comes with the clock of this answer.
             self.session.floors.write().insert(request.shard(one.partition), done.now);
             (one.id, one.seen) = (self.session.begin(), done.now);
+        }
+    }
+
+    /// Like `ask_leader`, but repeats a transaction with more room until its replies fit. Commands that only share it
+    /// are left to the caller, unless they may have been executed.
+    async fn ask_with_room(
+        &self,
+        mut sending: Sending<'_>,
+        one: &mut Transaction,
+        mut first: Option<Asked>,
+    ) -> Result<Transacted> {
+        let (request, mut _charge) = (sending.request, None);
+        loop {
+            let error = match self.ask_leader(sending, one, first.take()).await {
+                Err(error) if error.message() == REPLIES_TOO_LARGE && sending.room < ROOM_MAX => error,
+                ended => return ended,
+            };
+            one.again |= error.maybe_applied();
+            if request.has_independent_calls() && !one.again {
+                return Err(error);
+            }
+            (_charge, sending.room) =
+                (None, sending.room.max(ROOM.0).saturating_mul(ROOM_GROWTH).min(ROOM_MAX));
+            while let Some(scope) = Scope::current() {
+                _charge = reserve(sending.room);
+                if _charge.is_some() {
+                    break;
+                } else if request.deadline.passed() {
+                    return Err(scope.account().refusal());
+                }
+                Box::pin(self.env.sleep(POLL_INTERVAL)).await;
+            }
         }
     }
 
@@ -491,7 +541,7 @@ impl Router {
         one: &mut Transaction,
         mut first: Option<Asked>,
     ) -> Result<Transacted> {
-        let Sending { request, local } = sending;
+        let Sending { request, local, .. } = sending;
         let (mut failures, mut pause, mut rounds) = (Failures::default(), BACKOFF, ROUNDS);
         loop {
             let topology = current(self.source.as_ref())?;
@@ -578,7 +628,7 @@ impl Router {
     }
 
     /// Like `check`, for all owners of a partition.
-    async fn check_owners(&self, Sending { request, local }: Sending<'_>, partition: PartitionId) {
+    async fn check_owners(&self, Sending { request, local, .. }: Sending<'_>, partition: PartitionId) {
         let topology = self.source.current().filter(|_| !request.deadline.passed());
         let owners =
             topology.and_then(|known| Some(known.leaders(partition, known.buckets.get(&request.bucket)?)));
@@ -617,7 +667,7 @@ impl Router {
     /// elect a new one.
     fn known_leader(
         &self,
-        Sending { request, local }: Sending<'_>,
+        Sending { request, local, .. }: Sending<'_>,
         partition: PartitionId,
         owners: &Nodes,
     ) -> Option<NodeNumber> {
@@ -677,6 +727,12 @@ impl Router {
         }
         Ok(())
     }
+}
+
+/// Charges replies to the client of the running request, if there is one and its account has room.
+fn reserve(bytes: u32) -> Option<Charge> {
+    let mut charge = Scope::current()?.account().results();
+    charge.try_set(bytes as usize).then_some(charge)
 }
 
 /// Whether a node has not answered in time.

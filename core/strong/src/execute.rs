@@ -112,7 +112,7 @@ pub(crate) fn execute(
 
 /// Takes the size of a reply from the room that is left in the answer, and charges it to the client. Many commands
 /// may return the same large value.
-fn reserve(room: &mut usize, reply: &Reply, has_others: bool) -> Result<()> {
+pub(crate) fn reserve(room: &mut usize, reply: &Reply, has_others: bool) -> Result<()> {
     let bytes = reply.byte_len() - size_of::<Reply>();
     if bytes == 0 {
         return Ok(());
@@ -125,7 +125,7 @@ fn reserve(room: &mut usize, reply: &Reply, has_others: bool) -> Result<()> {
 }
 
 pub(crate) fn too_many_replies() -> Error {
-    Error::invalid("the results of the transaction exceed limits.frame_bytes: read fewer keys at once")
+    Error::invalid(commands::REPLIES_TOO_LARGE)
 }
 
 impl ShardView<'_> {

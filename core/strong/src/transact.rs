@@ -14,7 +14,7 @@ use tokio::sync::oneshot;
 use tokio::time::Instant;
 
 use super::Strong;
-use super::execute::{Rules, WriteSet, execute, too_many_replies};
+use super::execute::{Rules, WriteSet, execute, reserve, too_many_replies};
 use super::leading::Leading;
 use super::outcomes::RequestState;
 use super::record::{ExpiryPolicy, Record};
@@ -312,7 +312,14 @@ impl Strong {
         // Requests without an id are never retried.
         let identified = writes && *id != RequestId::default();
         if identified && let Some(known) = Self::recognise(state, transaction, cancels)? {
-            return Ok(Ok(known));
+            let reserved = match &known {
+                Outcome::Done { replies, .. } => {
+                    replies.iter().try_for_each(|one| reserve(&mut run.room, one, replies.len() > 1))
+                }
+                Outcome::Refused { found, .. } => reserve(&mut run.room, &Reply::found(found.clone()), false),
+                Outcome::Forgotten { .. } | Outcome::Unknown => Ok(()),
+            };
+            return reserved.map(|()| Ok(known)).map_err(|error| error.maybe_applied_if(true));
         }
         let (mut outcome, changes) = match calls.first().filter(|_| is_only(transaction, Command::Snapshot)) {
             Some(call) => {

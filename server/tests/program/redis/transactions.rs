@@ -154,3 +154,31 @@ async fn a_transaction_can_watch_and_change_as_many_keys_as_it_can_change() {
     talk.ask(&adds, &format!("+OK\r\n{queued}*-1\r\n")).await;
     talk.ask("MGET {t}0 {t}1\r\n", "*2\r\n$1\r\n2\r\n$1\r\n1\r\n").await;
 }
+
+#[tokio::test]
+async fn unread_replies_of_writes_stay_within_the_account() {
+    let cluster = three().await;
+    // At least one of these nodes does not lead the keys.
+    for index in 0..2 {
+        let node = cluster.node(index).unwrap();
+        let (gateway, bucket) = (gateway(&node).await, node.default_bucket());
+        let counter = format!("{{t}}count{index}");
+        bucket.put("{t}large", vec![0; 1 << 20]).await.unwrap();
+        let request = format!("MULTI\r\nINCR {counter}\r\n{}EXEC\r\n", "GET {t}large\r\n".repeat(12));
+        let mut talks = Vec::new();
+        for _ in 0..30 {
+            let mut talk = Talk::to(&gateway).await;
+            talk.send(&request).await;
+            talks.push(talk);
+        }
+        while bucket.get(counter.clone()).await.unwrap().is_none() {
+            node.env().sleep(std::time::Duration::from_millis(10)).await;
+        }
+        for _ in 0..100 {
+            let held = node.accounts().held();
+            assert!(held < 96 << 20, "{held} bytes are held for an account of 64 MiB");
+            node.env().sleep(std::time::Duration::from_millis(10)).await;
+        }
+    }
+    cluster.close().await.unwrap();
+}
