@@ -65,6 +65,7 @@ const METRICS: [(&str, Kind, &str); 48] = [
     ),
     ("hints_delivered", Counter, "Hints that were delivered"),
     ("hints_pending", Gauge, "Keys with pending hints: writes that an owner has missed"),
+    ("local_reads", Counter, "Reads that this node answered from its own replica under a lease"),
     ("merkle_trees_built", Counter, "Merkle trees that were built"),
     ("merkle_trees_wanted", Gauge, "Merkle trees that have yet to be built"),
     ("move_pulled", Counter, "Records that this node copied as a new owner of partitions"),
@@ -78,7 +79,6 @@ const METRICS: [(&str, Kind, &str); 48] = [
         "Replicas that are being compared or moved, and owners that still miss writes",
     ),
     ("requests_refused_overloaded", Counter, "Requests that were refused because too many were in flight"),
-    ("local_reads", Counter, "Reads that this node answered from its own replica under a lease"),
     ("shards_led", Gauge, "Partitions of strong buckets that this node leads"),
     (
         "siblings_max",

@@ -33,7 +33,7 @@ pub(crate) async fn about_values(
             step.only(&["key", "ttl_ms"])?;
             let ttl = Duration::from_millis(step.argument("ttl_ms")?.as_u64().ok_or("ttl_ms is no number")?);
             let exists = bucket.touch(step.bytes("key")?, ttl).options(write).await;
-            exists.map(|exists| Gave::Count(exists.into()))
+            exists.map(|exists| Gave::Count(u64::from(exists).into()))
         }
         "update" => {
             step.only(&["key", "append"])?;
