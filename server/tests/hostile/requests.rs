@@ -11,7 +11,6 @@ use ringkeep_admin::ROUTES;
 use ringkeep_base::env::SystemClock;
 use ringkeep_base::hex;
 use ringkeep_base::ids::{BucketId, TraceId};
-use ringkeep_base::versions::VersionRange;
 use ringkeep_commands::{Call, Command, Expected, KEYS_MAX, Rights};
 use ringkeep_ring::{RequestedLevel, Topology};
 use ringkeep_server::redis::command::{COMMANDS, Keys};
@@ -28,7 +27,6 @@ pub(crate) const SIBLING_KEYS: [&str; 3] = ["{a}4", "{a}5", "siblings"];
 pub(crate) const MEDIUM_KEYS: [&str; 2] = ["{a}m", "medium"];
 const WORDS: [&str; 12] =
     ["0", "1", "-1", "3", "10000", "8000000", "*", "*0*0*0*1", "MATCH", "COUNT", "get", "all"];
-const VERSION: u8 = VersionRange::SUPPORTED.most;
 /// Most bytes that one connection sends.
 const SENT_BYTES_MAX: usize = 24 << 20;
 
@@ -88,8 +86,7 @@ impl Generator {
         let random = Env::new(tokio::runtime::Handle::current(), Arc::new(SystemClock), seed, String::new());
         let decode =
             |bytes: Bytes| FrameDecoder::new(1 << 20).decode(&mut BytesMut::from(bytes)).unwrap().unwrap();
-        let frames =
-            vectors(&format!("wire-{VERSION}.json")).map(decode).map(|frame| (frame.kind, frame.body));
+        let frames = vectors("wire.json").map(decode).map(|frame| (frame.kind, frame.body));
         let frames = frames.chain(vectors("control.json").map(|body| (Kind::ControlRequest, body))).collect();
         Self { random, topology, subcommands, frames, filler: vec![b'x'; 8 << 20].into() }
     }

@@ -157,7 +157,7 @@ async fn a_transaction_can_watch_and_change_as_many_keys_as_it_can_change() {
 
 #[tokio::test]
 async fn unread_replies_of_writes_stay_within_the_account() {
-    let cluster = three().await;
+    let (cluster, account) = (three().await, ringkeep::Settings::default().memory().writer);
     // At least one of these nodes does not lead the keys.
     for index in 0..2 {
         let node = cluster.node(index).unwrap();
@@ -175,8 +175,8 @@ async fn unread_replies_of_writes_stay_within_the_account() {
             node.env().sleep(std::time::Duration::from_millis(10)).await;
         }
         for _ in 0..100 {
-            let held = node.accounts().held();
-            assert!(held < 96 << 20, "{held} bytes are held for an account of 64 MiB");
+            let held = node.accounts().held() as u64;
+            assert!(held < account / 2 * 3, "{held} bytes are held for an account of {account}");
             node.env().sleep(std::time::Duration::from_millis(10)).await;
         }
     }
