@@ -437,7 +437,7 @@ int perform(world *w, json_t *step, given *g) {
   }
   int kind = strcmp(op, "scan") == 0 || strcmp(op, "count") == 0 || strcmp(op, "clear") == 0 ? 3 : 0, good = 1;
   for (size_t i = 0; i < 5; i++) if (strcmp(op, keyed[i]) == 0) kind = 1;
-  for (size_t i = 0; i < 5; i++) if (strcmp(op, atomic[i]) == 0) kind = 4;
+  for (size_t i = 0; i < sizeof atomic / sizeof *atomic; i++) if (strcmp(op, atomic[i]) == 0) kind = 4;
   for (size_t i = 0; i < 3; i++) if (strcmp(op, listed[i]) == 0) kind = 2;
   if (kind == 0) return fail(w, "unknown op %s", op);
   if (!options_of(w, step, &o)) return 0;
