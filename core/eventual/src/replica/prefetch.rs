@@ -18,11 +18,12 @@ struct Aside {
 }
 
 impl Aside {
-    /// Returns `None` if the client has used a quarter of its account. It then reads on this thread, in its turn.
+    /// Returns `None` if the client has used a quarter of its account. It then reads on this thread, in its turn. So
+    /// does an operation that has lacked room, because this charge would take the room of its result again.
     fn reserve() -> Option<Self> {
         let Some(scope) = Scope::current() else { return Some(Self { scope: None, _charge: None }) };
         let account = scope.account();
-        if account.held() > account.bytes_max() / 4 {
+        if account.held() > account.bytes_max() / 4 || account::is_repeated() {
             return None;
         }
         let mut charge = account.results();
