@@ -74,15 +74,15 @@ fn wait_for_merges(shared: &Shared) -> bool {
         if progress.stop {
             return false;
         }
-        if runs < RUNS_MAX && (left.is_zero() || progress.merge_failed) {
+        let has_failed = progress.merge_failed;
+        drop(progress);
+        if runs < RUNS_MAX && (left.is_zero() || has_failed) {
             return true;
         }
-        drop(progress);
-        if runs >= RUNS_MAX {
-            let message = format!("compaction fails: {runs} runs of tables are waiting for it");
-            shared.record_failure(Some(Error::new(ErrorKind::Io, message)));
+        // A failed compaction repeats itself after a pause.
+        if !has_failed {
+            shared.request_merge();
         }
-        shared.request_merge();
         shared.rest(if runs < RUNS_MAX { left.min(RETRY_PAUSE) } else { RETRY_PAUSE });
     }
 }
@@ -96,6 +96,7 @@ fn merge_body(shared: &Shared) {
             // Compaction would fail on the damage until the loss is accepted. Flushes go on meanwhile.
             Ok(false) => {
                 shared.notify(|progress| progress.merge_failed = true);
+                refuse_writes_if_stuck(shared, None);
                 continue;
             }
             Err(error) => Err(error),
@@ -103,9 +104,21 @@ fn merge_body(shared: &Shared) {
         let merged = shared.noting(merged);
         shared.log.reserve.relieve(&merged);
         shared.set_merge_failed(merged.is_err());
-        if merged.is_err() {
+        if let Err(error) = merged {
+            refuse_writes_if_stuck(shared, Some(error));
             shared.rest(RETRY_PAUSE);
         }
+    }
+}
+
+/// Fails the waiting writers if flushes have stopped for a compaction that has just failed. A lack of file descriptors
+/// or memory keeps its own error, for which the next writer waits for another attempt.
+fn refuse_writes_if_stuck(shared: &Shared, cause: Option<Error>) {
+    let runs = shared.tables.view().runs;
+    if runs >= RUNS_MAX {
+        let message = format!("compaction fails: {runs} runs of tables are waiting for it");
+        shared
+            .record_failure(cause.filter(Error::is_exhaustion).or(Some(Error::new(ErrorKind::Io, message))));
     }
 }
 
