@@ -12,6 +12,8 @@ use ringkeep_base::error::Result;
 
 /// Runs in level 0 at which they are merged. The first level below has room for as many tables.
 pub(super) const RUNS: usize = 4;
+/// The most runs of level 0 in one step. Each needs a file descriptor, so a step with all of them might never succeed.
+const MERGED_RUNS_MAX: usize = 16;
 /// The ratio between the sizes of two levels.
 const FANOUT: u64 = 10;
 /// A level with this score is full.
@@ -93,9 +95,9 @@ impl Compaction {
         Some(Self::down(view, vec![Arc::new([Arc::clone(table)])], level - 1))
     }
 
-    /// The step that merges all of level 0, unless it is empty.
+    /// The step that merges the oldest runs of level 0, unless it is empty.
     pub(super) fn of_level_0(view: &View, table_bytes: u64) -> Option<Self> {
-        let flushes = view.all.iter().skip(LEVELS).rev().cloned().collect();
+        let flushes = view.all.iter().skip(LEVELS).take(MERGED_RUNS_MAX).rev().cloned().collect();
         (view.runs > 0).then(|| Self::down(view, flushes, base(view, table_bytes)))
     }
 
