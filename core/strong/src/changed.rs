@@ -8,9 +8,10 @@ use std::time::Duration;
 
 use bytes::Bytes;
 
-use super::Strong;
+use super::StrongDeps;
 use super::backlog::STORED;
 use super::keys;
+use super::replicas::LocalReplicas;
 use super::shard::{Shard, State};
 use ringkeep_base::error::Result;
 use ringkeep_base::ids::Time;
@@ -177,13 +178,24 @@ pub(crate) fn version_of(entry: &Bytes) -> Time {
     Time(entry.first_chunk().copied().map_or(u64::MAX, u64::from_le_bytes))
 }
 
-impl Strong {
+/// Deletes lists of changed keys in the background.
+#[derive(Debug)]
+pub(crate) struct Pruner {
+    deps: Arc<StrongDeps>,
+    replicas: Arc<LocalReplicas>,
+}
+
+impl Pruner {
+    pub(crate) fn new(replicas: &Arc<LocalReplicas>) -> Arc<Self> {
+        Arc::new(Self { deps: Arc::clone(&replicas.deps), replicas: Arc::clone(replicas) })
+    }
+
     /// Deletes the lists that no owner needs any more, and those that have outgrown their shard. Runs for as long
     /// as the node does.
-    pub(crate) async fn prune_changed_keys(self: Arc<Self>) {
+    pub(crate) async fn run(self: Arc<Self>) {
         loop {
             self.deps.env.sleep(INTERVAL).await;
-            for shard in self.loaded(|state| state.changed.is_stored) {
+            for shard in self.replicas.loaded(|state| state.changed.is_stored) {
                 // The next round tries again.
                 let _pruned = self.prune(&shard).await;
             }
@@ -212,7 +224,7 @@ impl Strong {
                 if is_needed && !std::mem::take(&mut is_too_long) {
                     return Ok(());
                 }
-                let page = self.engine().scan(&bounds.from, &bounds.to, PAGE_KEYS, usize::MAX)?;
+                let page = self.deps.engine().scan(&bounds.from, &bounds.to, PAGE_KEYS, usize::MAX)?;
                 let mut batch = Batch::new();
                 ChangedKeys::give_up(id, generation, &mut batch);
                 page.items.iter().for_each(|(key, _)| batch.delete(key.clone()));
@@ -220,7 +232,7 @@ impl Strong {
                 if last.is_none() {
                     batch.delete(keys::changed_span(id, generation));
                 }
-                self.engine().apply(batch.freeing_space())?;
+                self.deps.engine().apply(batch.freeing_space())?;
                 state.changed = ChangedKeys { is_stored: last.is_some(), ..ChangedKeys::default() };
                 let Some((last, _)) = last else { return Ok(()) };
                 bounds.from = after(last);
@@ -234,7 +246,7 @@ impl Strong {
         let (mut bounds, mut count) = (prefix_bounds(&prefix), 0);
         while count < enough {
             let began = self.deps.env.now();
-            let page = self.engine().scan(&bounds.from, &bounds.to, PAGE_KEYS, 1 << 20)?;
+            let page = self.deps.engine().scan(&bounds.from, &bounds.to, PAGE_KEYS, 1 << 20)?;
             count += page.items.len();
             let Some((last, _)) = page.items.last().filter(|_| page.more) else { break };
             bounds.from = after(last);

@@ -12,9 +12,9 @@ use bytes::Bytes;
 use parking_lot::Mutex;
 use tokio::sync::Notify;
 
-use super::Strong;
 use super::keys;
 use super::leading::Leading;
+use super::replicate::Replicator;
 use super::shard::State;
 use ringkeep_base::error::Result;
 use ringkeep_base::ids::Time;
@@ -44,7 +44,7 @@ impl Unannounced {
     }
 }
 
-impl Strong {
+impl Replicator {
     /// Announces commits for as long as the node runs.
     pub(crate) async fn announce_commits(self: Arc<Self>) {
         loop {
@@ -52,13 +52,13 @@ impl Strong {
             self.deps.env.sleep(INTERVAL).await;
             let ids = std::mem::take(&mut *self.unannounced.shards.lock());
             for id in ids {
-                let Some(shard) = self.shards.read().get(&id).cloned() else { continue };
+                let Some(shard) = self.replicas.get(id) else { continue };
                 let mut guard = shard.state.lock();
                 let state = &mut *guard;
                 // Batches may wait for a holder that has failed.
                 state.leading.iter_mut().for_each(|leading| leading.expire_leases(self.deps.env.uptime()));
                 let Some(committed) = state.leading.as_ref().map(Leading::committed) else { continue };
-                state.commit(id, committed, self.engine());
+                state.commit(id, committed, self.deps.engine());
                 let Some(leading) = &mut state.leading else { continue };
                 (leading.announced, leading.is_unannounced) = (committed, false);
                 self.notify(&shard, leading);

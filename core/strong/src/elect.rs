@@ -14,12 +14,16 @@ use futures_util::StreamExt;
 use futures_util::future::join;
 use futures_util::stream::FuturesUnordered;
 
-use super::Strong;
+use super::StrongDeps;
+use super::append::Appender;
 use super::backlog::Backlog;
 use super::execute::WriteSet;
 use super::keys::{self, HardState};
 use super::leading::Leading;
+use super::local_reads::LocalReads;
 use super::poll::{Electorate, Poll};
+use super::replicas::LocalReplicas;
+use super::replicate::Replicator;
 use super::shard::{Answer, Shard, State, has_space};
 use ringkeep_base::env::Deadline;
 use ringkeep_base::error::{Error, ErrorKind, Result};
@@ -27,7 +31,7 @@ use ringkeep_base::ids::{Epoch, NodeNumber, Time};
 use ringkeep_base::planted;
 use ringkeep_peers::{current, gone};
 use ringkeep_ring::shard::{Position, ReplicaState, ShardId, Term};
-use ringkeep_ring::{BucketSettings, Topology, majority};
+use ringkeep_ring::{BucketSettings, Topology};
 use ringkeep_storage::Batch;
 use ringkeep_wire::strong::{Ballot, Vote};
 use ringkeep_wire::{Request, Response};
@@ -60,7 +64,32 @@ pub(crate) struct Survey {
     pub(crate) is_joint: bool,
 }
 
-impl Strong {
+/// Finds and elects leaders, and answers the ballots of other candidates.
+#[derive(Debug)]
+pub struct Elections {
+    deps: Arc<StrongDeps>,
+    replicas: Arc<LocalReplicas>,
+    appender: Arc<Appender>,
+    replicator: Arc<Replicator>,
+    local_reads: Arc<LocalReads>,
+}
+
+impl Elections {
+    pub(crate) fn new(
+        replicas: &Arc<LocalReplicas>,
+        appender: &Arc<Appender>,
+        replicator: &Arc<Replicator>,
+        local_reads: &Arc<LocalReads>,
+    ) -> Arc<Self> {
+        Arc::new(Self {
+            deps: Arc::clone(&replicas.deps),
+            replicas: Arc::clone(replicas),
+            appender: Arc::clone(appender),
+            replicator: Arc::clone(replicator),
+            local_reads: Arc::clone(local_reads),
+        })
+    }
+
     /// Finds the node that leads the shard or should lead it. Returns `None` if this node is now
     /// the leader.
     ///
@@ -153,14 +182,14 @@ impl Strong {
         let (votes, failures) = (BTreeMap::new(), BTreeMap::new());
         let mut poll = Poll { electorate: electorate.clone(), votes, failures };
         if owners.contains(&self.deps.number) {
-            let mut own = shard.vote(&Ballot { trial: true, ..ballot }, epoch, self.engine())?.value;
-            own.can_lead &= self.can_lead();
+            let mut own = shard.vote(&Ballot { trial: true, ..ballot }, epoch, self.deps.engine())?.value;
+            own.can_lead &= self.replicas.can_lead();
             poll.votes.insert(self.deps.number, own);
         }
         let others = owners.iter().filter(|node| **node != self.deps.number);
         let limit = deadline.min(self.deps.env.deadline(VOTE_TIMEOUT));
         // Other nodes may not reach a leader that this node finds over an inbound connection, so use those last.
-        let is_cut_off = !self.reaches_majority(shard.id, topology);
+        let is_cut_off = !self.replicas.reaches_majority(shard.id, topology);
         let ask = |node: NodeNumber| async move {
             let (peers, ballot) = (&self.deps.peers, Request::Ballot(ballot));
             match is_cut_off {
@@ -184,7 +213,7 @@ impl Strong {
             }
         }
         if let Some(own) = poll.votes.get_mut(&self.deps.number) {
-            own.reaches_majority = self.reaches_majority(shard.id, topology);
+            own.reaches_majority = self.replicas.reaches_majority(shard.id, topology);
         }
         Ok(poll)
     }
@@ -198,7 +227,7 @@ impl Strong {
         deadline: Deadline,
     ) -> Result<Survey> {
         let electorate = Electorate::of(id, topology, bucket);
-        let poll = self.poll(&*self.polled(id)?, topology, &electorate, None, deadline).await?;
+        let poll = self.poll(&*self.replicas.polled(id)?, topology, &electorate, None, deadline).await?;
         let unused = |vote: &&Vote| {
             vote.position == Position::default() && vote.granted && vote.replica_state == ReplicaState::Whole
         };
@@ -238,14 +267,14 @@ impl Strong {
             {
                 return Ok(false);
             }
-            state.promise(shard.id, term, self.engine())?;
+            state.promise(shard.id, term, self.deps.engine())?;
             state.term_lsn
         };
         if poll.electorate.owners.len() > 1 {
             // The candidate's own promise may reach the disk at the same time as those of the voters.
             let stored = async {
                 match current_term {
-                    Some(current_term) => deadline.limit(self.engine().synced(current_term)).await?,
+                    Some(current_term) => deadline.limit(self.deps.engine().synced(current_term)).await?,
                     None => Ok(()),
                 }
             };
@@ -275,7 +304,7 @@ impl Strong {
         let is_used =
             is_only_owner || state.committed.max(leading.map_or(Time(0), Leading::committed)) > Time(0);
         let bounds = keys::records(id, state.hard_state.generation);
-        Ok(is_used && self.engine().scan(&bounds.from, &bounds.to, SMALL_SHARD.0, SMALL_SHARD.1)?.more)
+        Ok(is_used && self.deps.engine().scan(&bounds.from, &bounds.to, SMALL_SHARD.0, SMALL_SHARD.1)?.more)
     }
 
     /// Starts to lead by writing an empty batch. Once that is committed, so are all inherited
@@ -291,7 +320,7 @@ impl Strong {
             let needed = match self.begin_now(shard, electorate, term)? {
                 Begun::Leads(None) => return Ok(true),
                 Begun::Leads(Some(batch)) => {
-                    return self.stored_within(shard, batch, deadline).await.map(|()| true);
+                    return self.appender.stored_within(shard, batch, deadline).await.map(|()| true);
                 }
                 Begun::Deposed => return Ok(false),
                 Begun::Lease(needed) => needed,
@@ -323,11 +352,11 @@ impl Strong {
                 shard.id,
                 Backlog::after(Position { term, version }),
                 Batch::new(),
-                self.engine(),
+                self.deps.engine(),
             )?;
         }
         let before = state.backlog.position();
-        let first = match self.next_version(before.version) {
+        let first = match self.appender.next_version(before.version) {
             Ok(first) => first,
             Err(needed) => return Ok(Begun::Lease(needed.0)),
         };
@@ -336,7 +365,7 @@ impl Strong {
             let hard_state = HardState { replica_state: ReplicaState::Whole, ..state.hard_state };
             let mut batch = Batch::new();
             batch.put(keys::hard_state(shard.id), hard_state.encode());
-            self.engine().apply(batch)?;
+            self.deps.engine().apply(batch)?;
             state.hard_state = hard_state;
         }
         let mut sets = topology.replica_set(shard.id.partition, bucket).sets();
@@ -345,13 +374,13 @@ impl Strong {
         let mut leading = Leading::new(term, first, before, sets, self.deps.env.uptime_ms());
         let now = self.deps.env.uptime();
         leading.inherit_leases(self.local_reads.holders(shard.id, state, topology, now), now);
-        leading.full = !has_space(self.engine());
+        leading.full = !has_space(self.deps.engine());
         (state.leading, state.is_current) = (Some(leading), true);
-        let written = self.write(shard.id, state, first, WriteSet::default(), None, false);
+        let written = self.appender.write(shard.id, state, first, WriteSet::default(), None, false);
         // Without a batch of its own term, a leader cannot commit.
         let unstored = written.inspect_err(|_| state.leading = None)?;
         if let Some(leading) = &mut state.leading {
-            self.notify(shard, leading);
+            self.replicator.notify(shard, leading);
         }
         Ok(Begun::Leads(unstored))
     }
@@ -362,62 +391,26 @@ impl Strong {
     /// Errors from the storage engine.
     pub async fn vote(&self, ballot: &Ballot) -> Result<Vote> {
         let topology = current(self.deps.source.as_ref())?;
-        let epoch = self.owners_changed(ballot.shard, &topology);
+        let epoch = self.replicas.owners_changed(ballot.shard, &topology);
         let candidate = ballot.term.leader;
         if topology.is_removed(candidate) {
             return Err(Error::invalid(format!("n{candidate} was removed from the cluster")));
         }
-        let shard = if ballot.trial { self.polled(ballot.shard)? } else { self.shard(ballot.shard)? };
-        let Answer { value, synced, .. } = shard.vote(ballot, epoch, self.engine())?;
+        let shard = if ballot.trial {
+            self.replicas.polled(ballot.shard)?
+        } else {
+            self.replicas.shard(ballot.shard)?
+        };
+        let Answer { value, synced, .. } = shard.vote(ballot, epoch, self.deps.engine())?;
         if let Some(synced) = synced {
-            self.engine().synced(synced).await?;
+            self.deps.engine().synced(synced).await?;
         }
-        let reaches_majority = self.reaches_majority(ballot.shard, &topology);
+        let reaches_majority = self.replicas.reaches_majority(ballot.shard, &topology);
         // After its vote, the replica grants no more leases of earlier terms.
         let holders =
             self.local_reads.holders(shard.id, &shard.state.lock(), &topology, self.deps.env.uptime());
         planted!(VotesNameNoHolders => let holders = Vec::new());
-        Ok(Vote { reaches_majority, can_lead: self.can_lead(), holders, ..value })
-    }
-
-    /// Whether a majority of a shard's owners answers the requests of this node.
-    fn reaches_majority(&self, id: ShardId, topology: &Topology) -> bool {
-        let Some(bucket) = topology.buckets.get(&id.bucket) else { return true };
-        let owners = topology.leaders(id.partition, bucket);
-        let reached =
-            owners.iter().filter(|node| **node == self.deps.number || self.deps.peers.reaches(**node));
-        planted!(CutOffOwnersLead => return true);
-        reached.count() >= majority(owners.len())
-    }
-
-    /// Called after a message with updates of these shards has failed. If requests wait in vain for a majority,
-    /// this node steps down in all shards in which it reaches none. Each would otherwise hold up its next
-    /// request for as long.
-    pub(crate) fn resign_if_cut_off<'a>(&self, mut shards: impl Iterator<Item = &'a Shard>) {
-        let Some(topology) = self.deps.source.current() else { return };
-        let (now, longest) = (self.deps.env.now(), self.limits.peer_timeout);
-        let is_stuck = |shard: &Shard| {
-            shard.state.lock().leading.as_ref().is_some_and(|leading| leading.is_stuck(now, longest))
-        };
-        if shards.any(|shard| is_stuck(shard) && !self.reaches_majority(shard.id, &topology)) {
-            for shard in self
-                .loaded(|state| state.leading.is_some())
-                .iter()
-                .filter(|shard| !self.reaches_majority(shard.id, &topology))
-            {
-                shard.state.lock().leading = None;
-            }
-        }
-    }
-
-    /// The epoch that last changed the owners of a shard. Candidates of earlier terms are refused.
-    pub(crate) fn owners_changed(&self, shard: ShardId, topology: &Topology) -> Epoch {
-        let bucket = topology.buckets.get(&shard.bucket);
-        planted!(FormerOwnersVote
-            if bucket.is_none_or(|one| !topology.owners(shard.partition, one).contains(&self.deps.number))
-            => return Epoch::default());
-        // A dropped bucket needs no leader, so refuse all earlier terms.
-        bucket.map_or(topology.epoch, |bucket| topology.changed_for(shard.partition, bucket))
+        Ok(Vote { reaches_majority, can_lead: self.replicas.can_lead(), holders, ..value })
     }
 }
 

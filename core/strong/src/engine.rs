@@ -4,6 +4,7 @@ use std::collections::BTreeSet;
 use std::sync::Arc;
 
 use super::Strong;
+use super::changed::Pruner;
 use ringkeep_base::env::BoxFuture;
 use ringkeep_base::error::Result;
 use ringkeep_base::ids::PartitionId;
@@ -13,8 +14,13 @@ use ringkeep_ring::moves::Report;
 
 impl BucketEngine for Strong {
     fn start(self: Arc<Self>, topologies: &Topologies) {
-        self.deps.env.spawn(Arc::clone(&self).renew_leases());
-        self.deps.env.spawn(Arc::clone(&self).maintain_leaders(Arc::clone(topologies)));
+        let env = &self.replicas.deps.env;
+        env.spawn(Arc::clone(&self.local_reads).renew_leases());
+        env.spawn(Arc::clone(&self.maintenance).run(Arc::clone(topologies)));
+        env.spawn(Arc::clone(&self.replicas.outcomes).expire(env.clone()));
+        env.spawn(Arc::clone(&self.replicator).announce_commits());
+        env.spawn(Pruner::new(&self.replicas).run());
+        env.spawn(Arc::clone(&self.maintenance.transfers).balance_leaders());
     }
 
     /// Each term contains its epoch, so replicas need no preparation.
@@ -23,27 +29,29 @@ impl BucketEngine for Strong {
     }
 
     fn report(&self, report: &mut Report) {
-        (report.agreed, report.incomplete) = (self.agreed(), self.incomplete());
+        (report.agreed, report.incomplete) = (self.maintenance.moves.agreed(), self.replicas.incomplete());
     }
 
     fn recovering(&self) -> BTreeSet<PartitionId> {
-        self.incomplete()
+        self.replicas.incomplete()
     }
 
     /// The shards that had no working leader in the last round.
     fn unsettled(&self) -> usize {
-        Strong::unsettled(self)
+        self.maintenance.unsettled()
     }
 
     fn metrics(&self) -> Vec<(&'static str, u64)> {
-        vec![("shards_led", self.led() as u64), ("local_reads", self.local_reads.answered())]
+        vec![("shards_led", self.replicas.led() as u64), ("local_reads", self.local_reads.answered())]
     }
 
     fn hand_over(self: Arc<Self>) -> BoxFuture<'static, ()> {
         Box::pin(async move {
             // If this fails, the next leaders count from an earlier checkpoint.
-            self.checkpoint_locks(u64::MAX).await;
-            self.resign().await;
+            self.checkpoints.store_due(&self.leader, u64::MAX).await;
+            self.replicas.begin_closing();
+            self.local_reads.release_leases().await;
+            self.maintenance.transfers.resign().await;
         })
     }
 

@@ -2,11 +2,13 @@
 //! updates share one write to the engine, because each write costs a system call.
 
 use std::sync::Arc;
-use std::sync::atomic::Ordering;
+use std::sync::atomic::{AtomicBool, Ordering};
 
 use parking_lot::MutexGuard;
+use tokio::sync::Notify;
 
-use super::Strong;
+use super::StrongDeps;
+use super::replicas::LocalReplicas;
 use super::shard::{Answer, Shard, State};
 use ringkeep_base::error::{Error, ErrorKind, Result};
 use ringkeep_peers::current;
@@ -72,14 +74,34 @@ impl<'a> Group<'a> {
     }
 }
 
-impl Strong {
+/// Stores what the leaders of other nodes send.
+#[derive(Debug)]
+pub struct Receiver {
+    pub(crate) deps: Arc<StrongDeps>,
+    pub(crate) replicas: Arc<LocalReplicas>,
+    /// Whether the disk was full during the last message from a leader.
+    pub(crate) has_refused_updates: AtomicBool,
+    /// Signals that the updates of a message were applied.
+    pub(crate) updated: Notify,
+}
+
+impl Receiver {
+    pub(crate) fn new(replicas: &Arc<LocalReplicas>) -> Arc<Self> {
+        Arc::new(Self {
+            deps: Arc::clone(&replicas.deps),
+            replicas: Arc::clone(replicas),
+            has_refused_updates: AtomicBool::new(false),
+            updated: Notify::new(),
+        })
+    }
+
     /// Applies updates from the leaders of some shards. The answers stop before the first update
     /// that failed.
     ///
     /// # Errors
     /// Errors from the storage engine if the first update fails.
     pub async fn update(&self, updates: &[Update]) -> Result<Vec<Updated>> {
-        let (engine, began) = (self.engine(), self.deps.env.now());
+        let (engine, began) = (self.deps.engine(), self.deps.env.now());
         let Applied { answers, stored, synced, .. } = self.apply(updates)?;
         self.updated.notify_waiters();
         if updates.iter().any(|update| update.page.as_ref().is_some_and(|page| !page.urgent)) {
@@ -98,17 +120,18 @@ impl Strong {
 
     fn apply(&self, updates: &[Update]) -> Result<Applied> {
         // Find all shards before one is locked, because loading one takes other locks.
-        let shards: Vec<_> = updates.iter().map(|update| self.shard(update.shard)).collect();
+        let shards: Vec<_> = updates.iter().map(|update| self.replicas.shard(update.shard)).collect();
         let (mut applied, mut group) = (Applied::default(), Group::default());
         applied.answers.reserve(updates.len());
-        applied.is_full = self.has_refused_updates.load(Ordering::Relaxed) && self.engine().stats().is_full;
+        applied.is_full =
+            self.has_refused_updates.load(Ordering::Relaxed) && self.deps.engine().stats().is_full;
         let topology = current(self.deps.source.as_ref())?;
         let mut all = updates.iter().zip(&shards);
         let ended = all.try_for_each(|(update, shard)| {
             let shard = shard.as_ref().map_err(Error::clone)?;
             self.apply_one(shard, update, &topology, &mut applied, &mut group)
         });
-        let ended = ended.and(group.write(&mut applied, self.engine()));
+        let ended = ended.and(group.write(&mut applied, self.deps.engine()));
         let is_full =
             applied.is_full || ended.as_ref().is_err_and(|error| error.kind() == ErrorKind::StorageFull);
         self.has_refused_updates.store(is_full, Ordering::Relaxed);
@@ -130,15 +153,15 @@ impl Strong {
         if !applied.is_full && group.add(shard, update, applied) {
             return Ok(());
         }
-        group.write(applied, self.engine())?;
-        if update.page.is_some() && self.is_salvaging.load(Ordering::Acquire) {
+        group.write(applied, self.deps.engine())?;
+        if update.page.is_some() && self.replicas.is_salvaging() {
             return Err(Error::new(
                 ErrorKind::QuorumUnavailable,
                 "the disk is damaged, and not repaired yet",
             ));
         }
-        let epoch = || Ok(self.owners_changed(update.shard, &*current(self.deps.source.as_ref())?));
-        let answer = match shard.update(update, epoch, self.engine()) {
+        let epoch = || Ok(self.replicas.owners_changed(update.shard, &*current(self.deps.source.as_ref())?));
+        let answer = match shard.update(update, epoch, self.deps.engine()) {
             // The updates of other shards must not wait for this one.
             Err(error) if error.kind() == ErrorKind::StorageFull && update.page.is_none() => {
                 applied.is_full = true;
@@ -146,8 +169,8 @@ impl Strong {
             }
             answer => answer?,
         };
-        if matches!(answer.value, Updated::CatchingUp(_)) && self.has_vote(update.shard, topology) {
-            self.incomplete.lock().insert(update.shard);
+        if matches!(answer.value, Updated::CatchingUp(_)) && self.replicas.has_vote(update.shard, topology) {
+            self.replicas.note_incomplete(update.shard);
         }
         applied.stored = applied.stored.max(answer.stored);
         applied.synced = applied.synced.max(answer.synced);
@@ -168,11 +191,12 @@ mod tests {
 
     use super::super::tests::{alone, shard};
     use super::*;
+    use crate::Strong;
 
     /// An update that changes a key from one version to the next.
     fn update(strong: &Strong, shard: ShardId, version: u64) -> Update {
         let term = Term {
-            epoch: strong.owners_changed(shard, &strong.deps.source.current().unwrap()),
+            epoch: strong.replicas.owners_changed(shard, &strong.replicas.deps.source.current().unwrap()),
             round: 1,
             leader: NodeNumber(1),
         };
@@ -198,24 +222,24 @@ mod tests {
     async fn updates_of_several_shards_share_a_write() {
         let (strong, _) = alone();
         let position = |number| {
-            let replica = strong.shard(shard(number)).unwrap();
+            let replica = strong.replicas.shard(shard(number)).unwrap();
             let state = replica.state.lock();
             (state.backlog.position().version, state.written)
         };
         let first: Vec<_> = (1..4).map(|number| update(&strong, shard(number), 1)).collect();
-        assert_eq!(strong.update(&first).await.unwrap(), vec![Updated::Done; 3]);
+        assert_eq!(strong.receiver.update(&first).await.unwrap(), vec![Updated::Done; 3]);
         assert!(position(1).1 < position(2).1, "each replica first promises to follow the leader");
         // A shard cannot be in the same write twice.
         let next = [(1, 2), (2, 2), (1, 3), (3, 2)].map(|(number, to)| update(&strong, shard(number), to));
-        assert_eq!(strong.update(&next).await.unwrap(), vec![Updated::Done; 4]);
+        assert_eq!(strong.receiver.update(&next).await.unwrap(), vec![Updated::Done; 4]);
         assert_eq!([1, 2, 3].map(|number| position(number).0), [Time(3), Time(2), Time(2)]);
         assert!(position(2).1 < position(1).1 && position(1).1 < position(3).1);
         let last: Vec<_> =
             [(1, 4), (2, 3), (3, 3)].map(|(number, to)| update(&strong, shard(number), to)).into();
-        assert_eq!(strong.update(&last).await.unwrap(), vec![Updated::Done; 3]);
+        assert_eq!(strong.receiver.update(&last).await.unwrap(), vec![Updated::Done; 3]);
         assert!(position(1).1 == position(2).1 && position(2).1 == position(3).1);
         // Repeated updates change nothing.
-        assert_eq!(strong.update(&last).await.unwrap(), vec![Updated::Done; 3]);
+        assert_eq!(strong.receiver.update(&last).await.unwrap(), vec![Updated::Done; 3]);
         assert_eq!(position(1).0, Time(4));
     }
 }

@@ -7,10 +7,10 @@ use std::sync::Arc;
 use bytes::Bytes;
 use futures_util::future::join_all;
 
-use super::Strong;
 use super::keys;
 use super::record::{ExpiryPolicy, Record};
 use super::shard::Shard;
+use super::transact::Leader;
 use ringkeep_base::account::{self, CURSOR_BYTES, ITEM_BYTES};
 use ringkeep_base::env::Deadline;
 use ringkeep_base::error::{Error, ErrorKind, Result};
@@ -48,7 +48,7 @@ struct Cursor {
     taken: usize,
 }
 
-impl Strong {
+impl Leader {
     /// Lists the first keys in a range.
     ///
     /// # Errors
@@ -93,7 +93,7 @@ impl Strong {
             let Some(key) = keys.replace_first(following) else { continue };
             let is_large = record.is_none();
             let record = match record {
-                None => cursor.shard.state.lock().read(cursor.shard.id, &key, self.engine())?,
+                None => cursor.shard.state.lock().read(cursor.shard.id, &key, self.deps.engine())?,
                 record => record,
             };
             match record {
@@ -127,9 +127,9 @@ impl Strong {
     /// Whether this node leads a shard in a term of its present owners, so that its lists contain the shard.
     #[must_use]
     pub fn lists(&self, id: ShardId, topology: &Topology) -> bool {
-        let shard = self.shards.read().get(&id).cloned();
+        let shard = self.replicas.get(id);
         let term = shard.and_then(|shard| shard.state.lock().leading.as_ref().map(|leading| leading.term));
-        term.is_some_and(|term| term.epoch == self.owners_changed(id, topology))
+        term.is_some_and(|term| term.epoch == self.replicas.owners_changed(id, topology))
     }
 
     /// The partitions of a listing whose shards this owner has never written. A replica stores its hard state before its
@@ -139,7 +139,7 @@ impl Strong {
         let mut unused = Vec::new();
         for partition in topology.partitions_with(listing.bucket, &listing.prefix) {
             let id = ShardId { partition, bucket: listing.bucket };
-            if !self.leads(id) && self.engine().get(&keys::hard_state(id))?.is_none() {
+            if !self.replicas.leads(id) && self.deps.engine().get(&keys::hard_state(id))?.is_none() {
                 unused.push(partition);
             }
         }
@@ -163,13 +163,13 @@ impl Strong {
         let mut cursors = Vec::new();
         for partition in topology.partitions_with(listing.bucket, &listing.prefix) {
             let id = ShardId { partition, bucket: listing.bucket };
-            let Some(shard) = self.shards.read().get(&id).cloned() else { continue };
+            let Some(shard) = self.replicas.get(id) else { continue };
             let state = shard.state.lock();
             let epoch = topology.changed_for(partition, bucket);
             let Some(leading) = state.leading.as_ref().filter(|leading| leading.term.epoch == epoch) else {
                 continue;
             };
-            let (term, expiry_policy) = (leading.term, self.expiry_policy(leading.elected_ms));
+            let (term, expiry_policy) = (leading.term, self.replicas.expiry_policy(leading.elected_ms));
             let generation = state.hard_state.generation;
             let start = listing.after.clone().max(listing.prefix.clone());
             let from = keys::record(id, generation, &start);
@@ -197,7 +197,7 @@ impl Strong {
             && let Some(from) = cursor.next.take()
         {
             let state = cursor.shard.state.lock();
-            let page = self.engine().scan(&from, &cursor.end, items(cursor.taken), bytes_max)?;
+            let page = self.deps.engine().scan(&from, &cursor.end, items(cursor.taken), bytes_max)?;
             drop(state);
             cursor.next = page.items.last().filter(|_| page.more).map(|(key, _)| after(key));
             account::work(SEEK_WORK);
@@ -252,7 +252,7 @@ impl Strong {
             leading.next_read_index();
             if !leading.is_settled(version) {
                 waiting.push(leading.wait(version, self.deps.env.now()));
-                self.notify(&cursor.shard, leading);
+                self.replicator.notify(&cursor.shard, leading);
             }
         }
         for settled in waiting {

@@ -12,11 +12,12 @@ use futures_util::stream::FuturesUnordered;
 use parking_lot::Mutex;
 use tokio::sync::Notify;
 
-use super::Strong;
 use super::execute::{Rules, execute};
 use super::leases::GRANTED;
 use super::record::Record;
+use super::replicas::LocalReplicas;
 use super::shard::{Shard, State};
+use super::{Limits, StrongDeps};
 use ringkeep_base::error::{Error, ErrorKind};
 use ringkeep_base::ids::{NodeNumber, Time};
 use ringkeep_base::planted;
@@ -37,9 +38,12 @@ const RELEASE_TIMEOUT: Duration = Duration::from_millis(200);
 /// The leader answers for values that expire within this many milliseconds, because its clock decides.
 const EXPIRY_MARGIN_MS: u64 = 1_000;
 
-/// The state of local reads that all shards of a node share.
+/// Answers reads from the replicas on this node, without a message.
 #[derive(Debug)]
-pub(crate) struct LocalReads {
+pub struct LocalReads {
+    pub(crate) deps: Arc<StrongDeps>,
+    limits: Limits,
+    pub(crate) replicas: Arc<LocalReplicas>,
     /// See `LeaseRequest::process`.
     process: u64,
     /// The uptime at which all leases have ended that an earlier process of this node may have granted.
@@ -52,15 +56,18 @@ pub(crate) struct LocalReads {
 }
 
 impl LocalReads {
-    /// `timer` identifies the node and the boot of its machine.
-    pub(crate) fn new(timer: u64, now: Duration) -> Self {
-        Self {
-            process: (timer ^ u64::try_from(now.as_nanos()).unwrap_or(0)).max(1),
+    pub(crate) fn new(replicas: &Arc<LocalReplicas>) -> Arc<Self> {
+        let now = replicas.deps.env.uptime();
+        Arc::new(Self {
+            deps: Arc::clone(&replicas.deps),
+            limits: replicas.limits,
+            replicas: Arc::clone(replicas),
+            process: (replicas.timer ^ u64::try_from(now.as_nanos()).unwrap_or(0)).max(1),
             forgotten_until: now + GRANTED,
             wanted: Mutex::default(),
             added: Notify::new(),
             answered: AtomicU64::new(0),
-        }
+        })
     }
 
     pub(crate) fn answered(&self) -> u64 {
@@ -97,44 +104,14 @@ impl LocalReads {
         }
         holders.named(now)
     }
-}
 
-/// A request for the lease of one shard, while its answers arrive.
-struct Renewal {
-    shard: Arc<Shard>,
-    term: Term,
-    /// The other owners to ask.
-    grantors: Nodes,
-    /// The number of grants that a majority still lacks.
-    missing: usize,
-    /// The version in the leader's grant.
-    version: Option<Time>,
-}
-
-impl Renewal {
-    /// Counts an answer. `asked` is a time before any owner got the request.
-    fn count(&mut self, answer: LeaseAnswer, asked: Duration) {
-        match answer {
-            LeaseAnswer::Refused => return,
-            LeaseAnswer::Follows => {}
-            LeaseAnswer::Leads { version } => self.version = Some(version),
-        }
-        self.missing = self.missing.saturating_sub(1);
-        planted!(LeaderAloneGrants => self.missing = 0);
-        if let Some(version) = self.version.take_if(|_| self.missing == 0) {
-            self.shard.state.lock().lease.renew(self.term, version, asked);
-        }
-    }
-}
-
-impl Strong {
     /// Reads a key of a bucket with `local_reads` from this node's replica, if that is linearizable and does not
     /// block an event loop. Otherwise returns `None`. The node then asks for a lease in the background.
     #[must_use]
     pub fn read_leased(&self, id: ShardId, key: &[u8], caller: Caller) -> Option<Option<FoundValue>> {
-        let shard = self.shards.read().get(&id).cloned()?;
+        let shard = self.replicas.get(id)?;
         self.under_lease(&shard, |state| {
-            let record = state.read_for(caller, id, key, self.engine())?;
+            let record = state.read_for(caller, id, key, self.deps.engine())?;
             self.is_final(state, key, record.as_ref()).then(|| record.map(Record::into_found))
         })
     }
@@ -150,13 +127,14 @@ impl Strong {
         if calls.is_empty() || calls.iter().any(|call| call.writes() || call.command == Command::Snapshot) {
             return None;
         }
-        self.under_lease(&*self.owned(id)?, |state| {
-            let mut read = |key: &[u8]| match state.read(id, key, self.engine())? {
+        self.under_lease(&*self.replicas.owned(id)?, |state| {
+            let mut read = |key: &[u8]| match state.read(id, key, self.deps.engine())? {
                 record if self.is_final(state, key, record.as_ref()) => Ok(record),
                 _ => Err(Error::new(ErrorKind::QuorumUnavailable, "only the leader knows this key")),
             };
             let mut left = *room;
-            let (outcome, _) = execute(calls, &|| self.expiry_policy(0), rules, &mut left, &mut read).ok()?;
+            let (outcome, _) =
+                execute(calls, &|| self.replicas.expiry_policy(0), rules, &mut left, &mut read).ok()?;
             *room = left;
             Some(outcome)
         })
@@ -167,13 +145,13 @@ impl Strong {
         let mut state = shard.writable().ok()?;
         // The replica cannot change under the lock. So the read takes effect now, even if the process pauses next.
         let now = self.deps.env.uptime();
-        self.local_reads.note_read(shard.id, &mut state, now);
+        self.note_read(shard.id, &mut state, now);
         let has_lease = state.lease.is_valid(state.hard_state.current_term, state.backlog.position(), now);
-        if !has_lease || !state.is_consistent() || self.is_closing.load(Ordering::SeqCst) {
+        if !has_lease || !state.is_consistent() || self.replicas.is_closing() {
             return None;
         }
         let found = read(&state)?;
-        self.local_reads.answered.fetch_add(1, Ordering::Relaxed);
+        self.answered.fetch_add(1, Ordering::Relaxed);
         Some(found)
     }
 
@@ -186,16 +164,16 @@ impl Strong {
     fn may_end(&self, record: &Record) -> bool {
         record.expiry.is_some_and(|expiry| {
             expiry.countdown.is_some()
-                || self.has_wrong_clock()
+                || self.deps.has_wrong_clock()
                 || expiry.at_ms <= self.deps.env.unix_ms().saturating_add(EXPIRY_MARGIN_MS)
         })
     }
 
     /// Renews leases until the node closes.
     pub(crate) async fn renew_leases(self: Arc<Self>) {
-        while !self.is_closing.load(Ordering::SeqCst) {
-            if self.local_reads.wanted.lock().is_empty() {
-                self.local_reads.added.notified().await;
+        while !self.replicas.is_closing() {
+            if self.wanted.lock().is_empty() {
+                self.added.notified().await;
                 continue;
             }
             // A task of its own, so that a peer that does not answer delays no later round.
@@ -206,7 +184,7 @@ impl Strong {
 
     async fn renew_once(self: Arc<Self>) {
         let Some(topology) = self.deps.source.current() else { return };
-        let (asked, wanted) = (self.deps.env.uptime(), self.local_reads.wanted.lock().clone());
+        let (asked, wanted) = (self.deps.env.uptime(), self.wanted.lock().clone());
         let mut renewals: Vec<_> =
             wanted.into_iter().filter_map(|id| self.begin_renewal(id, &topology, asked)).collect();
         let mut shards = BTreeMap::<NodeNumber, Vec<_>>::new();
@@ -225,12 +203,12 @@ impl Strong {
     fn begin_renewal(&self, id: ShardId, topology: &Topology, now: Duration) -> Option<Renewal> {
         let me = self.deps.number;
         let bucket = topology.buckets.get(&id.bucket).filter(|bucket| bucket.local_reads);
-        let shard = self.shards.read().get(&id).cloned();
+        let shard = self.replicas.get(id);
         let mut state = shard.as_ref().map(|shard| shard.state.lock());
         let is_read = |state: &State| state.lease.last_read.is_some_and(|at| now < at + IDLE_TIMEOUT);
         if bucket.is_none() || !state.as_deref().is_some_and(is_read) {
             state.iter_mut().for_each(|state| state.lease.last_read = None);
-            self.local_reads.wanted.lock().remove(&id);
+            self.wanted.lock().remove(&id);
             return None;
         }
         let (bucket, state, shard) = (bucket?, state?, Arc::clone(shard.as_ref()?));
@@ -260,18 +238,18 @@ impl Strong {
         releases: bool,
         timeout: Duration,
     ) -> (NodeNumber, Vec<LeaseAnswer>) {
-        let request = Request::Lease(LeaseRequest { process: self.local_reads.process, releases, shards });
+        let request = Request::Lease(LeaseRequest { process: self.process, releases, shards });
         match self.deps.peers.call(node, request, self.deps.env.deadline(timeout)).await {
             Ok(Response::Leased(answers)) => (node, answers),
             _ => (node, Vec::new()),
         }
     }
 
-    /// Returns all leases, so that no write waits for this node once it is gone. Set `is_closing` first.
+    /// Returns all leases, so that no write waits for this node once it is gone. Call `begin_closing` first.
     pub(crate) async fn release_leases(&self) {
         let Some(topology) = self.deps.source.current() else { return };
         let mut shards = BTreeMap::<NodeNumber, Vec<_>>::new();
-        for id in self.local_reads.wanted.lock().iter() {
+        for id in self.wanted.lock().iter() {
             let owners =
                 topology.buckets.get(&id.bucket).map(|bucket| topology.leaders(id.partition, bucket));
             for node in owners.into_iter().flatten().filter(|node| *node != self.deps.number) {
@@ -290,7 +268,7 @@ impl Strong {
             let bucket = topology.buckets.get(&id.bucket).filter(|bucket| bucket.local_reads)?;
             let owners = topology.leaders(id.partition, bucket);
             let are_owners = owners.contains(&holder) && owners.contains(&self.deps.number);
-            let shard = are_owners.then(|| self.shard(id).ok())??;
+            let shard = are_owners.then(|| self.replicas.shard(id).ok())??;
             let mut state = shard.writable().ok()?;
             if request.releases {
                 state.granted.release(holder, request.process);
@@ -300,6 +278,34 @@ impl Strong {
             state.grant(holder, request.process, term, self.deps.env.uptime())
         };
         request.shards.iter().map(|shard| answer(shard).unwrap_or(LeaseAnswer::Refused)).collect()
+    }
+}
+
+/// A request for the lease of one shard, while its answers arrive.
+struct Renewal {
+    shard: Arc<Shard>,
+    term: Term,
+    /// The other owners to ask.
+    grantors: Nodes,
+    /// The number of grants that a majority still lacks.
+    missing: usize,
+    /// The version in the leader's grant.
+    version: Option<Time>,
+}
+
+impl Renewal {
+    /// Counts an answer. `asked` is a time before any owner got the request.
+    fn count(&mut self, answer: LeaseAnswer, asked: Duration) {
+        match answer {
+            LeaseAnswer::Refused => return,
+            LeaseAnswer::Follows => {}
+            LeaseAnswer::Leads { version } => self.version = Some(version),
+        }
+        self.missing = self.missing.saturating_sub(1);
+        planted!(LeaderAloneGrants => self.missing = 0);
+        if let Some(version) = self.version.take_if(|_| self.missing == 0) {
+            self.shard.state.lock().lease.renew(self.term, version, asked);
+        }
     }
 }
 

@@ -1,14 +1,18 @@
 //! Stores the remaining time of locks now and then, as etcd does for its leases. A new leader counts from the
 //! stored time, so without checkpoints each election would begin the ttl of a dead holder's lock again.
 
+use std::collections::BTreeSet;
 use std::sync::Arc;
 
 use bytes::Bytes;
 use futures_util::{StreamExt, stream};
+use parking_lot::Mutex;
 
-use super::Strong;
 use super::record::Countdown;
+use super::replicas::LocalReplicas;
 use super::shard::State;
+use super::transact::Leader;
+use super::{Limits, StrongDeps};
 use ringkeep_commands::{Call, Command, KEYS_MAX};
 use ringkeep_ring::shard::ShardId;
 
@@ -25,7 +29,26 @@ pub(crate) fn checkpoint_interval_ms(left_ms: u64) -> u64 {
     (left_ms / PARTS).max(INTERVAL_MS_MIN)
 }
 
-impl Strong {
+/// Knows when the locks that this node leads need their next checkpoint.
+#[derive(Debug)]
+pub(crate) struct Checkpoints {
+    deps: Arc<StrongDeps>,
+    limits: Limits,
+    replicas: Arc<LocalReplicas>,
+    /// The shards in which this node has led locks since it last looked.
+    with_locks: Mutex<BTreeSet<ShardId>>,
+}
+
+impl Checkpoints {
+    pub(crate) fn new(replicas: &Arc<LocalReplicas>) -> Arc<Self> {
+        Arc::new(Self {
+            deps: Arc::clone(&replicas.deps),
+            limits: replicas.limits,
+            replicas: Arc::clone(replicas),
+            with_locks: Mutex::default(),
+        })
+    }
+
     /// Plans the next checkpoint of a key that this leader has stored. `None` if it is not a lock.
     pub(crate) fn track_lock(&self, id: ShardId, state: &mut State, key: &Bytes, lock: Option<Countdown>) {
         let Some(Countdown { left_ms, .. }) = lock else {
@@ -47,14 +70,14 @@ impl Strong {
 
     /// Stores the remaining time of the locks whose checkpoint is due at this uptime, and deletes those that
     /// have ended. Failed checkpoints are repeated later.
-    pub async fn checkpoint_locks(self: &Arc<Self>, uptime_ms: u64) {
+    pub(crate) async fn store_due(&self, leader: &Arc<Leader>, uptime_ms: u64) {
         let ids: Vec<ShardId> = self.with_locks.lock().iter().copied().collect();
         let due: Vec<_> = ids.into_iter().map(|id| (id, self.take_due_locks(id, uptime_ms))).collect();
         let due = stream::iter(due.into_iter().filter(|(_, calls)| !calls.is_empty()));
         due.for_each_concurrent(CONCURRENCY, |(shard, calls)| async move {
             let deadline = self.deps.env.deadline(self.limits.peer_timeout);
             for calls in calls.chunks(KEYS_MAX) {
-                if self.transact_own(shard, calls, deadline).await.is_err() {
+                if leader.transact_own(shard, calls, deadline).await.is_err() {
                     break;
                 }
             }
@@ -64,7 +87,7 @@ impl Strong {
 
     /// The commands that checkpoint the due locks of a shard. Postpones these locks, in case the commands fail.
     fn take_due_locks(&self, id: ShardId, uptime_ms: u64) -> Vec<Call> {
-        let Some(shard) = self.shards.read().get(&id).cloned() else {
+        let Some(shard) = self.replicas.get(id) else {
             self.with_locks.lock().remove(&id);
             return Vec::new();
         };

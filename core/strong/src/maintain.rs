@@ -5,29 +5,31 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
-use std::sync::atomic::Ordering;
+use std::sync::atomic::{AtomicUsize, Ordering};
 use std::time::Duration;
 
 use bytes::Bytes;
 use futures_util::{StreamExt, stream};
 
-use super::Strong;
+use super::elect::Elections;
 use super::keys;
 use super::leading::{Follower, Mode};
+use super::locks::Checkpoints;
+use super::moves::Moves;
 use super::outcomes::KEPT_SECONDS;
+use super::replicas::LocalReplicas;
 use super::shard::{Shard, State};
-use ringkeep_base::env::Deadline;
-use ringkeep_base::error::{Error, ErrorKind, Result};
+use super::sweep::Sweeper;
+use super::transact::Leader;
+use super::transfer::Transfers;
+use super::{Limits, StrongDeps};
+use ringkeep_base::error::Result;
 use ringkeep_base::ids::{Epoch, NodeNumber, PartitionId, Time};
 use ringkeep_base::planted;
 use ringkeep_base::watched::Watched;
 use ringkeep_peers::current;
-use ringkeep_ring::shard::{Position, ShardId, Term};
-use ringkeep_ring::{BucketSettings, Departure, Kind, Stage, Topology};
-use ringkeep_wire::strong::{Ballot, Vote};
-use ringkeep_wire::{Request, Response};
-
-use ringkeep_wire::strong::{Answer, Transact, Transaction};
+use ringkeep_ring::shard::{Position, ShardId};
+use ringkeep_ring::{Departure, Kind, Topology};
 
 /// How often to check for changes.
 const POLL_INTERVAL: Duration = Duration::from_millis(200);
@@ -42,10 +44,6 @@ const LEADER_CHECK_INTERVAL: Duration = Duration::from_secs(2);
 const LAG_MS_MAX: u64 = 1_000;
 /// Shards to maintain concurrently.
 const CONCURRENCY: usize = 32;
-/// How long a small shard takes to reach a new owner.
-const COPY_TIME: Duration = Duration::from_millis(10);
-/// How many redirects to another leader are followed before the shard is left for the next round.
-const HOPS: usize = 4;
 
 /// The part of the cluster state that decides who leads.
 #[derive(Clone, PartialEq, Eq, Default, Debug)]
@@ -98,17 +96,49 @@ fn compared_from(state: &State, follower: &Follower) -> Option<Bytes> {
     }
 }
 
-fn behind() -> Error {
-    Error::new(ErrorKind::QuorumUnavailable, "the shard has no leader yet, or is being copied")
+/// The background task that looks after the shards, and what it knows about their health.
+#[derive(Debug)]
+pub struct Maintenance {
+    deps: Arc<StrongDeps>,
+    limits: Limits,
+    replicas: Arc<LocalReplicas>,
+    leader: Arc<Leader>,
+    checkpoints: Arc<Checkpoints>,
+    pub(crate) sweeper: Arc<Sweeper>,
+    pub(crate) transfers: Arc<Transfers>,
+    pub(crate) moves: Arc<Moves>,
+    /// Shards without a working leader after the last background round.
+    unsettled: AtomicUsize,
+    /// Those of them whose replica on this node may lack writes.
+    unconfirmed: AtomicUsize,
 }
 
-impl Strong {
+impl Maintenance {
+    pub(crate) fn new(
+        replicas: &Arc<LocalReplicas>,
+        elections: &Arc<Elections>,
+        leader: &Arc<Leader>,
+        checkpoints: &Arc<Checkpoints>,
+    ) -> Result<Arc<Self>> {
+        let topology = replicas.deps.source.current();
+        let is_shared =
+            |id: &ShardId| topology.as_ref().is_some_and(|topology| replicas.has_other_owners(*id, topology));
+        Ok(Arc::new(Self {
+            deps: Arc::clone(&replicas.deps),
+            limits: replicas.limits,
+            replicas: Arc::clone(replicas),
+            leader: Arc::clone(leader),
+            checkpoints: Arc::clone(checkpoints),
+            sweeper: Sweeper::new(replicas, leader, checkpoints),
+            transfers: Transfers::new(replicas, elections, leader),
+            moves: Moves::new(replicas, elections, leader),
+            unsettled: AtomicUsize::new(0),
+            unconfirmed: AtomicUsize::new(replicas.stored()?.into_iter().filter(is_shared).count()),
+        }))
+    }
+
     /// Maintains the shards for as long as the node runs.
-    pub async fn maintain_leaders(self: Arc<Self>, topologies: Arc<Watched<Option<Arc<Topology>>>>) {
-        self.deps.env.spawn(Arc::clone(&self.outcomes).expire(self.deps.env.clone()));
-        self.deps.env.spawn(Arc::clone(&self).announce_commits());
-        self.deps.env.spawn(Arc::clone(&self).prune_changed_keys());
-        self.deps.env.spawn(Arc::clone(&self).balance_leaders());
+    pub(crate) async fn run(self: Arc<Self>, topologies: Arc<Watched<Option<Arc<Topology>>>>) {
         let (mut seen, mut agreed, mut latest) =
             (ClusterView::default(), ClusterView::default(), Epoch::default());
         let (mut work, mut reminder) = (Work::default(), self.deps.env.deadline(LEADER_CHECK_INTERVAL));
@@ -121,25 +151,25 @@ impl Strong {
             latest =
                 self.deps.env.deadline(POLL_INTERVAL).limit(topologies.wait(newer)).await.unwrap_or(latest);
             if unload.passed() {
-                self.unload();
+                self.replicas.unload();
                 unload = self.deps.env.deadline(UNLOAD_INTERVAL);
             }
-            self.snapshots.expire();
-            let _repeated_later = self.sweep().await;
-            self.checkpoint_locks(self.deps.env.uptime_ms()).await;
+            self.leader.snapshots.expire();
+            let _repeated_later = self.sweeper.sweep().await;
+            self.checkpoints.store_due(&self.leader, self.deps.env.uptime_ms()).await;
             let Ok(topology) = current(self.deps.source.as_ref()) else { continue };
             if !topology.buckets.values().any(|bucket| bucket.kind == Kind::Strong) && work.due.is_empty() {
                 continue;
             }
-            if review.passed() || self.deps.lease.runs_out() || self.has_wrong_clock() {
-                self.replace_impaired_leaders(&topology).await;
+            if review.passed() || self.deps.lease.runs_out() || self.deps.has_wrong_clock() {
+                self.transfers.replace_impaired_leaders(&topology).await;
                 review = self.deps.env.deadline(FULL_DISK_INTERVAL);
             }
             let (down, departing) = (self.deps.peers.down(), topology.departing.clone());
             let now = ClusterView { epoch: topology.epoch, down, departing };
             // If the engine cannot be read, try again in the next round.
             if now != seen
-                && let Ok(stored) = self.stored()
+                && let Ok(stored) = self.replicas.stored()
             {
                 if seen == ClusterView::default() {
                     work.unconfirmed.extend(&stored);
@@ -147,7 +177,7 @@ impl Strong {
                 work.due.extend(stored.into_iter().filter(|shard| seen.concerns(&now, *shard, &topology)));
                 seen = now;
             }
-            let damaged = std::mem::take(&mut *self.damaged_shards.lock());
+            let damaged = self.replicas.take_damaged();
             work.unconfirmed.extend(&damaged);
             work.due.extend(damaged);
             if reminder.passed() {
@@ -155,7 +185,7 @@ impl Strong {
                 reminder = self.deps.env.deadline(LEADER_CHECK_INTERVAL);
             }
             self.maintain_all(&mut work, &topology).await;
-            if agreed != seen && self.agree_on_moves(&topology).await {
+            if agreed != seen && self.moves.agree_on_moves(&topology).await {
                 agreed = seen.clone();
             }
         }
@@ -163,15 +193,14 @@ impl Strong {
 
     /// The number of shards for which this node still has to find or become the leader, plus the
     /// number of followers that it has to bring up to date.
-    #[must_use]
-    pub fn unsettled(&self) -> usize {
+    pub(crate) fn unsettled(&self) -> usize {
         let behind = |shard: &Arc<Shard>| {
             let mut state = shard.state.lock();
             let position = state.backlog.position();
             let followers = state.leading.as_mut().map(|leading| leading.behind(position));
             followers.unwrap_or(0)
         };
-        let shards: Vec<_> = self.shards.read().values().cloned().collect();
+        let shards = self.replicas.all();
         self.unsettled.load(Ordering::Acquire) + shards.iter().map(behind).sum::<usize>()
     }
 
@@ -180,7 +209,7 @@ impl Strong {
     pub fn lag(&self) -> Lag {
         let mut lag = Lag { own: self.unconfirmed.load(Ordering::Acquire), ..Lag::default() };
         let Some(topology) = self.deps.source.current() else { return lag };
-        let shards: Vec<_> = self.shards.read().values().cloned().collect();
+        let shards = self.replicas.all();
         let due = Time::from_unix_ms(self.deps.env.unix_ms().saturating_sub(LAG_MS_MAX));
         // An estimate cannot tell the buckets of a partition apart, so it begins at the first key that is left.
         let mut left: BTreeMap<(NodeNumber, PartitionId), Bytes> = BTreeMap::new();
@@ -188,7 +217,7 @@ impl Strong {
             let (id, state) = (shard.id, shard.state.lock());
             let Some(leading) = &state.leading else { continue };
             for follower in leading.behind_followers(&state.backlog, due) {
-                if self.is_owner(follower.node, id) && !topology.is_removed(follower.node) {
+                if self.replicas.is_owner(follower.node, id) && !topology.is_removed(follower.node) {
                     *lag.followers.entry(follower.node).or_default() += 1;
                     if let Some(from) = compared_from(&state, follower) {
                         let from = keys::record(id, state.hard_state.generation, &from);
@@ -199,26 +228,12 @@ impl Strong {
             }
         }
         let bytes = |((_, partition), from): (_, Bytes)| {
-            self.engine().estimate_bytes(&from, &keys::partition(partition).to)
+            self.deps.engine().estimate_bytes(&from, &keys::partition(partition).to)
         };
         Lag { bytes: left.into_iter().map(bytes).sum(), ..lag }
     }
 
-    /// The partitions with a shard whose replica on this node may lack data.
-    #[must_use]
-    pub fn incomplete(&self) -> BTreeSet<PartitionId> {
-        let mut incomplete = self.incomplete.lock();
-        incomplete.retain(|id| !self.is_whole(*id).unwrap_or(false));
-        incomplete.iter().map(|id| id.partition).collect()
-    }
-
-    /// The shards that this node leads.
-    #[must_use]
-    pub fn led(&self) -> usize {
-        self.shards.read().values().filter(|shard| shard.state.lock().leading.is_some()).count()
-    }
-
-    async fn maintain_all(self: &Arc<Self>, work: &mut Work, topology: &Topology) {
+    async fn maintain_all(&self, work: &mut Work, topology: &Topology) {
         let mut tasks = Vec::new();
         for id in std::mem::take(&mut work.due) {
             let asks = work.unconfirmed.contains(&id) && !self.is_confirmed(id, topology);
@@ -235,188 +250,30 @@ impl Strong {
     /// Whether a leader has brought this node's replica up to date since it was loaded or damaged. Also true if
     /// none has to.
     fn is_confirmed(&self, id: ShardId, topology: &Topology) -> bool {
-        let is_current =
-            || self.shards.read().get(&id).cloned().is_some_and(|shard| shard.state.lock().is_current);
-        let is_whole = self.is_whole(id).unwrap_or(false);
-        planted!(DoubtedReplicasWait if self.engine().opening().may_have_lost() => return true);
-        !self.is_owner(self.deps.number, id)
-            || is_whole && (is_current() || !self.has_other_owners(id, topology))
+        let is_current = || self.replicas.get(id).is_some_and(|shard| shard.state.lock().is_current);
+        let is_whole = self.replicas.is_whole(id).unwrap_or(false);
+        planted!(DoubtedReplicasWait if self.deps.engine().opening().may_have_lost() => return true);
+        !self.replicas.is_owner(self.deps.number, id)
+            || is_whole && (is_current() || !self.replicas.has_other_owners(id, topology))
     }
 
     /// Gives a shard a leader, or deletes a replica that is no longer needed. With `asks`, this node does so even
     /// if it is not its turn: the other owners may not have noticed that it was gone.
-    async fn maintain(self: &Arc<Self>, id: ShardId, asks: bool, topology: &Topology) -> Result<()> {
+    async fn maintain(&self, id: ShardId, asks: bool, topology: &Topology) -> Result<()> {
         let Some(bucket) = topology.buckets.get(&id.bucket) else {
-            return if topology.has_dropped(id.bucket) { self.drop_shard(id) } else { Ok(()) };
+            return if topology.has_dropped(id.bucket) { self.replicas.drop_shard(id) } else { Ok(()) };
         };
         if !topology.owners(id.partition, bucket).contains(&self.deps.number) {
-            return self.drop_shard(id);
+            return self.replicas.drop_shard(id);
         }
-        if self.has_vote(id, topology) && !self.is_whole(id)? {
-            self.incomplete.lock().insert(id);
+        if self.replicas.has_vote(id, topology) && !self.replicas.is_whole(id)? {
+            self.replicas.note_incomplete(id);
         }
-        if asks || self.turn(topology, id.partition, bucket) {
+        if asks || self.replicas.has_turn(topology, id.partition, bucket) {
             // The leader then sends an update to each follower.
-            self.barrier(id, topology, self.deps.env.deadline(self.limits.peer_timeout)).await?;
+            self.leader.barrier(id, topology, self.deps.env.deadline(self.limits.peer_timeout)).await?;
         }
         Ok(())
-    }
-
-    /// Whether this node is the first healthy owner of the partition.
-    fn turn(&self, topology: &Topology, partition: PartitionId, bucket: &BucketSettings) -> bool {
-        let mut owners = topology.leaders(partition, bucket).into_iter();
-        let me = self.deps.number;
-        owners.find(|node| *node == me || self.deps.peers.is_healthy(*node)) == Some(me)
-    }
-
-    /// Deletes a replica that this node no longer owns, or whose bucket was dropped.
-    fn drop_shard(&self, id: ShardId) -> Result<()> {
-        let mut shards = self.shards.write();
-        // The topology may have changed since the caller read it, so check again.
-        let topology = current(self.deps.source.as_ref())?;
-        let bucket = topology.buckets.get(&id.bucket);
-        if bucket.is_some_and(|bucket| topology.owners(id.partition, bucket).contains(&self.deps.number)) {
-            return Err(behind());
-        }
-        if let Some(shard) = shards.get(&id) {
-            shard.end();
-        }
-        Shard::delete(id, self.engine())?;
-        shards.remove(&id);
-        Ok(())
-    }
-
-    /// Returns once the shard has a leader in the current epoch and all its batches are committed.
-    pub(crate) async fn barrier(
-        self: &Arc<Self>,
-        shard: ShardId,
-        topology: &Topology,
-        deadline: Deadline,
-    ) -> Result<()> {
-        let Answer::NotLeader(mut leader) = self.transact_own(shard, [], deadline).await? else {
-            return Ok(());
-        };
-        for _ in 0..HOPS {
-            let epoch =
-                topology.required_epoch(self.owners_changed(shard, &*current(self.deps.source.as_ref())?));
-            let timeout_ms = u32::try_from(self.limits.peer_timeout.as_millis()).unwrap_or(u32::MAX);
-            let ask = Transact::new(
-                shard.bucket,
-                epoch,
-                timeout_ms,
-                [Transaction::new(shard.partition, [])].into(),
-            );
-            let response =
-                self.deps.peers.call(leader, Request::Transact(ask), deadline).await?.into_result()?;
-            let Response::Transacted(mut answers) = response else { break };
-            match answers.pop() {
-                Some(Answer::Transacted(_)) => return Ok(()),
-                Some(Answer::NotLeader(other)) => leader = other,
-                Some(Answer::Failed(error)) => return Err(error),
-                _ => break,
-            }
-        }
-        Err(behind())
-    }
-
-    /// Ensures that new owners of a partition can take over. While the owners change, every strong
-    /// shard in the partition needs a leader that copies it to the new owners, and then commits with a
-    /// majority of both sets. This node checks all shards of the partition if
-    /// it is the first healthy owner in any of the buckets, and reports the result for all of them.
-    /// Returns whether all checks succeeded.
-    async fn agree_on_moves(self: &Arc<Self>, topology: &Topology) -> bool {
-        let joint = topology.moves.iter().filter(|(_, stage)| **stage == Stage::Joint);
-        let joint: BTreeMap<_, _> =
-            joint.map(|(partition, _)| (*partition, topology.changed_at(*partition))).collect();
-        self.agreed.lock().retain(|partition, since| joint.get(partition) == Some(since));
-        let is_mine = |partition: &PartitionId| {
-            // Buckets with the same replica counts have the same owners, so one of each is enough.
-            let mut buckets = topology.kinds(*partition).into_iter();
-            !self.agreed.lock().contains_key(partition)
-                && buckets.any(|bucket| self.turn(topology, *partition, bucket))
-        };
-        let mut mine: BTreeMap<_, _> =
-            joint.into_iter().filter(|(partition, _)| is_mine(partition)).collect();
-        let mut work = Vec::new();
-        for partition in mine.keys().copied() {
-            for bucket in topology.buckets.values().filter(|bucket| bucket.kind == Kind::Strong) {
-                let id = ShardId { partition, bucket: bucket.id };
-                work.push(async move { (partition, Box::pin(self.agree(id, topology, bucket)).await) });
-            }
-        }
-        let done: Vec<_> = stream::iter(work).buffer_unordered(CONCURRENCY).collect().await;
-        for (partition, _) in done.iter().filter(|(_, agreed)| agreed.is_err()) {
-            mine.remove(partition);
-        }
-        self.agreed.lock().extend(mine);
-        done.iter().all(|(_, agreed)| agreed.is_ok())
-    }
-
-    async fn agree(
-        self: &Arc<Self>,
-        id: ShardId,
-        topology: &Topology,
-        bucket: &BucketSettings,
-    ) -> Result<()> {
-        let deadline = self.deps.env.deadline(self.limits.peer_timeout);
-        let mut survey = self.survey(id, topology, bucket, deadline).await?;
-        planted!(MovesEarly => return Ok(()));
-        if survey.is_unused {
-            // A majority already knows the new topology, so the first leader will use it, too.
-            return Ok(());
-        }
-        if !survey.is_joint {
-            // This elects a leader, or lets it promote its learners once they have caught up.
-            self.barrier(id, topology, deadline).await?;
-            survey = self.survey(id, topology, bucket, deadline).await?;
-        }
-        if !survey.is_joint {
-            return Err(behind());
-        }
-        // All later leaders are joint, too.
-        self.barrier(id, topology, deadline).await?;
-        let since = topology.changed_for(id.partition, bucket);
-        for _ in 0..2 {
-            let votes = self.votes_of_new_owners(id, topology, bucket, deadline).await?;
-            if votes.iter().all(|vote| vote.position.term.epoch >= since && !vote.is_partial) {
-                return Ok(());
-            }
-            // A small shard is copied by then.
-            self.deps.env.sleep(COPY_TIME).await;
-        }
-        Err(behind())
-    }
-
-    /// Asks the owners that a move adds to a shard about their replicas. A former owner deletes its replica
-    /// after the move, so theirs must be complete before. Nodes that are down do not count.
-    async fn votes_of_new_owners(
-        &self,
-        id: ShardId,
-        topology: &Topology,
-        bucket: &BucketSettings,
-        deadline: Deadline,
-    ) -> Result<Vec<Vote>> {
-        let present = topology.replica_set(id.partition, bucket).present();
-        let epoch = topology.required_epoch(topology.changed_for(id.partition, bucket));
-        let ballot =
-            Ballot { epoch, shard: id, term: Term::default(), position: Position::default(), trial: true };
-        let mut votes = Vec::new();
-        for node in topology.replica_set(id.partition, bucket).following() {
-            if !present.contains(&node) && !topology.is_removed(node) && self.deps.peers.is_healthy(node) {
-                match self.deps.peers.call(node, Request::Ballot(ballot), deadline).await?.into_result()? {
-                    Response::Vote(vote) => votes.push(vote),
-                    _ => return Err(behind()),
-                }
-            }
-        }
-        Ok(votes)
-    }
-
-    /// The moving partitions in which every strong shard has a leader that commits with both sets
-    /// of owners, with the epoch in which the move became joint.
-    #[must_use]
-    pub fn agreed(&self) -> BTreeMap<PartitionId, Epoch> {
-        self.agreed.lock().clone()
     }
 }
 
@@ -424,7 +281,7 @@ impl Strong {
 mod tests {
     use super::*;
     use ringkeep_base::ids::{BucketId, ClusterId};
-    use ringkeep_ring::{Member, Replicas};
+    use ringkeep_ring::{BucketSettings, Member, Replicas};
 
     #[test]
     fn a_change_only_concerns_the_shards_that_may_need_another_leader() {

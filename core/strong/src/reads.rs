@@ -2,9 +2,9 @@
 
 use bytes::Bytes;
 
-use super::Strong;
 use super::execute::{Rules, execute};
 use super::keys;
+use super::local_reads::LocalReads;
 use super::record::{ExpiryPolicy, Record};
 use super::shard::State;
 use ringkeep_base::error::{Error, Result};
@@ -14,7 +14,7 @@ use ringkeep_peers::Caller;
 use ringkeep_ring::shard::{Position, ShardId};
 use ringkeep_storage::engine::{Cached, Engine};
 
-impl Strong {
+impl LocalReads {
     /// Reads a key at once, if this node is its only owner. `epoch` is the last change of the owners. `None` if the
     /// read needs a transaction: to wait, to delete an expired value or to report an error.
     #[must_use]
@@ -25,15 +25,15 @@ impl Strong {
         key: &[u8],
         caller: Caller,
     ) -> Option<Option<FoundValue>> {
-        let shard = self.shards.read().get(&id).cloned()?;
+        let shard = self.replicas.get(id)?;
         let state = shard.state.lock();
         let leading = state.leading.as_ref().filter(|leading| leading.is_only_owner(epoch))?;
         if leading.is_paused || !leading.is_settled(state.backlog.position().version) {
             return None;
         }
-        let record = state.read_for(caller, id, key, self.engine())?;
+        let record = state.read_for(caller, id, key, self.deps.engine())?;
         let has_expired = |record: &Record| {
-            record.expiry.is_some() && self.expiry_policy(leading.elected_ms).has_expired(record)
+            record.expiry.is_some() && self.replicas.expiry_policy(leading.elected_ms).has_expired(record)
         };
         (!record.as_ref().is_some_and(has_expired)).then(|| record.map(Record::into_found))
     }
@@ -42,10 +42,10 @@ impl Strong {
     /// those under a lease.
     #[must_use]
     pub fn may_read_disk(&self, id: ShardId, key: &Bytes, stale: bool) -> bool {
-        let Some(shard) = self.shards.read().get(&id).cloned() else { return true };
+        let Some(shard) = self.replicas.get(id) else { return true };
         let state = shard.state.lock();
         (stale || state.leading.is_some() || state.lease.last_read.is_some())
-            && self.engine().get_cached(&keys::lookup(id, state.hard_state.generation, key))
+            && self.deps.engine().get_cached(&keys::lookup(id, state.hard_state.generation, key))
                 == Cached::Unknown
     }
 
@@ -65,18 +65,22 @@ impl Strong {
         if calls.iter().any(|call| call.command != Command::Get) {
             return Err(Error::invalid("only reads can be answered by any replica"));
         }
-        let shard = self.shard(id)?;
+        let shard = self.replicas.shard(id)?;
         let state = shard.state.lock();
         if !state.is_consistent() || state.backlog.position() == Position::default() {
             return Ok(None);
         }
         // The leader deletes expired values, but this replica may not have received that yet. Only the leader knows
         // when a lock ends, so no time elapses here.
-        let policy =
-            ExpiryPolicy { now_ms: self.deps.env.unix_ms(), timer: self.timer, uptime_ms: 0, elected_ms: 0 };
+        let policy = ExpiryPolicy {
+            now_ms: self.deps.env.unix_ms(),
+            timer: self.replicas.timer,
+            uptime_ms: 0,
+            elected_ms: 0,
+        };
         let mut left = *room;
         let (outcome, _) =
-            execute(calls, &|| policy, rules, &mut left, &mut |key| state.read(id, key, self.engine()))
+            execute(calls, &|| policy, rules, &mut left, &mut |key| state.read(id, key, self.deps.engine()))
                 .inspect_err(|_| *room = left)?;
         let Outcome::Done { replies, .. } = &outcome else { return Ok(None) };
         if !state.is_committed(calls, replies) {

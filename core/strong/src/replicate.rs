@@ -7,19 +7,23 @@
 //! queue of their own, so that no request waits for them. The node's throttle sets their pace, unless
 //! the shard cannot commit without them.
 
+use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
 use hashbrown::HashMap;
+use parking_lot::RwLock;
 use rustc_hash::FxBuildHasher;
 
-use super::Strong;
 use super::backlog;
 use super::channel::{Channel, Lane, Queued};
+use super::committed::Unannounced;
 use super::keys;
 use super::leading::{Follower, Leading, Mode};
+use super::replicas::LocalReplicas;
 use super::shard::{Shard, State, has_space};
+use super::{Limits, StrongDeps};
 use ringkeep_base::Backoff;
 use ringkeep_base::error::Result;
 use ringkeep_base::ids::{NodeNumber, Time};
@@ -56,7 +60,28 @@ struct Sent {
     is_first_page: bool,
 }
 
-impl Strong {
+/// Sends the batches of the shards that this node leads to their followers.
+#[derive(Debug)]
+pub(crate) struct Replicator {
+    pub(crate) deps: Arc<StrongDeps>,
+    limits: Limits,
+    pub(crate) replicas: Arc<LocalReplicas>,
+    /// The send queues for each peer that follows a shard led by this node.
+    channels: RwLock<BTreeMap<(NodeNumber, Lane), Arc<Channel>>>,
+    pub(crate) unannounced: Unannounced,
+}
+
+impl Replicator {
+    pub(crate) fn new(replicas: &Arc<LocalReplicas>) -> Arc<Self> {
+        Arc::new(Self {
+            deps: Arc::clone(&replicas.deps),
+            limits: replicas.limits,
+            replicas: Arc::clone(replicas),
+            channels: RwLock::default(),
+            unannounced: Unannounced::default(),
+        })
+    }
+
     /// Queues an update for each follower that has none queued or in flight.
     pub(crate) fn notify(self: &Arc<Self>, shard: &Arc<Shard>, leading: &mut Leading) {
         let term = leading.term;
@@ -119,7 +144,7 @@ impl Strong {
         }
         // A power failure must not leave a partial replica with the latest position.
         if sent.iter().any(|one| one.is_first_page)
-            && self.engine().synced(self.engine().stats().applied).await.is_err()
+            && self.deps.engine().synced(self.deps.engine().stats().applied).await.is_err()
         {
             failed.extend(sent.into_iter().map(|one| (one.shard, one.term)));
             return failed;
@@ -164,6 +189,27 @@ impl Strong {
             failed.push((one.shard, one.term));
         }
         failed
+    }
+
+    /// Called after a message with updates of these shards has failed. If requests wait in vain for a majority,
+    /// this node steps down in all shards in which it reaches none. Each would otherwise hold up its next
+    /// request for as long.
+    fn resign_if_cut_off<'a>(&self, mut shards: impl Iterator<Item = &'a Shard>) {
+        let Some(topology) = self.deps.source.current() else { return };
+        let (now, longest) = (self.deps.env.now(), self.limits.peer_timeout);
+        let is_stuck = |shard: &Shard| {
+            shard.state.lock().leading.as_ref().is_some_and(|leading| leading.is_stuck(now, longest))
+        };
+        if shards.any(|shard| is_stuck(shard) && !self.replicas.reaches_majority(shard.id, &topology)) {
+            for shard in self
+                .replicas
+                .loaded(|state| state.leading.is_some())
+                .iter()
+                .filter(|shard| !self.replicas.reaches_majority(shard.id, &topology))
+            {
+                shard.state.lock().leading = None;
+            }
+        }
     }
 
     /// Waits a moment for the commit of what a page has read. If a later leader lacked one of these batches, it
@@ -212,7 +258,7 @@ impl Strong {
     /// before they are sent. If it fails, this node steps down and returns false.
     fn write_batches(&self, sent: &[Sent]) -> bool {
         planted!(SendsUnwritten => return true);
-        let is_written = self.engine().write_buffered().is_ok();
+        let is_written = self.deps.engine().write_buffered().is_ok();
         if !is_written {
             for one in sent {
                 one.shard.state.lock().leading.take_if(|leading| leading.term == one.term);
@@ -237,7 +283,7 @@ impl Strong {
         };
         let (read_index, awaited, announced) =
             (leading.read_index(), leading.awaited_read_index(), leading.announced);
-        let uses_reserve = leading.full && leading.depends_on(node) && !has_space(self.engine());
+        let uses_reserve = leading.full && leading.depends_on(node) && !has_space(self.deps.engine());
         state.replicated = state.replicated.max(leading.replicated(latest.version));
         let Some(follower) = leading.follower(node) else { return Ok(None) };
         follower.busy = follower.lacks(latest, awaited, announced);
@@ -246,8 +292,12 @@ impl Strong {
         }
         let is_consistent =
             matches!(&follower.mode, Mode::CatchingUp(progress) if progress.sections.len() == 1);
-        let source =
-            Source { id: shard.id, state, engine: self.engine(), bytes_max: self.limits.update_bytes_max };
+        let source = Source {
+            id: shard.id,
+            state,
+            engine: self.deps.engine(),
+            bytes_max: self.limits.update_bytes_max,
+        };
         let Some(Part { since, position, page, batches, records }) = source.next(node)? else {
             if let Some(follower) = state.leading.as_mut().and_then(|leading| leading.follower(node)) {
                 follower.mode = Mode::Asking;
@@ -317,7 +367,7 @@ impl Strong {
                 }
             }
             // A former owner has deleted its replica. It stays busy, so it gets no more updates.
-            Updated::Refused { .. } if !self.is_owner(node, sent.shard.id) => return None,
+            Updated::Refused { .. } if !self.replicas.is_owner(node, sent.shard.id) => return None,
             Updated::Refused { .. } => {
                 *leading = None;
                 return None;

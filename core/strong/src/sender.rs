@@ -4,7 +4,7 @@
 use std::sync::atomic::Ordering;
 use std::time::Duration;
 
-use super::Strong;
+use super::follow::Receiver;
 use ringkeep_base::env::Deadline;
 use ringkeep_base::error::{Error, ErrorKind, Result};
 use ringkeep_base::planted;
@@ -15,11 +15,11 @@ use ringkeep_wire::strong::Sender;
 /// for any majority.
 const BATCH_TIMEOUT: Duration = Duration::from_millis(250);
 
-impl Strong {
+impl Receiver {
     /// This node as the sender of a transaction that has already begun. `None` if its replica would not count.
     #[must_use]
     pub fn sender(&self, id: ShardId) -> Option<Sender> {
-        let shard = self.owned(id).filter(|_| !self.has_refused_updates.load(Ordering::Relaxed))?;
+        let shard = self.replicas.owned(id).filter(|_| !self.has_refused_updates.load(Ordering::Relaxed))?;
         shard.used.store(true, Ordering::Relaxed);
         let state = shard.writable().ok()?;
         let counts = state.hard_state.replica_state == ReplicaState::Whole && !state.is_partial();
@@ -32,7 +32,7 @@ impl Strong {
     /// `Timeout` if the batch does not arrive, or a later term begins first. Errors from the storage engine.
     pub async fn await_batch(&self, id: ShardId, position: Position, deadline: Deadline) -> Result<()> {
         planted!(SenderLacksBatch => return Ok(()));
-        let shard = self.shard(id)?;
+        let shard = self.replicas.shard(id)?;
         let stored = async {
             let written = loop {
                 let updated = self.updated.notified();
@@ -50,7 +50,7 @@ impl Strong {
                 }
                 updated.await;
             };
-            match written.and_then(|written| self.engine().acknowledged(written)) {
+            match written.and_then(|written| self.deps.engine().acknowledged(written)) {
                 Some(synced) => synced.await,
                 None => Ok(()),
             }

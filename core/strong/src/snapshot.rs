@@ -6,7 +6,7 @@ use std::time::Duration;
 
 use parking_lot::Mutex;
 
-use super::Strong;
+use super::StrongDeps;
 use super::keys;
 use super::record::Record;
 use super::shard::State;
@@ -63,16 +63,20 @@ impl Snapshots {
         }
         all.push(open);
     }
-}
 
-impl Strong {
     /// Runs `Command::Snapshot`. The caller holds the lock of the shard.
-    pub(crate) fn read_snapshot(&self, shard: ShardId, state: &State, cursor: Time) -> Result<Outcome> {
+    pub(crate) fn read(
+        &self,
+        shard: ShardId,
+        state: &State,
+        cursor: Time,
+        deps: &StrongDeps,
+    ) -> Result<Outcome> {
         account::hold(2 * PAGE.1)?;
         let mut records = if cursor == Time(0) {
             let bounds = keys::records(shard, state.hard_state.generation);
-            self.engine().snapshot(&bounds.from, &bounds.to)?.peekable()
-        } else if let Some(records) = self.snapshots.take(shard, cursor) {
+            deps.engine.snapshot(&bounds.from, &bounds.to)?.peekable()
+        } else if let Some(records) = self.take(shard, cursor) {
             records
         } else {
             return Ok(Outcome::Refused { index: 0, found: None });
@@ -87,14 +91,9 @@ impl Strong {
         }
         page.more = records.peek().is_some();
         // Each page has a new cursor, so that a repeated request cannot skip a page.
-        let cursor = Time(self.deps.env.random() >> 1 | 1);
+        let cursor = Time(deps.env.random() >> 1 | 1);
         if page.more {
-            self.snapshots.keep(Open {
-                shard,
-                cursor,
-                records,
-                expires: self.deps.env.deadline(IDLE_TIMEOUT),
-            });
+            self.keep(Open { shard, cursor, records, expires: deps.env.deadline(IDLE_TIMEOUT) });
         }
         let found = FoundValue { version: cursor, expires: None, value: page.encode() };
         Ok(Outcome::Done { version: None, replies: [Reply::Value(found)].into() })

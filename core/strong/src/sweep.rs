@@ -10,11 +10,13 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 
-use super::Strong;
 use super::keys;
-use super::locks::checkpoint_interval_ms;
+use super::locks::{Checkpoints, checkpoint_interval_ms};
 use super::record::{Expiry, Record};
+use super::replicas::LocalReplicas;
 use super::shard::State;
+use super::transact::Leader;
+use super::{Limits, StrongDeps};
 use ringkeep_base::error::Result;
 use ringkeep_base::ids::BucketId;
 use ringkeep_ring::shard::ShardId;
@@ -64,17 +66,41 @@ struct Swept {
     bytes: usize,
 }
 
-impl Strong {
+/// Reads the index by time.
+#[derive(Debug)]
+pub(crate) struct Sweeper {
+    deps: Arc<StrongDeps>,
+    limits: Limits,
+    replicas: Arc<LocalReplicas>,
+    leader: Arc<Leader>,
+    checkpoints: Arc<Checkpoints>,
+}
+
+impl Sweeper {
+    pub(crate) fn new(
+        replicas: &Arc<LocalReplicas>,
+        leader: &Arc<Leader>,
+        checkpoints: &Arc<Checkpoints>,
+    ) -> Arc<Self> {
+        Arc::new(Self {
+            deps: Arc::clone(&replicas.deps),
+            limits: replicas.limits,
+            replicas: Arc::clone(replicas),
+            leader: Arc::clone(leader),
+            checkpoints: Arc::clone(checkpoints),
+        })
+    }
+
     /// Handles the entries that are due, or some pages of them.
     ///
     /// # Errors
     /// Errors from the storage engine, and of deletions that were not committed. Their entries are due again later.
-    pub(crate) async fn sweep(self: &Arc<Self>) -> Result<()> {
+    pub(crate) async fn sweep(&self) -> Result<()> {
         for _ in 0..PAGES {
             let now_ms = self.deps.env.unix_ms();
             let due = keys::expiries_until(now_ms);
-            let page = self.engine().scan(&due.from, &due.to, PAGE.0, PAGE.1)?;
-            if page.items.is_empty() || self.has_wrong_clock() {
+            let page = self.deps.engine().scan(&due.from, &due.to, PAGE.0, PAGE.1)?;
+            if page.items.is_empty() || self.deps.has_wrong_clock() {
                 break;
             }
             let mut swept = Swept::default();
@@ -83,7 +109,7 @@ impl Strong {
                     self.check_entry(entry, now_ms, &mut swept)?;
                 }
             }
-            self.expire_all(swept.expired, self.deps.env.deadline(self.limits.peer_timeout)).await?;
+            self.leader.expire_all(swept.expired, self.deps.env.deadline(self.limits.peer_timeout)).await?;
             tokio::task::yield_now().await;
         }
         Ok(())
@@ -92,11 +118,11 @@ impl Strong {
     /// Drops an entry that is due, or moves it to a later time.
     fn check_entry(&self, entry: Bytes, now_ms: u64, swept: &mut Swept) -> Result<()> {
         let (due_ms, id, key) = keys::split_expiry(&entry)?;
-        let shard = self.shard(id);
+        let shard = self.replicas.shard(id);
         // The lock is held until the entry is gone, because a write of the key may make the same entry.
         let mut state = shard.as_ref().ok().and_then(|shard| shard.writable().ok());
         let readable = state.as_mut();
-        let next_ms = match readable.map(|state| (state.read(id, &key, self.engine()), state)) {
+        let next_ms = match readable.map(|state| (state.read(id, &key, self.deps.engine()), state)) {
             Some((Ok(None), _)) => None,
             Some((Ok(Some(record)), state)) => {
                 swept.bytes += record.value.len();
@@ -115,18 +141,18 @@ impl Strong {
             keys::put_expiry(&mut batch, next_ms, id, &key);
         }
         // If a crash loses the batch, the entry is due again.
-        self.engine().apply(batch.buffered()).map(drop)
+        self.deps.engine().apply(batch.buffered()).map(drop)
     }
 
     /// Whether this node leads the shard and has to delete a record. It starts the checkpoints of a lock that it
     /// has inherited.
     fn ends(&self, id: ShardId, state: &mut State, key: &Bytes, record: &Record) -> bool {
         let Some(leading) = &state.leading else { return false };
-        if self.expiry_policy(leading.elected_ms).has_expired(record) {
+        if self.replicas.expiry_policy(leading.elected_ms).has_expired(record) {
             return true;
         }
         if record.expiry.is_some_and(|one| one.countdown.is_some()) && !state.checkpoints.contains_key(key) {
-            self.plan_checkpoint(id, state, key, self.deps.env.uptime_ms());
+            self.checkpoints.plan_checkpoint(id, state, key, self.deps.env.uptime_ms());
         }
         false
     }

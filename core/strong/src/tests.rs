@@ -1,6 +1,7 @@
 //! Tests of the shards of a node that is the only member: when they are loaded, unloaded and swept of
 //! expired values.
 
+use std::collections::BTreeSet;
 use std::sync::atomic::AtomicU64;
 
 use bytes::Bytes;
@@ -8,13 +9,13 @@ use bytes::Bytes;
 use super::*;
 use ringkeep_base::env::{BoxFuture, Deadline, WallClock};
 use ringkeep_base::error::ErrorKind;
-use ringkeep_base::ids::{ClusterId, Time, TraceId};
+use ringkeep_base::ids::{BucketId, ClusterId, Epoch, PartitionId, Time, TraceId};
 use ringkeep_base::settings::Durability;
 use ringkeep_base::throttle::Throttle;
 use ringkeep_commands::{Call, Calls, Command, Outcome};
 use ringkeep_peers::{Check, Introduce, Pool};
-use ringkeep_ring::shard::{Position, Term};
-use ringkeep_ring::{BucketSettings, Member, Replicas};
+use ringkeep_ring::shard::{Position, ShardId, Term};
+use ringkeep_ring::{BucketSettings, Member, Replicas, Topology};
 use ringkeep_storage::{MemoryDisk, MemoryEngine};
 use ringkeep_wire::listing::Listing;
 use ringkeep_wire::strong::{Answer, BatchInfo, RequestId, Transact, Transaction, Update};
@@ -88,7 +89,7 @@ pub(super) fn shard(partition: u16) -> ShardId {
 
 /// Runs a transaction in a shard.
 async fn run(strong: &Arc<Strong>, shard: ShardId, calls: Vec<Call>) -> Result<Answer> {
-    strong.transact_own(shard, calls, strong.deps.env.deadline(Duration::from_secs(20))).await
+    strong.leader.transact_own(shard, calls, strong.replicas.deps.env.deadline(Duration::from_secs(20))).await
 }
 
 /// Runs transactions as one request. Each is in the shard of the key `n`, unless it begins with another key.
@@ -96,8 +97,10 @@ async fn batch(
     strong: &Arc<Strong>,
     transactions: impl IntoIterator<Item = Transaction>,
 ) -> Vec<Result<Outcome>> {
-    let (topology, deadline) =
-        (strong.deps.source.current().unwrap(), strong.deps.env.deadline(Duration::from_secs(20)));
+    let (topology, deadline) = (
+        strong.replicas.deps.source.current().unwrap(),
+        strong.replicas.deps.env.deadline(Duration::from_secs(20)),
+    );
     let place = |one: Transaction| {
         let key = one.calls[0].keys().next().map_or(&b"n"[..], |key| key);
         Transaction { partition: topology.partition_of(BucketId(0), key), ..one.clone() }
@@ -110,6 +113,7 @@ async fn batch(
         other => panic!("{other:?}"),
     };
     let answers = strong
+        .leader
         .transact(&request, (&topology, &topology.buckets[&BucketId(0)]), Shards::Owned, deadline)
         .await;
     answers.into_iter().map(outcome).collect()
@@ -146,41 +150,41 @@ async fn put(strong: &Arc<Strong>, key: &'static str, expires: Expiry) {
 async fn an_idle_replica_is_unloaded_unless_it_leads() {
     let (strong, _) = alone();
     put(&strong, "k", Expiry::Never).await;
-    strong.inspect(shard(2), b"k").unwrap();
-    let loaded = || strong.shards.read().keys().copied().collect::<BTreeSet<_>>();
-    strong.unload();
+    strong.replicas.inspect(shard(2), b"k").unwrap();
+    let loaded = || strong.replicas.all().iter().map(|shard| shard.id).collect::<BTreeSet<_>>();
+    strong.replicas.unload();
     assert_eq!(loaded(), BTreeSet::from([shard(1), shard(2)]), "both were used a moment ago");
-    let held = strong.shards.read().get(&shard(2)).cloned();
-    strong.unload();
+    let held = strong.replicas.get(shard(2));
+    strong.replicas.unload();
     assert_eq!(loaded().len(), 2, "a task still uses the replica");
     drop(held);
-    strong.unload();
+    strong.replicas.unload();
     assert_eq!(loaded(), BTreeSet::from([shard(1)]));
 }
 
 #[tokio::test]
 async fn a_poll_does_not_load_unused_shards() {
     let (strong, _) = alone();
-    let topology = strong.deps.source.current().unwrap();
+    let topology = strong.replicas.deps.source.current().unwrap();
     let (bucket, deadline) =
-        (&topology.buckets[&BucketId(0)], strong.deps.env.deadline(Duration::from_secs(20)));
-    assert!(strong.survey(shard(1), &topology, bucket, deadline).await.unwrap().is_unused);
-    assert!(strong.shards.read().is_empty());
+        (&topology.buckets[&BucketId(0)], strong.replicas.deps.env.deadline(Duration::from_secs(20)));
+    assert!(strong.elections.survey(shard(1), &topology, bucket, deadline).await.unwrap().is_unused);
+    assert!(strong.replicas.all().is_empty());
     put(&strong, "k", Expiry::Never).await;
-    assert!(!strong.survey(shard(1), &topology, bucket, deadline).await.unwrap().is_unused);
+    assert!(!strong.elections.survey(shard(1), &topology, bucket, deadline).await.unwrap().is_unused);
 }
 
 /// The number of entries in the index by time.
 fn expiries(strong: &Strong) -> usize {
     let all = keys::expiries_until(u64::MAX);
-    strong.engine().scan(&all.from, &all.to, usize::MAX, usize::MAX).unwrap().items.len()
+    strong.replicas.deps.engine().scan(&all.from, &all.to, usize::MAX, usize::MAX).unwrap().items.len()
 }
 
 #[tokio::test]
 async fn the_sweep_deletes_values_once_they_expire_and_reads_no_others() {
     let disk = MemoryDisk::new();
     let (strong, clock) = alone_on(&disk);
-    let exists = |key: &str| strong.inspect(shard(1), key.as_bytes()).unwrap().0.is_some();
+    let exists = |key: &str| strong.replicas.inspect(shard(1), key.as_bytes()).unwrap().0.is_some();
     let (key, value) = ("large", vec![0; 1 << 20]);
     run(&strong, shard(1), vec![Call::put(key, value, Expiry::Never)]).await.unwrap();
     put(&strong, "late", Expiry::AfterMs(600_000)).await;
@@ -192,12 +196,12 @@ async fn the_sweep_deletes_values_once_they_expire_and_reads_no_others() {
         [(19_999, (true, true)), (1, (false, true)), (579_999, (false, true)), (1, (false, false))]
     {
         clock.0.fetch_add(passed_ms, Ordering::Relaxed);
-        strong.sweep().await.unwrap();
+        strong.maintenance.sweeper.sweep().await.unwrap();
         assert_eq!((exists("soon"), exists("late")), expected);
     }
     assert!(disk.bytes_read() - before < 10_000 && exists("kept"));
     clock.0.fetch_add(60_000, Ordering::Relaxed);
-    strong.sweep().await.unwrap();
+    strong.maintenance.sweeper.sweep().await.unwrap();
     assert_eq!(expiries(&strong), 0);
 }
 
@@ -207,7 +211,7 @@ async fn a_key_that_is_refreshed_all_the_time_has_few_entries_in_the_index() {
     for _ in 0..2_000 {
         put(&strong, "session", Expiry::AfterMs(600_000)).await;
         clock.0.fetch_add(1_000, Ordering::Relaxed);
-        strong.sweep().await.unwrap();
+        strong.maintenance.sweeper.sweep().await.unwrap();
         assert!((1..20).contains(&expiries(&strong)));
     }
 }
@@ -215,7 +219,7 @@ async fn a_key_that_is_refreshed_all_the_time_has_few_entries_in_the_index() {
 #[tokio::test]
 async fn a_follower_keeps_the_entry_of_an_expired_value_until_it_leads() {
     let (strong, clock) = alone();
-    let epoch = strong.owners_changed(shard(1), &strong.deps.source.current().unwrap());
+    let epoch = strong.replicas.owners_changed(shard(1), &strong.replicas.deps.source.current().unwrap());
     let (term, version) = (Term { epoch, round: 1, leader: NodeNumber(2) }, Time::from_unix_ms(1_000_000));
     let (key, expiry) =
         (Bytes::from_static(b"k"), Some(record::Expiry { at_ms: 1_001_000, countdown: None }));
@@ -233,15 +237,18 @@ async fn a_follower_keeps_the_entry_of_an_expired_value_until_it_leads() {
         records: vec![(key, Some(record::Record { version, expiry, value: Bytes::new() }.encode()))],
         large_outcomes: Vec::new(),
     };
-    strong.update(&[update]).await.unwrap();
+    strong.receiver.update(&[update]).await.unwrap();
     for (leads, expected) in [(false, (true, 1)), (false, (true, 1)), (true, (false, 1)), (true, (false, 0))]
     {
         if leads {
             run(&strong, shard(1), Vec::new()).await.unwrap();
         }
         clock.0.fetch_add(60_000, Ordering::Relaxed);
-        strong.sweep().await.unwrap();
-        assert_eq!((strong.inspect(shard(1), b"k").unwrap().0.is_some(), expiries(&strong)), expected);
+        strong.maintenance.sweeper.sweep().await.unwrap();
+        assert_eq!(
+            (strong.replicas.inspect(shard(1), b"k").unwrap().0.is_some(), expiries(&strong)),
+            expected
+        );
     }
 }
 
@@ -254,13 +261,13 @@ async fn a_list_ends_at_its_deadline_although_it_skips_many_expired_values() {
         run(&strong, shard(1), (0..1_000).map(put).collect()).await.unwrap();
     }
     clock.0.fetch_add(1_000, Ordering::Relaxed);
-    let env = &strong.deps.env;
+    let env = &strong.replicas.deps.env;
     // Each attempt deletes some of them.
     for _ in 0..2 {
-        let error = strong.list(&first_page(), env.deadline(Duration::ZERO)).await.unwrap_err();
+        let error = strong.leader.list(&first_page(), env.deadline(Duration::ZERO)).await.unwrap_err();
         assert_eq!(error.kind(), ErrorKind::Timeout);
     }
-    let page = strong.list(&first_page(), env.deadline(Duration::from_secs(20))).await.unwrap();
+    let page = strong.leader.list(&first_page(), env.deadline(Duration::from_secs(20))).await.unwrap();
     assert!(page.items.is_empty() && !page.more);
 }
 
@@ -289,8 +296,8 @@ async fn a_page_reads_few_values_that_it_does_not_return() {
         run(&strong, shard(u16::from(number % 16)), steps).await.unwrap();
     }
 
-    let (deadline, before) = (strong.deps.env.deadline(Duration::from_secs(20)), disk.bytes_read());
-    let page = strong.list(&first_page(), deadline).await.unwrap();
+    let (deadline, before) = (strong.replicas.deps.env.deadline(Duration::from_secs(20)), disk.bytes_read());
+    let page = strong.leader.list(&first_page(), deadline).await.unwrap();
     let read = disk.bytes_read() - before;
     assert!(read < 5 << 20, "{read} bytes were read for a page of 1 MiB");
     let keys: Vec<u8> = page.items.iter().map(|(key, _)| key[0]).collect();
@@ -305,9 +312,13 @@ async fn a_transaction_returns_no_more_than_fits_into_a_message() {
     run(&strong, shard(1), vec![Call::put(key.clone(), value, Expiry::Never)]).await.unwrap();
     let gets = |count| vec![Call::get(key.clone()); count];
     assert!(run(&strong, shard(1), gets(4)).await.is_ok());
-    let rules = strong.rules(&strong.deps.source.current().unwrap().buckets[&BucketId(0)]);
-    let stale =
-        |count| strong.read_stale(shard(1), &gets(count), rules, &mut { strong.limits.results_bytes_max });
+    let rules =
+        strong.replicas.limits.rules(&strong.replicas.deps.source.current().unwrap().buckets[&BucketId(0)]);
+    let stale = |count| {
+        strong
+            .local_reads
+            .read_stale(shard(1), &gets(count), rules, &mut { strong.replicas.limits.results_bytes_max })
+    };
     assert!(stale(4).unwrap().is_some());
     let counts = vec![Command::Incr.call(["n".into()]); 1_000];
     let refused = run(&strong, shard(1), [gets(4), counts].concat()).await.unwrap_err();
@@ -323,8 +334,8 @@ async fn a_canceled_request_is_executed_only_with_new_commands() {
     let (strong, _) = alone();
     let add = || vec![Command::Incr.call(["n".into()])];
     let cancel = || vec![Command::Cancel.call([])];
-    let shard = shard(strong.deps.source.current().unwrap().partition_of(BucketId(0), b"n").0);
-    let sum = || strong.inspect(shard, b"n").unwrap().0.map(|found| found.value);
+    let shard = shard(strong.replicas.deps.source.current().unwrap().partition_of(BucketId(0), b"n").0);
+    let sum = || strong.replicas.inspect(shard, b"n").unwrap().0.map(|found| found.value);
     run(&strong, shard, vec![Call::put("k", "", Expiry::Never)]).await.unwrap();
     let (first, _) = attempt(&strong, None, cancel()).await;
     let (second, _) = attempt(&strong, None, cancel()).await;
@@ -399,7 +410,7 @@ async fn a_write_that_only_learners_follow_survives_the_end_of_the_process() {
     let (strong, _) = alone_with(&disk, Durability::Interval);
     put(&strong, "first", Expiry::Never).await;
     {
-        let replica = strong.shard(shard(1)).unwrap();
+        let replica = strong.replicas.shard(shard(1)).unwrap();
         let mut state = replica.state.lock();
         let (me, last) = (NodeNumber(1), state.backlog.position());
         let sets = [&[me][..], &[me, NodeNumber(2)]].into_iter().map(Into::into).collect();
@@ -408,5 +419,5 @@ async fn a_write_that_only_learners_follow_survives_the_end_of_the_process() {
     put(&strong, "k", Expiry::Never).await;
     disk.kill();
     let (strong, _) = alone_with(&disk, Durability::Interval);
-    assert!(strong.inspect(shard(1), b"k").unwrap().0.is_some());
+    assert!(strong.replicas.inspect(shard(1), b"k").unwrap().0.is_some());
 }

@@ -13,27 +13,28 @@ use smallvec::{SmallVec, smallvec};
 use tokio::sync::oneshot;
 use tokio::time::Instant;
 
-use super::Strong;
-use super::execute::{Rules, WriteSet, execute, reserve, too_many_replies};
+use super::append::{Appender, Unstored};
+use super::elect::Elections;
+use super::execute::{WriteSet, execute, reserve, too_many_replies};
 use super::leading::Leading;
+use super::local_reads::LocalReads;
 use super::outcomes::RequestState;
-use super::record::{ExpiryPolicy, Record};
+use super::replicas::LocalReplicas;
+use super::replicate::Replicator;
 use super::shard::{Shard, State};
+use super::snapshot::Snapshots;
+use super::{Limits, StrongDeps};
 use ringkeep_base::account;
 use ringkeep_base::env::Deadline;
 use ringkeep_base::error::{Error, ErrorKind, Result};
 use ringkeep_base::hlc::LeaseNeeded;
 use ringkeep_base::ids::Time;
 use ringkeep_base::planted;
-use ringkeep_base::settings::Durability;
 use ringkeep_commands::{Calls, Command, Outcome, Reply, number};
 use ringkeep_peers::{current, gone};
-use ringkeep_ring::shard::{Position, ShardId};
+use ringkeep_ring::shard::ShardId;
 use ringkeep_ring::{BucketSettings, Topology};
-use ringkeep_storage::engine::Lsn;
-use ringkeep_wire::strong::{
-    Answer, Answers, BatchInfo, RequestId, Transact, Transacted, Transaction, Transactions,
-};
+use ringkeep_wire::strong::{Answer, Answers, RequestId, Transact, Transacted, Transaction, Transactions};
 
 /// The bytes of an answer besides its values: for each transaction, which may have an error, and for each command. No
 /// transaction is executed whose answer would not fit into a message.
@@ -80,7 +81,39 @@ enum Started {
     Follows,
 }
 
-impl Strong {
+/// Serves transactions and scans in the shards that this node leads.
+#[derive(Debug)]
+pub struct Leader {
+    pub(crate) deps: Arc<StrongDeps>,
+    pub(crate) limits: Limits,
+    pub(crate) replicas: Arc<LocalReplicas>,
+    elections: Arc<Elections>,
+    appender: Arc<Appender>,
+    pub(crate) replicator: Arc<Replicator>,
+    local_reads: Arc<LocalReads>,
+    pub(crate) snapshots: Snapshots,
+}
+
+impl Leader {
+    pub(crate) fn new(
+        replicas: &Arc<LocalReplicas>,
+        elections: &Arc<Elections>,
+        appender: &Arc<Appender>,
+        replicator: &Arc<Replicator>,
+        local_reads: &Arc<LocalReads>,
+    ) -> Arc<Self> {
+        Arc::new(Self {
+            deps: Arc::clone(&replicas.deps),
+            limits: replicas.limits,
+            replicas: Arc::clone(replicas),
+            elections: Arc::clone(elections),
+            appender: Arc::clone(appender),
+            replicator: Arc::clone(replicator),
+            local_reads: Arc::clone(local_reads),
+            snapshots: Snapshots::default(),
+        })
+    }
+
     /// Runs the transactions of a request on a strong bucket of `topology`, each if this node leads its shard or
     /// can be elected. The answers have no time, except with the outcome `Unknown`.
     ///
@@ -159,9 +192,10 @@ impl Strong {
                 }
                 Started::Lease(needed) => deadline.limit(self.deps.lease.extend(needed)).await??,
                 Started::Follows => {
-                    let shard =
-                        self.shard(ShardId { partition: transaction.partition, bucket: bucket.id })?;
-                    if let Some(leader) = self.lead(&shard, deadline).await? {
+                    let shard = self
+                        .replicas
+                        .shard(ShardId { partition: transaction.partition, bucket: bucket.id })?;
+                    if let Some(leader) = self.elections.lead(&shard, deadline).await? {
                         return Ok(Answer::NotLeader(leader));
                     }
                 }
@@ -193,7 +227,7 @@ impl Strong {
         let room =
             self.limits.results_bytes_max.saturating_sub(framing).min(request.reply_bytes_max as usize);
         let arrived = self.deps.env.now();
-        let unstored = Unstored { strong: self, batches: SmallVec::new() };
+        let unstored = Unstored::new(&self.appender);
         Run { request, topology, bucket, shards, arrived, room, waiting: SmallVec::new(), unstored }
     }
 
@@ -219,13 +253,16 @@ impl Strong {
         let shard = ShardId { partition: *partition, bucket: bucket.id };
         if !run.request.stale {
             // Other nodes take the one that answers for the leader.
-            let may_read = bucket.local_reads && (run.shards == Shards::Unshared || self.leads(shard));
-            let outcome =
-                may_read.then(|| self.execute_leased(shard, calls, self.rules(bucket), &mut run.room));
+            let may_read =
+                bucket.local_reads && (run.shards == Shards::Unshared || self.replicas.leads(shard));
+            let outcome = may_read.then(|| {
+                self.local_reads.execute_leased(shard, calls, self.limits.rules(bucket), &mut run.room)
+            });
             return Ok(outcome.flatten().map(|outcome| self.answer(outcome)));
         }
         Ok(self
-            .read_stale(shard, calls, self.rules(bucket), &mut run.room)?
+            .local_reads
+            .read_stale(shard, calls, self.limits.rules(bucket), &mut run.room)?
             .map(|outcome| self.answer(outcome)))
     }
 
@@ -236,17 +273,18 @@ impl Strong {
         index: usize,
         transaction: &Transaction,
     ) -> Result<Started> {
-        let shard = self.shard(ShardId { partition: transaction.partition, bucket: run.bucket.id })?;
+        let shard =
+            self.replicas.shard(ShardId { partition: transaction.partition, bucket: run.bucket.id })?;
         let mut guard = shard.state.lock();
         let state = &mut *guard;
         self.check_clock(transaction, state)?;
         // After a change of the owners, the present leader serves requests until the next one is elected.
-        // Only an empty transaction, with which `maintain_leaders` starts the election, needs the next one.
+        // Only an empty transaction, with which `Maintenance` starts the election, needs the next one.
         let (epoch, is_empty) =
             (run.topology.changed_for(shard.id.partition, run.bucket), transaction.calls.is_empty());
         let leads = |leading: &&mut Leading| {
             !leading.is_paused
-                && (!is_empty || self.stays(leading, epoch))
+                && (!is_empty || self.elections.stays(leading, epoch))
                 && (run.shards == Shards::Owned || leading.is_only_owner(epoch))
         };
         let Some(leading) = state.leading.as_mut().filter(leads) else { return Ok(Started::Follows) };
@@ -280,7 +318,7 @@ impl Strong {
         if leading.is_settled(version) {
             return Ok(Started::Answered(answer));
         }
-        self.notify(&shard, leading);
+        self.replicator.notify(&shard, leading);
         // A retry may come from a sender that has waited for the batch in vain.
         let sender = transaction.sender.filter(|_| version > before.version && !transaction.again);
         Ok(Started::Answered(match answer {
@@ -324,13 +362,16 @@ impl Strong {
         let (mut outcome, changes) = match calls.first().filter(|_| is_only(transaction, Command::Snapshot)) {
             Some(call) => {
                 let cursor = number(call.argument(0)).and_then(|cursor| u64::try_from(cursor).ok());
-                (self.read_snapshot(shard.id, state, Time(cursor.unwrap_or(0)))?, WriteSet::default())
+                (
+                    self.snapshots.read(shard.id, state, Time(cursor.unwrap_or(0)), &self.deps)?,
+                    WriteSet::default(),
+                )
             }
             None => {
                 // The clocks are read under the lock of the shard, so that no stored time is later.
-                let policy = LazyCell::new(|| self.expiry_policy(elected_ms));
-                let mut read = |key: &[u8]| state.read(shard.id, key, self.engine());
-                execute(calls, &|| *policy, self.rules(run.bucket), &mut run.room, &mut read)?
+                let policy = LazyCell::new(|| self.replicas.expiry_policy(elected_ms));
+                let mut read = |key: &[u8]| state.read(shard.id, key, self.deps.engine());
+                execute(calls, &|| *policy, self.limits.rules(run.bucket), &mut run.room, &mut read)?
             }
         };
         let is_retried_write = writes && *again;
@@ -339,7 +380,7 @@ impl Strong {
             state.leading.iter_mut().for_each(|leading| leading.begin_read(transaction.sender));
             return Ok(Ok(outcome));
         }
-        let version = match self.next_version(state.backlog.position().version.max(*seen)) {
+        let version = match self.appender.next_version(state.backlog.position().version.max(*seen)) {
             Ok(version) => version,
             Err(needed) => return Ok(Err(needed)),
         };
@@ -349,7 +390,9 @@ impl Strong {
         let kept = identified.then(|| state.outcomes.encode(id.token, kept, version));
         let (kept, shares_write) =
             (kept.as_deref().map(|kept| (*id, kept)), run.request.transactions.len() > 1);
-        if let Some((lsn, position)) = self.write(shard.id, state, version, changes, kept, shares_write)? {
+        if let Some((lsn, position)) =
+            self.appender.write(shard.id, state, version, changes, kept, shares_write)?
+        {
             run.unstored.batches.push((Arc::clone(shard), lsn, position));
         }
         Ok(Ok(outcome))
@@ -357,11 +400,6 @@ impl Strong {
 
     fn answer(&self, outcome: Outcome) -> Answer {
         Answer::Transacted(Transacted { outcome, leader: self.deps.number, now: Time(0) })
-    }
-
-    pub(crate) fn rules(&self, bucket: &BucketSettings) -> Rules {
-        let super::Limits { value_bytes_max, update_bytes_max, .. } = self.limits;
-        Rules { ttl_ms: bucket.ttl_ms, value_bytes_max, update_bytes_max }
     }
 
     /// Refuses a client whose clock is far ahead. It may have seen a version that an earlier leader issued with a
@@ -377,12 +415,6 @@ impl Strong {
             return Err(Error::new(ErrorKind::ClockSkew, text));
         }
         Ok(())
-    }
-
-    /// A version after `floor`. The node's clock does not adopt `floor`, which may come from a wrong clock.
-    pub(crate) fn next_version(&self, floor: Time) -> std::result::Result<Time, LeaseNeeded> {
-        let minted = self.deps.hlc.mint(self.deps.env.reading(), Time(0))?;
-        Ok(minted.max(floor.next()))
     }
 
     /// The outcome of an earlier attempt of this transaction, if there was one.
@@ -402,59 +434,6 @@ impl Strong {
             }
             RequestState::Over => {
                 Err(Error::invalid("the client has already received the answer to this request"))
-            }
-        }
-    }
-
-    /// Stores a batch in the leader's replica. With `shares_write`, it may wait in the buffer for further ones. Returns
-    /// it if the caller must pass it to `store`. The caller also notifies the followers.
-    pub(crate) fn write(
-        &self,
-        id: ShardId,
-        state: &mut State,
-        version: Time,
-        changes: WriteSet,
-        request: Option<(RequestId, &[u8])>,
-        shares_write: bool,
-    ) -> Result<Option<(Lsn, Position)>> {
-        let position = Position { term: state.hard_state.current_term, version };
-        let info = BatchInfo::new(position, changes.0.iter().map(|(key, _)| key), request);
-        let locks = changes
-            .0
-            .iter()
-            .map(|(key, record)| (key, record.as_ref().and_then(|one| one.expiry?.countdown)));
-        let locks = locks.filter(|(key, lock)| lock.is_some() || state.checkpoints.contains_key(*key));
-        let locks: Vec<_> = locks.map(|(key, lock)| (key.clone(), lock)).collect();
-        let dated = |record: Record| Record {
-            version: Some(record.version).filter(|kept| *kept > Time(0)).unwrap_or(version),
-            ..record
-        };
-        let changes = changes.0.into_iter().map(|(key, record)| (key, record.map(dated)));
-        // No request is answered before the next sync, or before a follower has answered the next message. Both write
-        // the buffer. Learners alone delay no answer.
-        let is_alone = state.leading.as_ref().is_none_or(Leading::is_majority);
-        let waits = self.engine().durability() == Durability::Sync || is_alone && shares_write;
-        match state.lead(id, info, changes, waits || !is_alone, self.engine()) {
-            Ok(lsn) => {
-                locks.iter().for_each(|(key, lock)| self.track_lock(id, state, key, *lock));
-                if let Some(leading) = &mut state.leading {
-                    self.unannounced.add(id, leading);
-                    if !waits {
-                        leading.stored(version);
-                    }
-                }
-                Ok(waits.then_some((lsn, position)))
-            }
-            Err(error) => {
-                // Unless the disk was full, the batch may or may not have been stored. Step down,
-                // because another owner may have a working disk.
-                let uncertain = error.kind() != ErrorKind::StorageFull;
-                let stays =
-                    |leading: &mut Leading| !uncertain && (leading.full || leading.followers().is_empty());
-                if !state.leading.as_mut().is_some_and(stays) {
-                    state.leading = None;
-                }
-                Err(error.maybe_applied_if(uncertain))
             }
         }
     }
@@ -504,71 +483,6 @@ impl Strong {
                 shard.state.lock().leading.take_if(|leading| is_late && leading.is_stuck(now, longest));
                 fail(index, error.clone());
             }
-        }
-    }
-
-    /// Waits until a batch of this leader is on its own disk.
-    pub(crate) async fn stored_within(
-        self: &Arc<Self>,
-        shard: &Arc<Shard>,
-        (lsn, position): (Lsn, Position),
-        deadline: Deadline,
-    ) -> Result<()> {
-        let mut unstored = Unstored { strong: self, batches: smallvec![(Arc::clone(shard), lsn, position)] };
-        deadline.limit(unstored.store()).await?
-    }
-
-    /// Waits for the local disk, then counts this node as one owner that has these batches.
-    async fn store(&self, batches: &[(Arc<Shard>, Lsn, Position)]) -> Result<()> {
-        let Some((_, last, _)) = batches.last() else { return Ok(()) };
-        let written = match self.engine().acknowledged(*last) {
-            Some(stored) => stored.await.map(Ok)?,
-            None => self.engine().write_buffered(),
-        };
-        for (shard, _, position) in batches {
-            let mut state = shard.state.lock();
-            let is_same = |leading: &mut Leading| leading.term == position.term;
-            // The next leader stores a batch of its own, and with it this one.
-            state.leading.take_if(|leading| written.is_err() && is_same(leading));
-            if let Some(leading) = &mut state.leading
-                && is_same(leading)
-            {
-                leading.stored(position.version);
-            }
-        }
-        written
-    }
-
-    /// Reads the clocks of a node that has led a shard since this uptime.
-    pub(crate) fn expiry_policy(&self, elected_ms: u64) -> ExpiryPolicy {
-        ExpiryPolicy {
-            now_ms: self.deps.env.unix_ms(),
-            timer: self.timer,
-            uptime_ms: self.deps.env.uptime_ms(),
-            elected_ms,
-        }
-    }
-}
-
-/// The batches of a leader that are not on its disk yet. Later reads depend on them. So if the caller stops
-/// waiting, a task waits instead.
-struct Unstored<'a> {
-    strong: &'a Arc<Strong>,
-    batches: SmallVec<[(Arc<Shard>, Lsn, Position); 1]>,
-}
-
-impl Unstored<'_> {
-    async fn store(&mut self) -> Result<()> {
-        self.strong.store(&self.batches).await.map(|()| self.batches.clear())
-    }
-}
-
-impl Drop for Unstored<'_> {
-    fn drop(&mut self) {
-        if !self.batches.is_empty() {
-            let (strong, batches) = (Arc::clone(self.strong), std::mem::take(&mut self.batches));
-            // If the disk fails, the next write reports it.
-            self.strong.deps.env.spawn(async move { drop(strong.store(&batches).await) });
         }
     }
 }

@@ -2,14 +2,16 @@
 //! and away from a node that is impaired or closes.
 
 use std::sync::Arc;
-use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 use futures_util::{StreamExt, stream};
 
-use super::Strong;
+use super::elect::Elections;
 use super::poll::{Electorate, Poll};
+use super::replicas::LocalReplicas;
 use super::shard::{Shard, State};
+use super::transact::Leader;
+use super::{Limits, StrongDeps};
 use ringkeep_base::error::Result;
 use ringkeep_base::ids::NodeNumber;
 use ringkeep_peers::{current, gone};
@@ -25,12 +27,36 @@ const POLL_INTERVAL: Duration = Duration::from_millis(1);
 /// Shards that are passed on at a time.
 const CONCURRENCY: usize = 8;
 
-impl Strong {
+/// Decides when this node gives up the lead of a shard.
+#[derive(Debug)]
+pub(crate) struct Transfers {
+    deps: Arc<StrongDeps>,
+    limits: Limits,
+    replicas: Arc<LocalReplicas>,
+    elections: Arc<Elections>,
+    leader: Arc<Leader>,
+}
+
+impl Transfers {
+    pub(crate) fn new(
+        replicas: &Arc<LocalReplicas>,
+        elections: &Arc<Elections>,
+        leader: &Arc<Leader>,
+    ) -> Arc<Self> {
+        Arc::new(Self {
+            deps: Arc::clone(&replicas.deps),
+            limits: replicas.limits,
+            replicas: Arc::clone(replicas),
+            elections: Arc::clone(elections),
+            leader: Arc::clone(leader),
+        })
+    }
+
     /// Passes shards to their first owners, for as long as the node runs.
     pub(crate) async fn balance_leaders(self: Arc<Self>) {
         loop {
             self.deps.env.sleep(INTERVAL).await;
-            let shards = stream::iter(self.loaded(|state| state.leading.is_some()));
+            let shards = stream::iter(self.replicas.loaded(|state| state.leading.is_some()));
             let strong = &self;
             // The next round tries again.
             shards
@@ -39,7 +65,7 @@ impl Strong {
         }
     }
 
-    async fn balance(self: &Arc<Self>, shard: &Arc<Shard>) -> Result<()> {
+    async fn balance(&self, shard: &Arc<Shard>) -> Result<()> {
         let topology = current(self.deps.source.as_ref())?;
         let bucket = topology.buckets.get(&shard.id.bucket).ok_or_else(|| gone(shard.id.bucket))?;
         let keeps_up = |node: &NodeNumber| {
@@ -56,7 +82,9 @@ impl Strong {
         poll.votes.retain(|node, _| keeps_up(node));
         poll.votes.values_mut().for_each(|vote| vote.position = Position::default());
         if poll.candidate()? != self.deps.number && self.step_down(shard).await {
-            self.barrier(shard.id, &topology, self.deps.env.deadline(self.limits.peer_timeout)).await?;
+            self.leader
+                .barrier(shard.id, &topology, self.deps.env.deadline(self.limits.peer_timeout))
+                .await?;
         }
         Ok(())
     }
@@ -64,7 +92,9 @@ impl Strong {
     async fn ask_owners(&self, shard: &Shard, topology: &Topology) -> Result<Poll> {
         let bucket = topology.buckets.get(&shard.id.bucket).ok_or_else(|| gone(shard.id.bucket))?;
         let deadline = self.deps.env.deadline(self.limits.peer_timeout);
-        self.poll(shard, topology, &Electorate::of(shard.id, topology, bucket), None, deadline).await
+        self.elections
+            .poll(shard, topology, &Electorate::of(shard.id, topology, bucket), None, deadline)
+            .await
     }
 
     /// Steps down once all requests are answered and the followers have all batches, so that none fails. New
@@ -87,12 +117,10 @@ impl Strong {
     }
 
     /// Leaves all shards to their other owners, because this node closes.
-    pub async fn resign(&self) {
-        self.is_closing.store(true, Ordering::SeqCst);
-        self.release_leases().await;
+    pub(crate) async fn resign(&self) {
         let is_shared =
             |state: &mut State| state.leading.as_mut().is_some_and(|one| !one.followers().is_empty());
-        let shards = stream::iter(self.loaded(is_shared));
+        let shards = stream::iter(self.replicas.loaded(is_shared));
         shards
             .for_each_concurrent(None, |shard| async move {
                 self.step_down(&shard).await;
@@ -100,20 +128,15 @@ impl Strong {
             .await;
     }
 
-    /// Whether this node should win elections.
-    pub(crate) fn can_lead(&self) -> bool {
-        !self.has_wrong_clock() && !self.is_closing.load(Ordering::Acquire)
-    }
-
     /// Steps down where another owner should lead by now, because most disks have space again, or because this
     /// node's disk hangs or its clock is wrong. This asks the owners without an election, which would need the
     /// disk itself.
     pub(crate) async fn replace_impaired_leaders(&self, topology: &Topology) {
-        let (me, is_unfit) = (self.deps.number, self.deps.lease.runs_out() || self.has_wrong_clock());
+        let (me, is_unfit) = (self.deps.number, self.deps.lease.runs_out() || self.deps.has_wrong_clock());
         let is_impaired = |state: &mut State| {
             state.leading.as_mut().is_some_and(|one| one.full || is_unfit && !one.followers().is_empty())
         };
-        for shard in self.loaded(is_impaired) {
+        for shard in self.replicas.loaded(is_impaired) {
             if self
                 .ask_owners(&shard, topology)
                 .await

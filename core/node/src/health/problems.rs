@@ -179,7 +179,7 @@ impl ProblemMonitor {
         }
         if let Some(topology) = self.topology.current() {
             self.add_common(&topology, &mut found);
-            let lag = self.serving.get().map(|serving| serving.strong.lag()).unwrap_or_default();
+            let lag = self.serving.get().map(|serving| serving.strong.maintenance.lag()).unwrap_or_default();
             found.extend(
                 lag_text(&lag, self.time_left(lag.bytes), &topology)
                     .map(|text| (ProblemKind::ReplicasBehind, text)),

@@ -94,7 +94,7 @@ async fn open_eventual(
         throttle: Arc::clone(&core.throttle),
         checks: Arc::clone(&core.checks),
         rejections: Arc::clone(&core.rejections),
-        on_damage: StrongDamageHandler(Box::new(move |ranges| strong.damaged(ranges))),
+        on_damage: StrongDamageHandler(Box::new(move |ranges| strong.replicas.damaged(ranges))),
     };
     Eventual::open(eventual, topology).await
 }

@@ -87,7 +87,7 @@ impl NodeCore {
             return serving.eventual.coordinator.inspect(bucket, key);
         }
         let partition = self.topology.current().ok_or_else(no_cluster)?.partition_of(bucket, key);
-        let (found, counts) = serving.strong.inspect(ShardId { partition, bucket }, key)?;
+        let (found, counts) = serving.strong.replicas.inspect(ShardId { partition, bucket }, key)?;
         let sibling = |found: FoundValue| Sibling {
             dot: Dot { time: found.version, actor: Actor { node: NodeNumber(0), copy: CopyNumber(0) } },
             payload: Payload::Value(Bytes::new()),

@@ -49,11 +49,11 @@ impl LocalReplica for Owner<'_> {
     }
 
     fn leads(&self, shard: ShardId) -> bool {
-        self.strong.leads(shard)
+        self.strong.replicas.leads(shard)
     }
 
     fn sender(&self, shard: ShardId) -> Option<Sender> {
-        self.strong.sender(shard)
+        self.strong.receiver.sender(shard)
     }
 
     fn await_batch(
@@ -62,7 +62,7 @@ impl LocalReplica for Owner<'_> {
         position: Position,
         deadline: Deadline,
     ) -> BoxFuture<'_, Result<()>> {
-        Box::pin(self.strong.await_batch(shard, position, deadline))
+        Box::pin(self.strong.receiver.await_batch(shard, position, deadline))
     }
 
     fn answer(&self, batch: Transact) -> BoxFuture<'_, Result<Answers>> {
@@ -96,7 +96,7 @@ impl NodeCore {
         let Some(bucket) = unshared else { return Box::pin(self.route(request)).await };
         request.check_size()?;
         let batch = request.batch(request.transactions.clone(), Epoch::default(), 0);
-        let answers = strong.transact(&batch, bucket, Shards::Unshared, request.deadline).await;
+        let answers = strong.leader.transact(&batch, bucket, Shards::Unshared, request.deadline).await;
         let is_left = |answer: &Answer| matches!(answer, Answer::NotLeader(_));
         let mut routed = Vec::new();
         if answers.iter().any(is_left) {
@@ -157,8 +157,13 @@ impl NodeCore {
         let shard = ShardId { partition: topology.partition_of(bucket.id, key), bucket: bucket.id };
         let strong = &self.serving().ok()?.strong;
         let found = match has_one_owner(topology, bucket) {
-            true => strong.read_now(shard, topology.changed_for(shard.partition, bucket), key, caller)?,
-            false => strong.read_leased(shard, key, caller)?,
+            true => strong.local_reads.read_now(
+                shard,
+                topology.changed_for(shard.partition, bucket),
+                key,
+                caller,
+            )?,
+            false => strong.local_reads.read_leased(shard, key, caller)?,
         };
         self.latencies.note(Operation::Read, self.env.now().saturating_duration_since(began), true);
         Some(found)
@@ -170,7 +175,7 @@ impl NodeCore {
         let may_read_disk = |transaction: &Transaction| {
             let shard = ShardId { partition: transaction.partition, bucket: request.bucket };
             let mut keys = transaction.calls.iter().filter(|call| call.reads()).flat_map(Call::keys);
-            keys.any(|key| strong.may_read_disk(shard, key, request.stale))
+            keys.any(|key| strong.local_reads.may_read_disk(shard, key, request.stale))
         };
         // An engine without tables has all of its data in memory.
         self.engine.is_behind()
@@ -202,7 +207,7 @@ impl NodeCore {
             Err(response) => return refuse(response),
         };
         let mut answers =
-            self.serving()?.strong.transact(batch, (&topology, bucket), Shards::Owned, deadline).await;
+            self.serving()?.strong.leader.transact(batch, (&topology, bucket), Shards::Owned, deadline).await;
         let now = self.trusted_time();
         for (answer, one) in answers.iter_mut().zip(&batch.transactions) {
             match answer {
@@ -234,7 +239,7 @@ impl NodeCore {
             Request::Replicate { epoch, updates } => {
                 self.topology.catch_up_or_refuse(epoch).await?;
                 self.handshakes.check_sender(from_member, self.handshakes.speaker(hello))?;
-                self.serving()?.strong.update(&updates).await.map(Response::Replicated)
+                self.serving()?.strong.receiver.update(&updates).await.map(Response::Replicated)
             }
             Request::Ballot(ballot) => {
                 self.topology.catch_up_or_refuse(ballot.epoch).await?;
@@ -243,13 +248,13 @@ impl NodeCore {
                     // If only this node has the latest batches, it must lead even if it cannot open connections.
                     self.peers.note_inbound(sender, peer);
                 }
-                Box::pin(self.serving()?.strong.vote(&ballot)).await.map(Response::Vote)
+                Box::pin(self.serving()?.strong.elections.vote(&ballot)).await.map(Response::Vote)
             }
             Request::Lease(request) => {
                 let (holder, strong) = (self.handshakes.speaker(hello), &self.serving()?.strong);
                 self.handshakes.check_sender(from_member, holder)?;
                 Ok(Response::Leased(
-                    holder.map(|node| strong.answer_lease(node, &request)).unwrap_or_default(),
+                    holder.map(|node| strong.local_reads.answer_lease(node, &request)).unwrap_or_default(),
                 ))
             }
             Request::List(listing) => {
@@ -257,7 +262,8 @@ impl NodeCore {
                 self.handshakes.check_asker(hello)?;
                 let limit = self.env.deadline(Duration::from_millis(self.settings.timeouts.peer_ms));
                 let strong = &self.serving()?.strong;
-                let listed = Box::pin(account::attempt(limit, || strong.list(&listing, limit))).await?;
+                let listed =
+                    Box::pin(account::attempt(limit, || strong.leader.list(&listing, limit))).await?;
                 Ok(Response::Listed(listed.without_large_values(listing.bytes_max)))
             }
             _ => Err(Error::invalid("not a request to a replica of a strong bucket")),
@@ -391,7 +397,7 @@ impl NodeCore {
             other => Err(other),
         };
         let asked = coordinator.ask_all(Request::List(listing.clone()), limit, Coverage::all(others), accept);
-        let own = strong.list(&listing, limit).map_ok(|own| match topology.members.len() {
+        let own = strong.leader.list(&listing, limit).map_ok(|own| match topology.members.len() {
             1 => own,
             _ => own.without_large_values(listing.bytes_max),
         });
@@ -405,7 +411,9 @@ impl NodeCore {
 fn listers(request: &ScanRequest, topology: &Topology, strong: &Strong, me: NodeNumber) -> Vec<NodeNumber> {
     let ScanRequest { bucket, prefix, .. } = request;
     match topology.partition_of_prefix(*bucket, prefix).zip(topology.buckets.get(bucket)) {
-        Some((partition, _)) if strong.lists(ShardId { partition, bucket: *bucket }, topology) => vec![me],
+        Some((partition, _)) if strong.leader.lists(ShardId { partition, bucket: *bucket }, topology) => {
+            vec![me]
+        }
         Some((partition, settings)) => topology.owners(partition, settings).to_vec(),
         None => topology.members.keys().copied().collect(),
     }

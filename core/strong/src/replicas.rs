@@ -1,0 +1,326 @@
+//! The replicas on this node: which are loaded, which may lack data, and which role the topology gives them.
+//! All other parts build on this one.
+
+use std::collections::BTreeSet;
+use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
+
+use hashbrown::HashMap;
+use parking_lot::{Mutex, RwLock};
+use rustc_hash::FxBuildHasher;
+
+use super::keys::{self, HardState};
+use super::outcomes::Outcomes;
+use super::record::{self, ExpiryPolicy};
+use super::shard::{Shard, State, load_sections};
+use super::{Limits, StrongDeps};
+use ringkeep_base::error::{Error, ErrorKind, Result};
+use ringkeep_base::ids::{BucketId, Epoch, NodeNumber, PartitionId};
+use ringkeep_base::planted;
+use ringkeep_base::settings::Settings;
+use ringkeep_peers::current;
+use ringkeep_ring::shard::{ReplicaState, ShardId};
+use ringkeep_ring::{BucketSettings, Topology, majority};
+use ringkeep_storage::key::Bounds;
+use ringkeep_wire::strong::FoundValue;
+
+/// The replicas of strong shards on this node.
+#[derive(Debug)]
+pub struct LocalReplicas {
+    pub(crate) deps: Arc<StrongDeps>,
+    pub(crate) limits: Limits,
+    pub(crate) outcomes: Arc<Outcomes>,
+    /// See `Countdown::timer`.
+    pub(crate) timer: u64,
+    /// The replicas that are in use. The others are on disk. The order of this map is never used.
+    shards: RwLock<HashMap<ShardId, Arc<Shard>, FxBuildHasher>>,
+    /// Whether the engine has found damage, and may still remove records because of it.
+    is_salvaging: AtomicBool,
+    is_closing: AtomicBool,
+    /// Shards with a damaged local replica. Another owner has to lead them and repair it.
+    damaged_shards: Mutex<BTreeSet<ShardId>>,
+    /// Shards whose local replica may lack data, and perhaps some that have become complete since.
+    incomplete: Mutex<BTreeSet<ShardId>>,
+}
+
+impl LocalReplicas {
+    /// Marks the replicas that may have lost data while the node was down.
+    pub(crate) fn open(deps: StrongDeps, settings: &Settings) -> Result<Arc<Self>> {
+        let (memory, size) = (settings.memory(), |bytes| usize::try_from(bytes).unwrap_or(usize::MAX));
+        let replicas = Self {
+            limits: Limits::of(settings),
+            outcomes: Outcomes::new(size(memory.outcomes), size(memory.writer / 4)),
+            timer: ringkeep_ring::token(BucketId(0), deps.timer.as_bytes()),
+            deps: Arc::new(deps),
+            shards: RwLock::default(),
+            is_salvaging: AtomicBool::new(false),
+            is_closing: AtomicBool::new(false),
+            damaged_shards: Mutex::default(),
+            incomplete: Mutex::default(),
+        };
+        if replicas.deps.engine.opening().may_have_lost() {
+            for shard in replicas.stored()? {
+                replicas.shard(shard)?.doubt(ReplicaState::Doubted, replicas.deps.engine())?;
+                replicas.incomplete.lock().insert(shard);
+            }
+        }
+        for lost in replicas.deps.engine().lost_at_opening() {
+            replicas.damaged(&lost.ranges)?;
+        }
+        replicas.is_salvaging.store(false, Ordering::Release);
+        Ok(Arc::new(replicas))
+    }
+
+    /// The replica of a shard, if it is loaded.
+    pub(crate) fn get(&self, id: ShardId) -> Option<Arc<Shard>> {
+        self.shards.read().get(&id).cloned()
+    }
+
+    /// The loaded replicas, in no particular order.
+    pub(crate) fn all(&self) -> Vec<Arc<Shard>> {
+        self.shards.read().values().cloned().collect()
+    }
+
+    /// The replica of a shard. It is loaded on first use, and unloaded again once it is idle, so
+    /// that idle shards cost nothing.
+    pub(crate) fn shard(&self, id: ShardId) -> Result<Arc<Shard>> {
+        if let Some(shard) = self.shards.read().get(&id) {
+            shard.used.store(true, Ordering::Relaxed);
+            return Ok(Arc::clone(shard));
+        }
+        let mut shards = self.shards.write();
+        if let Some(shard) = shards.get(&id) {
+            return Ok(Arc::clone(shard));
+        }
+        let shard = Arc::new(Shard::load(id, self.deps.engine(), &self.outcomes)?);
+        shards.insert(id, Arc::clone(&shard));
+        Ok(shard)
+    }
+
+    /// The replica of a shard, unless it is not loaded and belongs to other nodes.
+    pub(crate) fn owned(&self, id: ShardId) -> Option<Arc<Shard>> {
+        self.get(id).or_else(|| self.is_owner(self.deps.number, id).then(|| self.shard(id).ok())?)
+    }
+
+    /// The replica of a shard, to answer a trial ballot. A replica that was never written is not
+    /// kept, because a move of a partition polls the shards of all buckets, and most may be unused.
+    pub(crate) fn polled(&self, id: ShardId) -> Result<Arc<Shard>> {
+        let shards = self.shards.read();
+        // The lock prevents that another task loads and writes the replica meanwhile.
+        if !shards.contains_key(&id) && self.deps.engine().get(&keys::hard_state(id))?.is_none() {
+            return Ok(Arc::new(Shard::load(id, self.deps.engine(), &self.outcomes)?));
+        }
+        drop(shards);
+        self.shard(id)
+    }
+
+    /// The loaded replicas that fulfil a condition, in the order of their ids.
+    pub(crate) fn loaded(&self, condition: impl Fn(&mut State) -> bool) -> Vec<Arc<Shard>> {
+        let mut shards = self.all();
+        shards.retain(|shard| condition(&mut shard.state.lock()));
+        shards.sort_unstable_by_key(|shard| shard.id);
+        shards
+    }
+
+    /// The shards of which this node has a replica.
+    pub(crate) fn stored(&self) -> Result<Vec<ShardId>> {
+        keys::stored(self.deps.engine())
+    }
+
+    /// Unloads the replicas that were not used since the last call. The next use loads them again.
+    pub(crate) fn unload(&self) {
+        let synced = self.deps.engine().stats().synced;
+        let loaded: Vec<ShardId> = self.shards.read().keys().copied().collect();
+        for id in loaded {
+            // Requests wait for this lock, so release it after each shard.
+            let mut shards = self.shards.write();
+            // `get_mut` fails while a task holds the replica, for example to elect a leader.
+            let shard = shards.get_mut(&id).and_then(Arc::get_mut);
+            if shard.is_some_and(|shard| shard.is_idle(synced)) {
+                shards.remove(&id);
+            }
+        }
+    }
+
+    /// Whether the data of a replica is complete. Does not load the replica.
+    pub(crate) fn is_whole(&self, id: ShardId) -> Result<bool> {
+        let shards = self.shards.read();
+        let Some(shard) = shards.get(&id).cloned() else {
+            let hard_state = HardState::load(id, self.deps.engine())?;
+            let is_partial = !load_sections(id, &hard_state, self.deps.engine())?.is_empty();
+            return Ok(hard_state.replica_state == ReplicaState::Whole && !is_partial);
+        };
+        drop(shards);
+        let state = shard.state.lock();
+        Ok(state.hard_state.replica_state == ReplicaState::Whole && !state.is_partial())
+    }
+
+    /// Deletes a replica that this node no longer owns, or whose bucket was dropped.
+    pub(crate) fn drop_shard(&self, id: ShardId) -> Result<()> {
+        let mut shards = self.shards.write();
+        // The topology may have changed since the caller read it, so check again.
+        let topology = current(self.deps.source.as_ref())?;
+        let bucket = topology.buckets.get(&id.bucket);
+        if bucket.is_some_and(|bucket| topology.owners(id.partition, bucket).contains(&self.deps.number)) {
+            return Err(Error::new(ErrorKind::QuorumUnavailable, "this node owns the shard again"));
+        }
+        if let Some(shard) = shards.get(&id) {
+            shard.end();
+        }
+        Shard::delete(id, self.deps.engine())?;
+        shards.remove(&id);
+        Ok(())
+    }
+
+    /// The partitions with a shard whose replica on this node may lack data.
+    pub(crate) fn incomplete(&self) -> BTreeSet<PartitionId> {
+        let mut incomplete = self.incomplete.lock();
+        incomplete.retain(|id| !self.is_whole(*id).unwrap_or(false));
+        incomplete.iter().map(|id| id.partition).collect()
+    }
+
+    /// The shards that this node leads.
+    pub(crate) fn led(&self) -> usize {
+        self.shards.read().values().filter(|shard| shard.state.lock().leading.is_some()).count()
+    }
+
+    /// Whether this node leads a shard, as far as it knows.
+    #[must_use]
+    pub fn leads(&self, id: ShardId) -> bool {
+        self.shards.read().get(&id).is_some_and(|shard| shard.state.lock().leading.is_some())
+    }
+
+    /// This node's record of a key, and whether the replica is complete, except perhaps for the
+    /// latest writes.
+    ///
+    /// # Errors
+    /// `Corruption`, and errors from the storage engine.
+    pub fn inspect(&self, id: ShardId, key: &[u8]) -> Result<(Option<FoundValue>, bool)> {
+        let shard = self.shard(id)?;
+        let state = shard.state.lock();
+        let record = state.read(id, key, self.deps.engine())?;
+        Ok((record.map(record::Record::into_found), state.is_consistent()))
+    }
+
+    /// Records that the disk has lost data in these ranges. The affected replicas have no vote
+    /// until another owner has repaired them. Returns the ranges of shards that have no
+    /// other owner; they continue with the remaining data. Call it again without ranges once the engine has
+    /// accepted the damage: no repair begins before.
+    ///
+    /// # Errors
+    /// Errors from the storage engine.
+    pub fn damaged(&self, ranges: &[Bounds]) -> Result<Vec<Bounds>> {
+        self.is_salvaging.store(!ranges.is_empty(), Ordering::Release);
+        let (topology, mut alone) = (self.deps.source.current(), Vec::new());
+        for id in self.stored()? {
+            let bounds = keys::shard(id);
+            if !ranges.iter().any(|lost| lost.from < bounds.to && bounds.from < lost.to) {
+                continue;
+            }
+            if topology.as_ref().is_some_and(|topology| self.has_other_owners(id, topology)) {
+                {
+                    // The write lock prevents that the replica is loaded meanwhile.
+                    let shards = self.shards.write();
+                    match shards.get(&id) {
+                        Some(shard) => drop(shard.doubt(ReplicaState::Incomplete, self.deps.engine())?),
+                        None => Shard::note_damage(id, self.deps.engine())?,
+                    }
+                }
+                self.damaged_shards.lock().insert(id);
+                self.incomplete.lock().insert(id);
+            } else {
+                alone.push(bounds);
+            }
+        }
+        Ok(alone)
+    }
+
+    /// The shards whose replica was found damaged since the last call.
+    pub(crate) fn take_damaged(&self) -> BTreeSet<ShardId> {
+        std::mem::take(&mut *self.damaged_shards.lock())
+    }
+
+    pub(crate) fn note_incomplete(&self, id: ShardId) {
+        self.incomplete.lock().insert(id);
+    }
+
+    pub(crate) fn is_salvaging(&self) -> bool {
+        self.is_salvaging.load(Ordering::Acquire)
+    }
+
+    /// From now on, this node avoids to be elected, and reads under no lease.
+    pub(crate) fn begin_closing(&self) {
+        self.is_closing.store(true, Ordering::SeqCst);
+    }
+
+    pub(crate) fn is_closing(&self) -> bool {
+        self.is_closing.load(Ordering::SeqCst)
+    }
+
+    /// Whether a node owns a shard in the current topology.
+    pub(crate) fn is_owner(&self, node: NodeNumber, id: ShardId) -> bool {
+        self.deps.source.current().is_some_and(|topology| {
+            let bucket = topology.buckets.get(&id.bucket);
+            bucket.is_some_and(|bucket| topology.owners(id.partition, bucket).contains(&node))
+        })
+    }
+
+    /// Whether this node is among the owners that elect the leader of a shard.
+    pub(crate) fn has_vote(&self, id: ShardId, topology: &Topology) -> bool {
+        let bucket = topology.buckets.get(&id.bucket);
+        bucket.is_some_and(|bucket| topology.leaders(id.partition, bucket).contains(&self.deps.number))
+    }
+
+    pub(crate) fn has_other_owners(&self, id: ShardId, topology: &Topology) -> bool {
+        let bucket = topology.buckets.get(&id.bucket);
+        let owners = bucket.map(|bucket| topology.leaders(id.partition, bucket)).unwrap_or_default();
+        owners.iter().any(|owner| *owner != self.deps.number)
+    }
+
+    /// The epoch that last changed the owners of a shard. Candidates of earlier terms are refused.
+    pub(crate) fn owners_changed(&self, shard: ShardId, topology: &Topology) -> Epoch {
+        let bucket = topology.buckets.get(&shard.bucket);
+        planted!(FormerOwnersVote
+            if bucket.is_none_or(|one| !topology.owners(shard.partition, one).contains(&self.deps.number))
+            => return Epoch::default());
+        // A dropped bucket needs no leader, so refuse all earlier terms.
+        bucket.map_or(topology.epoch, |bucket| topology.changed_for(shard.partition, bucket))
+    }
+
+    /// Whether a majority of a shard's owners answers the requests of this node.
+    pub(crate) fn reaches_majority(&self, id: ShardId, topology: &Topology) -> bool {
+        let Some(bucket) = topology.buckets.get(&id.bucket) else { return true };
+        let owners = topology.leaders(id.partition, bucket);
+        let reached =
+            owners.iter().filter(|node| **node == self.deps.number || self.deps.peers.reaches(**node));
+        planted!(CutOffOwnersLead => return true);
+        reached.count() >= majority(owners.len())
+    }
+
+    /// Whether this node is the first healthy owner of the partition.
+    pub(crate) fn has_turn(
+        &self,
+        topology: &Topology,
+        partition: PartitionId,
+        bucket: &BucketSettings,
+    ) -> bool {
+        let mut owners = topology.leaders(partition, bucket).into_iter();
+        let me = self.deps.number;
+        owners.find(|node| *node == me || self.deps.peers.is_healthy(*node)) == Some(me)
+    }
+
+    /// Whether this node should win elections.
+    pub(crate) fn can_lead(&self) -> bool {
+        !self.deps.has_wrong_clock() && !self.is_closing()
+    }
+
+    /// Reads the clocks of a node that has led a shard since this uptime.
+    pub(crate) fn expiry_policy(&self, elected_ms: u64) -> ExpiryPolicy {
+        ExpiryPolicy {
+            now_ms: self.deps.env.unix_ms(),
+            timer: self.timer,
+            uptime_ms: self.deps.env.uptime_ms(),
+            elected_ms,
+        }
+    }
+}
