@@ -1,11 +1,13 @@
-"""Measures what routine events cost a ring of three with much data: size.py PROGRAM [MEGABYTES].
+"""Measures what routine events cost a ring of three with much data: size.py PROGRAM [MEGABYTES [ROW...]].
 
 A sixth of the data is in one shard. A client sends 1,000 requests a second all the time. Traffic is counted by the
-kernel (`ss`), without what that client causes at rest. Fails if a result misses its limit.
+kernel (`ss`), without what that client causes at rest. Fails if a result misses its limit. `measure` names the
+rows. They run in the given order, and each finds the ring as the last one left it.
 """
 
 import asyncio
 import collections
+import contextlib
 import json
 import multiprocessing
 import os
@@ -26,6 +28,7 @@ import ringkeep.aio
 
 PROGRAM = sys.argv[1]
 MEGABYTES = int(sys.argv[2]) if len(sys.argv) > 2 else 6000
+ROWS = sys.argv[3:]
 VALUE_BYTES = 1000
 MEMORY_BYTES = 256 << 20
 SMALL_PUTS = 400_000
@@ -50,13 +53,18 @@ class Ring:
         self.uri = f"ringkeep://{','.join(self.addresses[:3])}"
         self.nodes = {}
         self.peak_bytes = 0
+        library = self.directory / "slow_disk.so"
+        subprocess.run(["cc", "-shared", "-fPIC", "-o", library, Path(__file__).with_name("slow_disk.c")], check=True)
+        self.environment = {**os.environ, "LD_PRELOAD": str(library)}
+        # What the ring holds besides the megabytes that it was filled with.
+        self.more_bytes = 0
 
     def start(self, node):
         joins = ["--seeds", self.addresses[0]] if node else ["--create"]
         command = [PROGRAM, "serve", "--path", self.path(node), "--listen", self.addresses[node], *joins]
         command += ["--admin", self.admins[node], "--set", f"memory_bytes={MEMORY_BYTES}"]
         with open(self.directory / f"{node}.log", "a") as log:
-            self.nodes[node] = subprocess.Popen(command, stdout=log, stderr=log)
+            self.nodes[node] = subprocess.Popen(command, stdout=log, stderr=log, env=self.environment)
 
     def path(self, node):
         return self.directory / str(node)
@@ -166,9 +174,9 @@ def rate(count, seconds=10):
     return (count() - before) / seconds
 
 
-def grow(ring, db, load, nodes, more_bytes=0, restarts=False):
+def grow(ring, db, load, nodes, restarts=False):
     """Adds nodes at once. Optionally restarts the leader of the large shard, and later kills the first new node."""
-    share = (MEGABYTES * MB * 5 / 6 + more_bytes) * 3 / (len(ring.nodes) + len(nodes))
+    share = (MEGABYTES * MB * 5 / 6 + ring.more_bytes) * 3 / (len(ring.nodes) + len(nodes))
     load.take()
     began, received = time.monotonic(), collections.Counter()
     for node in nodes:
@@ -196,28 +204,39 @@ def grow(ring, db, load, nodes, more_bytes=0, restarts=False):
     return text, not failed and ratio <= 1.2
 
 
-def more_replicas(ring, load):
+def fewer_replicas(ring, load):
+    load.take()
     ring.run("buckets", "alter", "default", "-n", "1")
-    ring.wait()
+    seconds = ring.wait()
+    # Former owners delete their copies afterwards.
+    time.sleep(60)
+    failed, _, longest = load.take()
+    return f"{seconds:.0f} s, {failed} requests failed, the longest took {longest:.2f} s", not failed
+
+
+def more_replicas(ring, load):
     load.take()
     before = sum(map(ring.received, ring.nodes))
     ring.run("buckets", "alter", "default", "-n", "3")
     seconds, (failed, _, _) = ring.wait(), load.take()
-    ratio = (sum(map(ring.received, ring.nodes)) - before) / (2 * (MEGABYTES * MB + SMALL_BYTES))
+    ratio = (sum(map(ring.received, ring.nodes)) - before) / (2 * (MEGABYTES * MB + ring.more_bytes))
     text = f"{seconds:.0f} s, {failed} requests failed, received {ratio:.2f} times their shares"
     return text, not failed and ratio <= 1.2
 
 
-def returns(ring, db, usual):
+def returns(ring, db):
+    usual = rate(lambda: ring.received(2))
     ring.stop(2)
     db.put_many((f"small{number:09}", b"x" * 20) for number in range(SMALL_PUTS))
+    ring.more_bytes += SMALL_BYTES
     ring.start(2)
     seconds = ring.wait()
     received = ring.received(2) - usual * seconds
     return f"received {received / MB:.0f} MB for {SMALL_BYTES / MB:.0f} MB in {seconds:.0f} s", received <= 3 * SMALL_BYTES
 
 
-def pauses(ring, db, usual):
+def pauses(ring, db):
+    usual = rate(lambda: ring.received(2))
     node = ring.node_of(next(one.id for one in db.explain("{one}count").replicas if one.role == "owner"))
     before, began, count = ring.received(node), time.monotonic(), 0
     ring.nodes[node].send_signal(signal.SIGSTOP)
@@ -246,15 +265,20 @@ def leaders(ring):
     return ", ".join(map(str, led)), max(led) <= 1.1 * min(led)
 
 
-def backup(ring, load):
+def backup(ring, load, name, seconds=None):
+    """Backs up the first node, for at most `seconds`. The name of the directory matters to slow_disk.c."""
     load.take()
     time.sleep(10)
     _, usual, _ = load.take()
     # Another file system, so that the tables are copied.
-    with tempfile.TemporaryDirectory(dir=os.environ.get("BENCH_BACKUPS", "/dev/shm")) as target:
-        subprocess.run([PROGRAM, "backup", f"{target}/0", "--path", ring.path(0)], check=True, capture_output=True)
+    with tempfile.TemporaryDirectory(name, dir=os.environ.get("BENCH_BACKUPS", "/dev/shm")) as target:
+        began, command = time.monotonic(), [PROGRAM, "backup", f"{target}/0", "--path", ring.path(0)]
+        with contextlib.suppress(subprocess.TimeoutExpired):
+            subprocess.run(command, check=True, capture_output=True, timeout=seconds)
         failed, p99, _ = load.take()
-    return f"{failed} requests failed, p99 {p99 / usual:.1f} times that at rest", not failed and p99 <= 2 * usual
+        speed = sum(file.stat().st_size for file in Path(target).rglob("*")) / (time.monotonic() - began)
+    text = f"{speed / MB:.0f} MB/s, {failed} requests failed, p99 {p99 / usual:.1f} times that at rest"
+    return text, not failed and p99 <= 2 * usual
 
 
 def drops(ring, db):
@@ -279,12 +303,14 @@ def queue_head(db):
     db.put_many((f"{{queue}}done{number:09}", b"x") for number in range(50_000))
     db.put("{queue}next", b"x")
     db.clear(prefix="{queue}done")
-    times = []
-    for _ in range(21):
+
+    def first_key():
         began = time.monotonic()
         next(iter(db.scan(prefix="{queue}", limit=1)))
-        times.append(time.monotonic() - began)
-    median = sorted(times)[10]
+        return time.monotonic() - began
+
+    first_key()
+    median = sorted(first_key() for _ in range(1001))[500]
     return f"{median * 1000:.2f} ms, with the network", median <= 0.001
 
 
@@ -306,26 +332,36 @@ def memory(ring):
 
 
 def measure(ring):
-    ring.start(0)
-    ring.wait()
+    first = ROWS[0] if ROWS else "three"
+    for node in range(1 if first == "three" else 3):
+        ring.start(node)
+        ring.wait()
+    if first == "more":
+        ring.run("buckets", "alter", "default", "-n", "1")
+        ring.wait()
     db, keys = ringkeep.connect(ring.uri), MEGABYTES * 1000
     fill(db, "key", keys * 5 // 6)
     fill(db, "{one}", keys // 6)
     load = Load(ring.uri, keys)
-    yield "1 → 3 nodes", grow(ring, db, load, [1, 2])
-    usual = rate(lambda: ring.received(2))
-    yield f"a node returns after {SMALL_PUTS:,} small puts", returns(ring, db, usual)
-    yield "a follower pauses for 10 s under a hot counter", pauses(ring, db, usual)
-    yield "rolling restart", rolling_restart(ring, load)
-    yield "leaders a minute later", leaders(ring)
-    yield "backup to another disk", backup(ring, load)
-    yield "dropping a bucket of 1,000 keys", drops(ring, db)
-    yield "50 expiring keys a second", expires(ring, db)
-    yield "the first key behind 50,000 deleted ones", queue_head(db)
-    yield "a tenth more data is written and deleted", frees_space(ring, db)
-    yield "`n` from 1 to 3", more_replicas(ring, load)
-    yield "3 → 5 nodes, with an election and a kill during the copy", grow(ring, db, load, [3, 4], SMALL_BYTES, restarts=True)
-    yield "peak memory of a node", memory(ring)
+    rows = {
+        "three": ("1 → 3 nodes", lambda: grow(ring, db, load, [1, 2])),
+        "returns": (f"a node returns after {SMALL_PUTS:,} small puts", lambda: returns(ring, db)),
+        "pauses": ("a follower pauses for 10 s under a hot counter", lambda: pauses(ring, db)),
+        "restart": ("rolling restart", lambda: rolling_restart(ring, load)),
+        "leaders": ("leaders a minute later", lambda: leaders(ring)),
+        "backup": ("backup to another disk", lambda: backup(ring, load, "-fast-disk")),
+        "slow": ("the first minute of a backup to a slow disk", lambda: backup(ring, load, "-slow-disk", 60)),
+        "drop": ("dropping a bucket of 1,000 keys", lambda: drops(ring, db)),
+        "expiry": ("50 expiring keys a second", lambda: expires(ring, db)),
+        "head": ("the first key behind 50,000 deleted ones", lambda: queue_head(db)),
+        "space": ("a tenth more data is written and deleted", lambda: frees_space(ring, db)),
+        "fewer": ("`n` from 3 to 1", lambda: fewer_replicas(ring, load)),
+        "more": ("`n` from 1 to 3", lambda: more_replicas(ring, load)),
+        "five": ("3 → 5 nodes, with an election and a kill during the copy", lambda: grow(ring, db, load, [3, 4], restarts=True)),
+        "memory": ("peak memory of a node", lambda: memory(ring)),
+    }
+    for event, run in [rows[name] for name in ROWS or rows]:
+        yield event, run()
 
 
 def main():
