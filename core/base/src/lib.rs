@@ -11,6 +11,7 @@ pub mod hex;
 pub mod histogram;
 pub mod hlc;
 pub mod ids;
+pub mod inner;
 pub mod latch;
 pub mod pause_switch;
 #[cfg(feature = "planted")]

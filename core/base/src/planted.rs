@@ -57,6 +57,12 @@ bugs! {
     LostLocksReturn,
     /// A failed attempt to take a lock is not cleaned up.
     AbandonedAttemptsStay,
+    /// A free lock goes to whoever asks first, although others wait for it.
+    NewcomersOvertake,
+    /// A job is delivered again when its first lease is over, although the worker has renewed it.
+    ClaimsIgnoreLeases,
+    /// A rate limit does not count the call that uses it up.
+    RateLimitsForget,
     /// A transaction reads a key without checking its earlier reads.
     ReadsSkipValidation,
     /// An error after a retry does not say that the first call has taken effect.

@@ -9,6 +9,7 @@ use super::table::{Command, Rights, Spec, takes};
 use super::view::{Expiry, FoundValue};
 use ringkeep_base::error::{Error, Result};
 use ringkeep_base::ids::Time;
+use ringkeep_base::inner;
 
 /// The most commands in a request.
 pub const CALLS_MAX: usize = 16_384;
@@ -101,6 +102,16 @@ impl Call {
         self.command.spec().keys.among(&self.arguments)
     }
 
+    /// The arguments that may be values of the application.
+    #[must_use]
+    pub fn values(&self) -> &[Bytes] {
+        match self.command {
+            Command::Push | Command::Restore => self.arguments.get(1..2).unwrap_or_default(),
+            command if command.spec().group.is_empty() => &[],
+            _ => self.options(1),
+        }
+    }
+
     /// Whether the command can change something.
     #[must_use]
     pub fn writes(&self) -> bool {
@@ -110,7 +121,22 @@ impl Call {
     /// Whether the command may read a stored value.
     #[must_use]
     pub fn reads(&self) -> bool {
-        self.command != Command::Set || self.arguments.len() > 2 || self.expiry == Expiry::Keep
+        !matches!(self.command, Command::Set | Command::Restore)
+            || self.arguments.len() > 2
+            || self.expiry == Expiry::Keep
+    }
+
+    /// Whether the command reads other records than those of its keys.
+    #[must_use]
+    pub fn reads_inner_records(&self) -> bool {
+        use Command::{Claim, DeadJobs, Extend, Finish, Push, QueueStats, RateLimit, Revive};
+        matches!(self.command, RateLimit | Push | Claim | Extend | Finish | QueueStats | DeadJobs | Revive)
+    }
+
+    /// Whether the command may wait at the leader, so that its duration says nothing.
+    #[must_use]
+    pub fn is_long_poll(&self) -> bool {
+        self.command == Command::Poll
     }
 
     /// The size of the arguments in bytes.
@@ -128,7 +154,11 @@ impl Call {
         if !takes(*arity, self.arguments.len() + 1) {
             return Err(Error::invalid(format!("wrong number of arguments for '{name}' command")));
         }
-        self.keys().try_for_each(|key| check_key(key, key_bytes_max))
+        let is_allowed = |key: &Bytes| {
+            matches!(self.command, Command::Restore | Command::Acquire | Command::Renew | Command::Release)
+                && is_inner_key(key)
+        };
+        self.keys().filter(|key| !is_allowed(key)).try_for_each(|key| check_key(key, key_bytes_max))
     }
 
     /// The expiry of a value that replaces a changed one.
@@ -147,16 +177,25 @@ impl Call {
     }
 }
 
-/// Checks the size of a key.
+/// Whether a key can be that of an inner record.
+#[must_use]
+pub fn is_inner_key(key: &[u8]) -> bool {
+    inner::name(key).is_some() && key.len() <= inner::NAME_BYTES_MAX + 96
+}
+
+/// Checks a key of the application.
 ///
 /// # Errors
-/// `InvalidArgument` if it is empty or too long.
+/// `InvalidArgument` if it is empty or too long, or if it begins as inner keys do.
 pub fn check_key(key: &[u8], bytes_max: usize) -> Result<()> {
     match key.len() {
         0 => Err(Error::invalid("the key is empty: give it at least one byte")),
         bytes if bytes > bytes_max => {
             Err(Error::invalid(format!("the key has {bytes} bytes, more than {bytes_max}")))
         }
+        _ if inner::is_inner(key) => Err(Error::invalid(
+            "keys that begin with 17 bytes 0xFF are reserved for Ringkeep: use another key",
+        )),
         _ => Ok(()),
     }
 }

@@ -46,6 +46,11 @@ pub(crate) fn checkpoint(view: &mut dyn View, call: &Call) -> Done {
     Ok(Reply::Ok)
 }
 
+pub(crate) fn restore(view: &mut dyn View, call: &Call) -> Done {
+    view.put(call.key(), call.argument(1).clone(), call.expiry)?;
+    Ok(Reply::Ok)
+}
+
 /// The leader stores the cancellation with the id of the request.
 pub(crate) fn cancel(_: &mut dyn View, _: &Call) -> Done {
     Ok(Reply::Ok)

@@ -1,6 +1,6 @@
 //! Commands on the keys of one shard. A command is a pure function from its arguments and a [`View`] to a
 //! [`Reply`]. The leader of the shard runs it. The API of all languages and the Redis port send the same commands,
-//! which have the names, arguments and replies of Redis.
+//! which have the names, arguments and replies of Redis. Those that Redis lacks take packed numbers.
 //!
 //! To add one, write its function and add a row to `table`.
 
@@ -8,17 +8,27 @@ mod call;
 mod decimal;
 mod expiry;
 mod keys;
+mod lines;
+mod locks;
+mod packed;
+mod queues;
+mod rate;
 mod reply;
 mod strings;
 mod table;
 mod view;
 
 pub use call::{
-    ARGUMENTS_MAX, Arguments, CALLS_MAX, Call, Calls, Expected, check_key, check_value, number, rights,
+    ARGUMENTS_MAX, Arguments, CALLS_MAX, Call, Calls, Expected, check_key, check_value, is_inner_key, number,
+    rights,
 };
+pub use lines::{GRACE_MS, Lines, POLL_MS, RESERVATION_MS_MAX, Ticket};
+pub use locks::{LOCK_MARK, PERMITS_MAX};
+pub use packed::{Inner, pack, unpack};
+pub use queues::{Ending, check_delay};
 pub use reply::{NOT_AN_INTEGER, OVERFLOW, Outcome, REPLIES_TOO_LARGE, Replies, Reply, TOO_LONG};
 pub use table::{Command, Keys, Rights, Spec, takes};
-pub use view::{Expiry, FoundValue, KEYS_MAX, View};
+pub use view::{Expiry, FoundValue, KEYS_MAX, View, needs_leader};
 
 use reply::Stop;
 use ringkeep_base::error::Result;

@@ -5,7 +5,7 @@ use bytes::Bytes;
 use super::call::Call;
 use super::reply::Done;
 use super::view::View;
-use super::{expiry, keys, strings};
+use super::{expiry, keys, lines, locks, queues, rate, strings};
 
 /// The properties of a command.
 #[derive(Debug)]
@@ -191,4 +191,34 @@ table! {
     Type("type", 2, First, Read, keys::type_of, "generic", "readonly fast"),
     /// Deletes keys.
     Unlink("unlink", -2, All, Write, keys::del, "generic", "write fast"),
+    /// Writes a value from a backup, which may be an inner record.
+    Restore("restore", 3, First, Write, keys::restore, "", ""),
+    /// Fetches the signals for the waiters of a store. As the only command of its request, it waits for some.
+    Poll("poll", 2, None, Read, lines::poll, "", ""),
+    /// Removes a waiter from its line.
+    Leave("leave", 2, None, Write, lines::leave, "", ""),
+    /// Lets other writers of a key wait for an update that has lost too often.
+    Reserve("reserve", 3, First, Write, lines::reserve, "", ""),
+    /// Takes a permit of a lock, or a place in its line.
+    Acquire("acquire", 5, First, Write, locks::acquire, "", ""),
+    /// Gives a permit the expiry of the call.
+    Renew("renew", 4, First, Write, locks::renew, "", ""),
+    /// Frees a permit.
+    Release("release", 4, First, Write, locks::release, "", ""),
+    /// Counts a call against a rate limit.
+    RateLimit("ratelimit", 3, First, Write, rate::rate_limit, "", ""),
+    /// Adds a job to a queue.
+    Push("push", 4, First, Write, queues::push, "", ""),
+    /// Takes the oldest ready job of a queue, or a place in its line.
+    Claim("claim", 4, First, Write, queues::claim, "", ""),
+    /// Gives the lease of a claim the expiry of the call.
+    Extend("extend", 3, First, Write, queues::extend, "", ""),
+    /// Ends a claim.
+    Finish("finish", 4, First, Write, queues::finish, "", ""),
+    /// Counts the jobs of a queue.
+    QueueStats("queuestats", 2, First, Read, queues::stats, "", ""),
+    /// Lists the dead jobs of a queue.
+    DeadJobs("deadjobs", 3, First, Read, queues::dead_jobs, "", ""),
+    /// Delivers a dead job again, or deletes it.
+    Revive("revive", 3, First, Write, queues::revive, "", ""),
 }

@@ -2,7 +2,8 @@
 
 use bytes::Bytes;
 
-use ringkeep_base::error::Result;
+use super::lines::Lines;
+use ringkeep_base::error::{Error, Result};
 use ringkeep_base::ids::Time;
 
 /// The most keys that one transaction may change.
@@ -51,6 +52,22 @@ pub trait View {
     /// `InvalidArgument` if the transaction reads too much, and errors of the disk.
     fn get(&mut self, key: &Bytes) -> Result<Option<FoundValue>>;
 
+    /// Returns the first keys with `from <= key < to` and their values, at most `limit`.
+    ///
+    /// # Errors
+    /// The same as for `get`. Only the view of a leader has ranges.
+    fn range(&mut self, _from: &Bytes, _to: &Bytes, _limit: usize) -> Result<Vec<(Bytes, FoundValue)>> {
+        Err(needs_leader())
+    }
+
+    /// Returns the waiters of the shard. Their changes stay, even if the transaction fails.
+    ///
+    /// # Errors
+    /// `InvalidArgument` unless this is the view of a leader.
+    fn lines(&mut self) -> Result<&mut Lines> {
+        Err(needs_leader())
+    }
+
     /// Writes a value.
     ///
     /// # Errors
@@ -70,6 +87,12 @@ pub trait View {
     fn checkpoint(&mut self, _key: &Bytes) -> Result<()> {
         Ok(())
     }
+}
+
+/// The error of a command that only the leader of a strong bucket can run.
+#[must_use]
+pub fn needs_leader() -> Error {
+    Error::invalid("the command needs the leader of a strong bucket")
 }
 
 /// Writes a value, or deletes the key if the time to live is zero.

@@ -125,8 +125,12 @@ impl Backend for NodeCore {
 
     fn transact(self: Arc<Self>, request: TransactRequest) -> BoxFuture<'static, Result<TransactResults>> {
         Box::pin(async move {
-            let _guard = self.gate.enter()?;
+            // A long poll is neither measured nor awaited by `close`.
+            let guard = Some(self.gate.enter()?).filter(|_| !request.is_long_poll());
             let mut ended = account::attempt(request.deadline, || self.transact_anywhere(&request)).await;
+            if guard.is_none() {
+                return ended;
+            }
             let took = request.deadline.age();
             for (index, Transaction { calls, .. }) in request.transactions.iter().enumerate() {
                 let done = ended.as_mut().ok().and_then(|results| results.0.get_mut(index)?.as_mut().ok());

@@ -158,6 +158,12 @@ impl TransactRequest {
         self.transactions.iter().flat_map(|transaction| transaction.calls.iter())
     }
 
+    /// Whether the request may wait at the leader for most of its time.
+    #[must_use]
+    pub fn is_long_poll(&self) -> bool {
+        self.calls().next().is_some_and(Call::is_long_poll) && self.calls().nth(1).is_none()
+    }
+
     /// Whether the commands only share their transactions, so that the caller can also send them one by one.
     #[must_use]
     pub fn has_independent_calls(&self) -> bool {
@@ -412,7 +418,7 @@ impl Router {
         }
         let changed = transactions.iter().map(|one| topology.changed_for(one.partition, bucket)).max();
         let (epoch, count) = (topology.required_epoch(changed.unwrap_or_default()), transactions.len());
-        let attempt = self.attempt(request.deadline, true);
+        let attempt = self.attempt(request.deadline, !request.is_long_poll());
         // A node answers a batch as a whole. It must give up on slow shards while the other answers still count.
         let timeout_ms = timeout_ms(attempt).div_ceil(if count > 1 { 2 } else { 1 });
         // This node charges its own replies before it changes anything.

@@ -17,9 +17,10 @@ pub fn token(bucket: BucketId, key: &[u8]) -> u64 {
 
 /// Returns the part of a key that decides its partition: the text between the first `{` and the
 /// next `}`, or the whole key if there is no such text. Keys with the same tag are in the same
-/// partition, as in Redis Cluster.
+/// partition, as in Redis Cluster. An inner record has the tag of its name.
 #[must_use]
 pub fn tag(key: &[u8]) -> &[u8] {
+    let key = ringkeep_base::inner::name(key).unwrap_or(key);
     let tagged = || {
         let start = key.iter().position(|byte| *byte == b'{')? + 1;
         let rest = key.get(start..)?;

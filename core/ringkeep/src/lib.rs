@@ -16,9 +16,9 @@ pub use ringkeep_ring::{
 };
 pub use ringkeep_store::remote::Client;
 pub use ringkeep_store::{
-    AdminOperation, Bucket, ClusterEvent, ClusterEvents, Condition, Context, Entry, EventsRequest,
-    Explanation, Job, JobId, Lock, MemberInfo, ReadOptions, Receipt, Scan, ScanItem, ScanOptions, Status,
-    Store, Transaction, Ttl, Value, Version, WriteOptions,
+    AdminOperation, Bucket, Cached, Claim, ClusterEvent, ClusterEvents, Condition, Context, DeadJob, Entry,
+    EventsRequest, Explanation, Job, JobId, Lock, MemberInfo, Queue, QueueStats, RateLimit, ReadOptions,
+    Receipt, Scan, ScanItem, ScanOptions, Status, Store, Transaction, Ttl, Value, Version, WriteOptions,
 };
 
 /// Runs the samples of the guide for Rust as documentation tests.

@@ -11,6 +11,7 @@ use super::backend::Backend;
 use super::bucket::Bucket;
 use super::lock::Locks;
 use super::options::check_timeout;
+use super::waiters::Waiters;
 use ringkeep_base::env::{BoxFuture, Env};
 use ringkeep_base::error::{Error, ErrorKind, Result};
 use ringkeep_base::ids::Time;
@@ -43,6 +44,7 @@ pub(crate) struct StoreInner {
     pub(crate) backend: Arc<dyn Backend>,
     pub(crate) defaults: Defaults,
     pub(crate) locks: Locks,
+    pub(crate) waiters: Waiters,
     floor: AtomicU64,
 }
 
@@ -78,7 +80,13 @@ impl Store {
     /// Creates a store that runs its operations on `backend`.
     #[must_use]
     pub fn over(backend: Arc<dyn Backend>, defaults: Defaults) -> Self {
-        Self(Arc::new(StoreInner { backend, defaults, locks: Locks::new(), floor: AtomicU64::new(0) }))
+        Self(Arc::new(StoreInner {
+            backend,
+            defaults,
+            locks: Locks::new(),
+            waiters: Waiters::default(),
+            floor: AtomicU64::new(0),
+        }))
     }
 
     /// Returns the runtime environment. Other threads enter `env().handle()` before polling an operation.
@@ -170,7 +178,7 @@ impl Store {
         self.0.backend.metrics().into_iter().collect()
     }
 
-    /// Closes the store: releases its locks, and waits for operations in progress, at most for `timeout`.
+    /// Closes the store: releases its locks and jobs, and waits for operations in progress, at most for `timeout`.
     /// An ephemeral node also hands over its data and leaves within that time. Idempotent.
     #[must_use]
     pub fn close(&self, timeout: Option<Duration>) -> BoxFuture<'static, Result<()>> {

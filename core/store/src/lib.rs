@@ -20,6 +20,8 @@ mod many;
 mod members;
 mod operations;
 mod options;
+mod queue;
+mod rate_limit;
 pub mod remote;
 mod replacement;
 mod scan;
@@ -27,6 +29,7 @@ mod slow;
 mod strong;
 mod transaction;
 mod version;
+mod waiters;
 
 pub use admin::{MemberInfo, MemberStatus, Status};
 pub use backend::Backend;
@@ -41,10 +44,12 @@ pub use export::Imported;
 pub use handle::{Defaults, Store};
 pub use inquiry::ClusterEvents;
 pub use job::Job;
-pub use lock::{Acquire, Lock};
+pub use lock::{Acquire, Cached, GetOrSet, Lock};
 pub use operations::{Delete, Get, GetMany, Merge, Put, PutMany, Read, ReadMany};
 pub(crate) use options::check_timeout;
 pub use options::{ReadOptions, ScanOptions, TimeLimit, Ttl, WriteOptions, after_retry};
+pub use queue::{Claim, ClaimJob, DeadJob, Push, Queue, QueueStats};
+pub use rate_limit::{CheckRate, RateLimit};
 pub use replacement::Replacement;
 pub use ringkeep_peers::{
     AdminOperation, ClusterEvent, EventsPage, EventsRequest, Explanation, HeldRecord, JobId, JobReport,

@@ -106,6 +106,22 @@ pub fn after_retry(request: &str, error: Error) -> Error {
 /// Defines the options of all writes, including those that only strong buckets support.
 macro_rules! change_options {
     ($name:ident $(<$generic:ident>)?) => {
+        $crate::options::request_options!($name $(<$generic>)?);
+
+        impl $(<$generic>)? $name $(<$generic>)? {
+            /// Sets the time to live. Zero means that the value never expires.
+            #[must_use]
+            pub fn ttl(mut self, ttl: Duration) -> Self {
+                self.options.ttl = Some(if ttl.is_zero() { Ttl::Never } else { Ttl::After(ttl) });
+                self
+            }
+        }
+    };
+}
+
+/// Like `change_options`, without a time to live.
+macro_rules! request_options {
+    ($name:ident $(<$generic:ident>)?) => {
         impl $(<$generic>)? $name $(<$generic>)? {
             /// Sets all options at once.
             #[must_use]
@@ -121,13 +137,6 @@ macro_rules! change_options {
                 self
             }
 
-            /// Sets the time to live. Zero means that the value never expires.
-            #[must_use]
-            pub fn ttl(mut self, ttl: Duration) -> Self {
-                self.options.ttl = Some(if ttl.is_zero() { Ttl::Never } else { Ttl::After(ttl) });
-                self
-            }
-
             /// Repeats a call whose error had this [request](ringkeep_base::Error::request), with the same arguments. The two
             /// calls take effect at most once. See [`WriteOptions::retry`].
             #[must_use]
@@ -138,7 +147,7 @@ macro_rules! change_options {
         }
     };
 }
-pub(super) use change_options;
+pub(super) use {change_options, request_options};
 
 /// Key range and limits of a scan or count.
 #[derive(Clone, Debug, Default)]

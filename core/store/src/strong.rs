@@ -104,6 +104,11 @@ pub(super) fn no_reply() -> Error {
     Error::corrupt("the leader has sent no valid reply to a command")
 }
 
+/// The packed numbers of a reply.
+pub(super) fn numbers<const N: usize>(reply: &Reply) -> Result<[u64; N]> {
+    reply.bytes().and_then(|bytes| ringkeep_commands::unpack(bytes).ok()).ok_or_else(no_reply)
+}
+
 /// Runs a request with one transaction.
 pub(super) fn transact<'a>(
     bucket: &'a Bucket,
@@ -114,7 +119,9 @@ pub(super) fn transact<'a>(
     let measured = (request.trace, request.deadline);
     let checked = match resolved.kind {
         Kind::Strong => bucket.check_calls(&calls),
-        Kind::Eventual => Err(only_strong("atomic updates need a strong bucket")),
+        Kind::Eventual => {
+            Err(only_strong("atomic updates, locks, queues and rate limits need a strong bucket"))
+        }
     };
     // This is no async function, because its future would hold the request twice.
     let doing = checked.map(|()| {
@@ -287,18 +294,23 @@ impl Bucket {
         let key_bytes_max = self.store.backend.settings().limits.key_bytes as usize;
         calls.iter().try_for_each(|call| {
             call.validate(key_bytes_max)?;
-            call.arguments.iter().skip(1).try_for_each(|value| self.check_value(value))
+            call.values().iter().try_for_each(|value| self.check_value(value))
         })
+    }
+
+    /// Runs a command, and returns its reply.
+    pub(crate) async fn command(&self, call: Call, options: &WriteOptions) -> Result<Reply> {
+        check_write(options, Kind::Strong)?;
+        let deadline = self.deadline(options.timeout)?;
+        let resolved = self.resolve_or_wait(deadline).await?;
+        let sending = transact(self, &resolved, conditional(self, &resolved, call, options, deadline));
+        Ok(sending.await?.last()?.0)
     }
 
     /// Runs a command that changes a key and replies with an integer. A new value gets the ttl of the options.
     async fn change(&self, command: Command, arguments: &[Bytes], options: &WriteOptions) -> Result<i64> {
-        check_write(options, Kind::Strong)?;
-        let deadline = self.deadline(options.timeout)?;
-        let resolved = self.resolve_or_wait(deadline).await?;
         let call = || Call { expiry: expiry(options.ttl), ..command.call(arguments.iter().cloned()) };
-        let sending = transact(self, &resolved, conditional(self, &resolved, call(), options, deadline));
-        match sending.await?.last()?.0 {
+        match self.command(call(), options).await? {
             Reply::Integer(number) => Ok(number),
             Reply::Error(text) => Err(self.explain_refusal(call().key(), &text)),
             _ => Err(no_reply()),

@@ -2,7 +2,7 @@
 //! the earlier ones still hold, so the caller sees one snapshot ("opacity", Guerraoui and Kapałka, 2008). The
 //! commit checks them once more, and writes all changes.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
 use bytes::Bytes;
@@ -10,7 +10,7 @@ use parking_lot::{Mutex, MutexGuard};
 
 use super::bucket::Bucket;
 use super::entry::Entry;
-use super::options::{Ttl, after_retry, expiry};
+use super::options::{Ttl, after_retry, expiry, milliseconds};
 use super::strong::{entry, transact};
 use super::version::Version;
 use ringkeep_base::Backoff;
@@ -18,12 +18,16 @@ use ringkeep_base::env::Deadline;
 use ringkeep_base::error::{Error, ErrorKind, Result};
 use ringkeep_base::ids::Time;
 use ringkeep_base::planted;
-use ringkeep_commands::{Call, Expected, FoundValue};
+use ringkeep_commands::{Call, Command, Expected, FoundValue, pack};
 use ringkeep_peers::{Caller, TransactRequest};
 use ringkeep_ring::hash::tag;
 
 /// Pauses after conflicts with other transactions.
 const BACKOFF: Backoff = Backoff::from_ms(1, 64);
+/// After this many conflicts, a transaction reserves its keys before each further run.
+const CONFLICTS_MAX: u32 = 3;
+/// The most keys that it reserves.
+const RESERVED_MAX: usize = 16;
 /// Up to this many earlier reads are checked with each read. With more, a read first tries to do without.
 const CHECKED_AT_ONCE: usize = 8;
 
@@ -72,6 +76,7 @@ impl Bucket {
             operation: "transaction",
             steps: Mutex::new(Steps::new(BACKOFF, Duration::ZERO)),
             repeated: Mutex::default(),
+            contention: Mutex::default(),
             turn: tokio::sync::Mutex::default(),
         })
     }
@@ -90,6 +95,7 @@ pub struct Transaction {
     operation: &'static str,
     steps: Mutex<Steps>,
     repeated: Mutex<Repeated>,
+    contention: Mutex<Contention>,
     /// Held during each request.
     turn: tokio::sync::Mutex<()>,
 }
@@ -103,12 +109,32 @@ struct Repeated {
     canceled: Option<Version>,
 }
 
+/// The conflicts of a transaction so far.
+#[derive(Default, Debug)]
+struct Contention {
+    conflicts: u32,
+    /// The first keys that it has read.
+    keys: BTreeSet<Bytes>,
+    /// The number under which it has reserved them at the leader. Other writers then wait for its commit.
+    owner: Option<u64>,
+}
+
+impl Contention {
+    /// The commands that reserve the keys for this time. Zero ends the reservation.
+    fn reserve(&self, time_ms: u64) -> Vec<Call> {
+        let call = |(key, owner): (&Bytes, u64)| Command::Reserve.call([key.clone(), pack([owner, time_ms])]);
+        self.keys.iter().zip(self.owner.into_iter().cycle()).map(call).collect()
+    }
+}
+
 /// One run: the steps since the transaction began or became empty.
 #[derive(Debug)]
 struct Steps {
     /// The snapshot: the keys that were read, each with its value if it had one.
     seen: BTreeMap<Bytes, Option<FoundValue>>,
     changes: BTreeMap<Bytes, StagedWrite>,
+    /// The commands that add jobs.
+    pushes: Vec<Call>,
     /// Whether a read has found that the snapshot is outdated.
     conflicted: bool,
     ended: bool,
@@ -132,7 +158,16 @@ struct StagedWrite {
 impl Steps {
     fn new(backoff: Backoff, earlier: Duration) -> Self {
         let (seen, changes) = (BTreeMap::new(), BTreeMap::new());
-        Self { seen, changes, conflicted: false, ended: false, backoff, earlier, waited: Duration::ZERO }
+        Self {
+            seen,
+            changes,
+            pushes: Vec::new(),
+            conflicted: false,
+            ended: false,
+            backoff,
+            earlier,
+            waited: Duration::ZERO,
+        }
     }
 
     /// The commands which check that the snapshot is still current.
@@ -145,7 +180,8 @@ impl Steps {
 
     /// Refuses keys with different tags, even if they happen to lie in one partition.
     fn check_tags(&self, next: Option<&Bytes>) -> Result<()> {
-        let changed = self.changes.keys().take(if next.is_some() { 1 } else { usize::MAX });
+        let changed = self.changes.keys().chain(self.pushes.iter().map(Call::key));
+        let changed = changed.take(if next.is_some() { 1 } else { usize::MAX });
         let mut keys = self.seen.keys().take(1).chain(changed).chain(next);
         let Some(first) = keys.next() else { return Ok(()) };
         let Some(other) = keys.find(|key| tag(key) != tag(first)) else { return Ok(()) };
@@ -345,6 +381,11 @@ impl Transaction {
         self.change(key.into(), None, None);
     }
 
+    /// Adds a job to a queue when the transaction commits. The name needs the `{tag}` of the keys.
+    pub fn push(&self, queue: impl Into<Bytes>, value: impl Into<Bytes>, delay: Duration) {
+        self.steps.lock().pushes.push(super::queue::push(queue.into(), value.into(), delay));
+    }
+
     pub(super) fn change(&self, key: Bytes, value: Option<Bytes>, ttl: Option<Ttl>) {
         let mut steps = self.steps.lock();
         let before = steps.changes.get(&key);
@@ -407,6 +448,11 @@ impl Transaction {
     fn end(&self) -> Result<Option<Vec<Call>>> {
         let mut steps = self.open_steps()?;
         steps.ended = true;
+        let mut contention = self.contention.lock();
+        if contention.conflicts + 1 >= CONFLICTS_MAX {
+            let room = RESERVED_MAX.saturating_sub(contention.keys.len());
+            contention.keys.extend(steps.seen.keys().take(room).cloned());
+        }
         if steps.conflicted {
             return Ok(None);
         }
@@ -416,15 +462,40 @@ impl Transaction {
                 Some(value) => Call::put(key, value, expiry(change.ttl)),
                 None => Call::delete(key),
             });
-        let all = steps.checks().chain(changes).collect();
+        let (pushes, mut all) = (std::mem::take(&mut steps.pushes), contention.reserve(0));
+        all.extend(steps.checks().chain(changes).chain(pushes));
         steps.seen.clear();
         Ok(Some(all))
     }
 
-    /// Pauses, then empties the transaction for another attempt.
+    /// Counts a conflict. After several, it reserves the keys, so that the next run gets its turn. Returns whether it
+    /// has. A reader's token cannot.
+    async fn reserve(&self) -> bool {
+        let calls = {
+            let took = self.deadline.age().saturating_sub(self.steps.lock().earlier);
+            let mut contention = self.contention.lock();
+            contention.conflicts += 1;
+            if contention.conflicts >= CONFLICTS_MAX {
+                contention.owner.get_or_insert_with(|| self.bucket.env().random());
+            }
+            contention.reserve(milliseconds(took).saturating_mul(4).saturating_add(20))
+        };
+        let send = async {
+            let resolved = self.bucket.resolve_or_wait(self.deadline).await?;
+            let request = resolved.request(&self.bucket, calls.clone(), self.deadline);
+            transact(&self.bucket, &resolved, TransactRequest { caller: Caller::EventLoop, ..request }).await
+        };
+        let is_reserved = !calls.is_empty() && send.await.is_ok();
+        self.contention.lock().owner.take_if(|_| !is_reserved);
+        is_reserved
+    }
+
+    /// Reserves the keys or pauses, then empties the transaction for another attempt.
     async fn after_conflict(&self) -> Result<()> {
         let (env, mut backoff) = (self.bucket.env(), self.steps.lock().backoff);
-        env.sleep(backoff.jittered(env).min(self.deadline.remaining())).await;
+        if !self.reserve().await {
+            env.sleep(backoff.jittered(env).min(self.deadline.remaining())).await;
+        }
         if self.deadline.passed() {
             return Err(Error::new(ErrorKind::Timeout, CONFLICTS));
         }

@@ -1,6 +1,8 @@
 //! The view of a shard on which the commands of a transaction run. Pure: the caller supplies the records and stores
 //! the changes.
 
+use std::collections::BTreeMap;
+
 use bytes::Bytes;
 use smallvec::SmallVec;
 
@@ -9,13 +11,20 @@ use super::record::{Expiry, ExpiryPolicy, Record};
 use ringkeep_base::account;
 use ringkeep_base::error::{Error, Result};
 use ringkeep_base::ids::Time;
-use ringkeep_commands::{self as commands, Call, FoundValue, KEYS_MAX, Outcome, Reply, View, check_value};
+use ringkeep_base::inner::is_inner;
+use ringkeep_commands::{
+    self as commands, Call, FoundValue, KEYS_MAX, Lines, Outcome, Reply, View, check_value, needs_leader,
+};
+use ringkeep_storage::key::after;
 
 /// Most bytes of values that one transaction may read or write. It cannot yield, because it holds the lock
 /// of its shard. Enough to check and replace two values of the largest size.
 const WORK_BYTES_MAX: usize = 33 << 20;
 /// The work of one lookup in the engine, in bytes.
 const LOOKUP_BYTES: usize = 2 << 10;
+
+/// The most bytes of an inner record that holds no value of the application.
+const OWN_BYTES_MAX: usize = 128;
 
 /// Limits and defaults of the bucket.
 #[derive(Clone, Copy, Debug)]
@@ -65,12 +74,23 @@ impl WriteSet {
     }
 }
 
+/// The things that only the leader offers to commands.
+pub(crate) struct LeaderParts<'a> {
+    /// Returns the first stored records with `from <= key < to`, at most this many, and whether there may be more.
+    pub(crate) scan: &'a dyn Fn(&[u8], &[u8], usize) -> Result<Page>,
+    pub(crate) lines: &'a mut Lines,
+}
+
+/// Records with their keys, and whether there may be more.
+pub(crate) type Page = (Vec<(Bytes, Record)>, bool);
+
 /// A transaction in progress: a function that reads records, and the changes so far.
 struct ShardView<'a> {
     /// Reads the clocks once. Most transactions need none.
     policy: &'a dyn Fn() -> ExpiryPolicy,
     rules: Rules,
     read: &'a mut dyn FnMut(&[u8]) -> Result<Option<Record>>,
+    leader: Option<LeaderParts<'a>>,
     writes: WriteSet,
     /// The deletions of values that have expired. They are explicit, so that a later leader with another clock does
     /// not see these values again.
@@ -86,15 +106,16 @@ struct ShardView<'a> {
 /// # Errors
 /// `InvalidArgument` if the transaction or its replies are too large, `Overloaded` if the client's account has no
 /// room for them, and the errors of `read`. Nothing is changed then.
-pub(crate) fn execute(
+pub(crate) fn execute_at<'a>(
+    leader: Option<LeaderParts<'a>>,
     calls: &[Call],
-    policy: &dyn Fn() -> ExpiryPolicy,
+    policy: &'a dyn Fn() -> ExpiryPolicy,
     rules: Rules,
     room: &mut usize,
-    read: &mut dyn FnMut(&[u8]) -> Result<Option<Record>>,
+    read: &'a mut dyn FnMut(&[u8]) -> Result<Option<Record>>,
 ) -> Result<(Outcome, WriteSet)> {
     let (writes, expired) = (WriteSet::default(), WriteSet::default());
-    let mut view = ShardView { policy, rules, read, writes, expired, worked: 0 };
+    let mut view = ShardView { policy, rules, read, leader, writes, expired, worked: 0 };
     let outcome = commands::execute(calls, &mut view, |reply| reserve(room, reply, calls.len() > 1));
     account::work(view.worked);
     let (outcome, mut writes) = (outcome?, view.writes);
@@ -108,6 +129,17 @@ pub(crate) fn execute(
     }
     writes.check_size(rules.update_bytes_max)?;
     Ok((outcome, writes))
+}
+
+/// Like `execute_at`, on any replica. Commands that need ranges or waiters fail.
+pub(crate) fn execute(
+    calls: &[Call],
+    policy: &dyn Fn() -> ExpiryPolicy,
+    rules: Rules,
+    room: &mut usize,
+    read: &mut dyn FnMut(&[u8]) -> Result<Option<Record>>,
+) -> Result<(Outcome, WriteSet)> {
+    execute_at(None, calls, policy, rules, room, read)
 }
 
 /// Takes the size of a reply from the room that is left in the answer, and charges it to the client. Many commands
@@ -148,12 +180,18 @@ impl ShardView<'_> {
             None => ((self.read)(key)?, true),
         };
         self.work(usize::from(is_stored) * LOOKUP_BYTES + record.as_ref().map_or(0, |one| one.value.len()))?;
-        if is_stored
-            && record.as_ref().is_some_and(|one| one.expiry.is_some() && (self.policy)().has_expired(one))
-        {
+        match record {
+            Some(record) if is_stored => self.unexpired(key, record),
+            record => Ok(record),
+        }
+    }
+
+    /// Returns a stored record, or notes that it has expired.
+    fn unexpired(&mut self, key: &Bytes, record: Record) -> Result<Option<Record>> {
+        if record.expiry.is_some() && (self.policy)().has_expired(&record) {
             return self.expired.insert(key, None).map(|()| None);
         }
-        Ok(record)
+        Ok(Some(record))
     }
 
     fn expiry(&mut self, key: &Bytes, expiry: commands::Expiry) -> Result<Option<Expiry>> {
@@ -186,14 +224,48 @@ impl View for ShardView<'_> {
         Ok(self.record(key)?.map(Record::into_found))
     }
 
+    fn range(&mut self, from: &Bytes, to: &Bytes, limit: usize) -> Result<Vec<(Bytes, FoundValue)>> {
+        let scan = self.leader.as_ref().ok_or_else(needs_leader)?.scan;
+        let (mut found, mut from) = (Vec::new(), from.clone());
+        while found.len() < limit && from < *to {
+            let (stored, more) = scan(&from, to, limit - found.len())?;
+            let end = stored.last().filter(|_| more).map_or_else(|| to.clone(), |(last, _)| after(last));
+            self.work(LOOKUP_BYTES)?;
+            let mut page = BTreeMap::new();
+            for (key, record) in stored {
+                self.work(RECORD_BYTES + key.len() + record.value.len())?;
+                page.insert(key.clone(), self.unexpired(&key, record)?);
+            }
+            let (Ok(first) | Err(first)) = self.writes.find(&from);
+            page.extend(self.writes.0.iter().skip(first).take_while(|(key, _)| *key < end).cloned());
+            self.work(RECORD_BYTES * page.len())?;
+            found.extend(page.into_iter().filter_map(|(key, record)| Some((key, record?.into_found()))));
+            from = end;
+        }
+        found.truncate(limit);
+        Ok(found)
+    }
+
+    fn lines(&mut self) -> Result<&mut Lines> {
+        let lines = &mut *self.leader.as_mut().ok_or_else(needs_leader)?.lines;
+        lines.now_ms = (self.policy)().uptime_ms;
+        Ok(lines)
+    }
+
     fn put(&mut self, key: &Bytes, value: Bytes, expiry: commands::Expiry) -> Result<()> {
-        check_value(&value, self.rules.value_bytes_max)?;
+        // The limit may be below the size of our own records.
+        let own_bytes = if is_inner(key) { OWN_BYTES_MAX } else { 0 };
+        check_value(&value, self.rules.value_bytes_max.max(own_bytes))?;
         self.work(value.len())?;
         let expiry = self.expiry(key, expiry)?;
         self.writes.insert(key, Some(Record { version: Time(0), expiry, value }))
     }
 
     fn delete(&mut self, key: &Bytes) -> Result<()> {
+        // The key may be a lock that an operator removes.
+        if self.leader.as_ref().is_some_and(|leader| !leader.lines.is_empty()) {
+            self.lines()?.signal_first(key, 1);
+        }
         self.writes.insert(key, None)
     }
 

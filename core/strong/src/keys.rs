@@ -6,6 +6,7 @@ use bytes::{Buf, BufMut, Bytes, BytesMut};
 use smallvec::SmallVec;
 
 use super::backlog;
+use super::execute::Page;
 use super::record::Record;
 use super::sweep::first_check_ms;
 use ringkeep_base::error::{Error, Result};
@@ -59,6 +60,30 @@ pub(crate) fn lookup(shard: ShardId, generation: u64, user: &[u8]) -> SmallVec<[
     let mut key = SmallVec::from_slice(&prefix(shard, generation, RECORDS));
     key.extend_from_slice(user);
     key
+}
+
+/// Reads a record.
+pub(crate) fn read(
+    shard: ShardId,
+    generation: u64,
+    user: &[u8],
+    engine: &dyn Engine,
+) -> Result<Option<Record>> {
+    engine.get(&lookup(shard, generation, user))?.as_ref().map(Record::decode).transpose()
+}
+
+/// Reads the first records with `from <= key < to`.
+pub(crate) fn scan(
+    shard: ShardId,
+    generation: u64,
+    [from, to]: [&[u8]; 2],
+    limit: usize,
+    engine: &dyn Engine,
+) -> Result<Page> {
+    let page =
+        engine.scan(&lookup(shard, generation, from), &lookup(shard, generation, to), limit, 1 << 20)?;
+    let records = page.items.into_iter().map(|(key, value)| Ok((user_key(key), Record::decode(&value)?)));
+    Ok((records.collect::<Result<_>>()?, page.more))
 }
 
 /// Adds a record to an engine batch, with its entry in the index by time. `None` deletes the key. Every write of a

@@ -19,6 +19,7 @@ use super::leases::{GRANTED, Holders};
 use super::replicate::bytes_of;
 use ringkeep_base::ids::{Epoch, NodeNumber, Time};
 use ringkeep_base::planted;
+use ringkeep_commands::Lines;
 use ringkeep_ring::majority;
 use ringkeep_ring::preference::Nodes;
 use ringkeep_ring::shard::{Position, Term};
@@ -73,6 +74,8 @@ pub(crate) struct Leading {
     probed: u64,
     /// Waiting requests, in the order in which they can be answered.
     waiting: VecDeque<Waiting>,
+    /// The processes that wait for locks and jobs.
+    pub(crate) lines: Lines,
 }
 
 /// Another owner, as seen by the leader.
@@ -200,6 +203,7 @@ impl Leading {
             followers,
             holders: Holders::default(),
             waiting: VecDeque::new(),
+            lines: Lines::new(first.0.rotate_left(20)),
         }
     }
 

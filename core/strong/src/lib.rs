@@ -16,7 +16,7 @@
 //! - `append` stores the batches of a leader.
 //! - `elect` finds or elects the leader.
 //! - `transact` serves requests at the leader: `execute` runs their commands, `outcomes` recognises repeated ones,
-//!   `list` scans, and `snapshot` reads a whole shard for a backup.
+//!   `waiters` wait, `list` scans, and `snapshot` reads a whole shard for a backup.
 //! - `maintain` elects leaders in the background after members have joined, left or failed. It also drives the
 //!   `sweep` of expired values, the checkpoints of `locks`, `moves` to new owners and the `transfer` of leaders.
 
@@ -53,6 +53,7 @@ mod stored;
 mod sweep;
 mod transact;
 mod transfer;
+mod waiters;
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};

@@ -15,6 +15,7 @@ use ringkeep_base::account::{self, CURSOR_BYTES, ITEM_BYTES};
 use ringkeep_base::env::Deadline;
 use ringkeep_base::error::{Error, ErrorKind, Result};
 use ringkeep_base::ids::{PartitionId, Time};
+use ringkeep_base::inner;
 use ringkeep_commands::{Command, KEYS_MAX};
 use ringkeep_peers::{current, gone};
 use ringkeep_ring::Topology;
@@ -179,6 +180,9 @@ impl Leader {
             let mut end = prefix_bounds(&keys::record(id, generation, &listing.prefix)).to;
             if !listing.end.is_empty() {
                 end = end.min(keys::record(id, generation, &listing.end));
+            }
+            if !inner::is_inner(&listing.prefix) {
+                end = end.min(keys::record(id, generation, inner::MARK));
             }
             let next = next.filter(|next| *next < end);
             cursors.push(Cursor { shard, term, expiry_policy, ready: Vec::new(), next, end, taken: 0 });

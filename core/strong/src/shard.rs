@@ -363,8 +363,7 @@ impl State {
     /// # Errors
     /// `Corruption`, and errors from the storage engine.
     pub(crate) fn read(&self, id: ShardId, key: &[u8], engine: &dyn Engine) -> Result<Option<Record>> {
-        let found = engine.get(&keys::lookup(id, self.hard_state.generation, key))?;
-        found.as_ref().map(Record::decode).transpose()
+        keys::read(id, self.hard_state.generation, key, engine)
     }
 }
 

@@ -7,6 +7,7 @@
 
 use std::cell::LazyCell;
 use std::sync::Arc;
+use std::time::Duration;
 
 use futures_util::future::join_all;
 use smallvec::{SmallVec, smallvec};
@@ -15,7 +16,7 @@ use tokio::time::Instant;
 
 use super::append::{Appender, Unstored};
 use super::elect::Elections;
-use super::execute::{WriteSet, execute, reserve, too_many_replies};
+use super::execute::{LeaderParts, WriteSet, execute_at, reserve, too_many_replies};
 use super::leading::Leading;
 use super::local_reads::LocalReads;
 use super::outcomes::RequestState;
@@ -24,13 +25,14 @@ use super::replicate::Replicator;
 use super::shard::{Shard, State};
 use super::snapshot::Snapshots;
 use super::{Limits, StrongDeps};
+use super::{keys, waiters};
 use ringkeep_base::account;
 use ringkeep_base::env::Deadline;
 use ringkeep_base::error::{Error, ErrorKind, Result};
 use ringkeep_base::hlc::LeaseNeeded;
 use ringkeep_base::ids::Time;
 use ringkeep_base::planted;
-use ringkeep_commands::{Calls, Command, Outcome, Reply, number};
+use ringkeep_commands::{Calls, Command, Outcome, RESERVATION_MS_MAX, Reply, number};
 use ringkeep_peers::{current, gone};
 use ringkeep_ring::shard::ShardId;
 use ringkeep_ring::{BucketSettings, Topology};
@@ -57,6 +59,8 @@ struct Run<'a> {
     bucket: &'a BucketSettings,
     shards: Shards,
     arrived: Instant,
+    /// Whether it has waited long enough for keys that updates have reserved.
+    ignores_reservations: bool,
     /// The bytes that further replies may have.
     room: usize,
     waiting: SmallVec<[Waiting; 1]>,
@@ -77,6 +81,8 @@ enum Started {
     Answered(Answer),
     /// The clock's lease must first be extended to this time.
     Lease(Time),
+    /// An update has reserved one of its keys for this long.
+    Reserved(Arc<Shard>, Duration),
     /// This node is not the leader.
     Follows,
 }
@@ -126,6 +132,17 @@ impl Leader {
         shards: Shards,
         deadline: Deadline,
     ) -> Answers {
+        if let [only] = &*request.transactions
+            && let [poll] = &*only.calls
+            && poll.is_long_poll()
+            && let Some(shard) = self.replicas.owned(ShardId { partition: only.partition, bucket: bucket.id })
+        {
+            if shards == Shards::Unshared {
+                // It could be passed on after its wait.
+                return vec![Answer::NotLeader(self.deps.number)];
+            }
+            Box::pin(waiters::await_signals(&self.deps.env, &shard, poll, deadline)).await;
+        }
         let mut run = self.run(request, topology, bucket, shards);
         let (mut answers, mut later) = (Answers::with_capacity(request.transactions.len()), Vec::new());
         for (index, transaction) in request.transactions.iter().enumerate() {
@@ -138,7 +155,7 @@ impl Leader {
             };
             answers.push(match started {
                 Ok(Started::Answered(answer)) => answer,
-                Ok(Started::Lease(_) | Started::Follows) => {
+                Ok(Started::Lease(_) | Started::Reserved(..) | Started::Follows) => {
                     later.extend((shards == Shards::Owned).then_some((index, transaction)));
                     Answer::NotLeader(self.deps.number)
                 }
@@ -177,10 +194,13 @@ impl Leader {
     /// Runs a request with one transaction, after an election if that is necessary.
     async fn lead_and_transact(self: &Arc<Self>, request: Transact, deadline: Deadline) -> Result<Answer> {
         let transaction = request.transactions.first().ok_or_else(|| Error::invalid("no transaction"))?;
+        let patience =
+            self.deps.env.deadline(Duration::from_millis(RESERVATION_MS_MAX).min(deadline.remaining() / 2));
         loop {
             let topology = current(self.deps.source.as_ref())?;
             let bucket = topology.buckets.get(&request.bucket).ok_or_else(|| gone(request.bucket))?;
             let mut run = self.run(&request, &topology, bucket, Shards::Owned);
+            run.ignores_reservations = patience.passed();
             match self.start(&mut run, 0, transaction)? {
                 Started::Answered(answer) => {
                     let mut answers = vec![answer];
@@ -191,6 +211,10 @@ impl Leader {
                     };
                 }
                 Started::Lease(needed) => deadline.limit(self.deps.lease.extend(needed)).await??,
+                Started::Reserved(shard, left) => {
+                    let longest = left.min(patience.remaining());
+                    waiters::await_reservations(&self.deps.env, &shard, &transaction.calls, longest).await;
+                }
                 Started::Follows => {
                     let shard = self
                         .replicas
@@ -228,7 +252,17 @@ impl Leader {
             self.limits.results_bytes_max.saturating_sub(framing).min(request.reply_bytes_max as usize);
         let arrived = self.deps.env.now();
         let unstored = Unstored::new(&self.appender);
-        Run { request, topology, bucket, shards, arrived, room, waiting: SmallVec::new(), unstored }
+        Run {
+            request,
+            topology,
+            bucket,
+            shards,
+            arrived,
+            ignores_reservations: false,
+            room,
+            waiting: SmallVec::new(),
+            unstored,
+        }
     }
 
     /// Checks a transaction. Returns its answer if the leader is not needed for it.
@@ -295,6 +329,11 @@ impl Leader {
         }
         if is_empty {
             leading.probe();
+        }
+        if !run.ignores_reservations
+            && let Some(left) = waiters::reservation(&self.deps.env, leading, &transaction.calls)
+        {
+            return Ok(Started::Reserved(Arc::clone(&shard), left));
         }
         let (elected_ms, before) = (leading.elected_ms, state.backlog.position());
         let answer = match self.apply_transaction(run, &shard, state, transaction, elected_ms) {
@@ -370,8 +409,23 @@ impl Leader {
             None => {
                 // The clocks are read under the lock of the shard, so that no stored time is later.
                 let policy = LazyCell::new(|| self.replicas.expiry_policy(elected_ms));
-                let mut read = |key: &[u8]| state.read(shard.id, key, self.deps.engine());
-                execute(calls, &|| *policy, self.limits.rules(run.bucket), &mut run.room, &mut read)?
+                let (generation, engine) = (state.hard_state.generation, self.deps.engine());
+                let mut read = |key: &[u8]| keys::read(shard.id, generation, key, engine);
+                let scan = |from: &[u8], to: &[u8], limit| {
+                    keys::scan(shard.id, generation, [from, to], limit, engine)
+                };
+                let leader =
+                    state.leading.as_mut().map(|one| LeaderParts { scan: &scan, lines: &mut one.lines });
+                let executed = execute_at(
+                    leader,
+                    calls,
+                    &|| *policy,
+                    self.limits.rules(run.bucket),
+                    &mut run.room,
+                    &mut read,
+                );
+                state.leading.iter_mut().for_each(|one| waiters::start_timers(&self.deps.env, shard, one));
+                executed?
             }
         };
         let is_retried_write = writes && *again;

@@ -175,7 +175,8 @@ impl NodeCore {
         let may_read_disk = |transaction: &Transaction| {
             let shard = ShardId { partition: transaction.partition, bucket: request.bucket };
             let mut keys = transaction.calls.iter().filter(|call| call.reads()).flat_map(Call::keys);
-            keys.any(|key| strong.local_reads.may_read_disk(shard, key, request.stale))
+            transaction.calls.iter().any(Call::reads_inner_records)
+                || keys.any(|key| strong.local_reads.may_read_disk(shard, key, request.stale))
         };
         // An engine without tables has all of its data in memory.
         self.engine.is_behind()
@@ -277,7 +278,9 @@ impl NodeCore {
         batch: Transact,
         from_member: bool,
     ) -> Result<Answers> {
-        let _guard = self.gate.enter()?;
+        // A node that closes does not wait for long polls.
+        let is_poll = batch.calls().next().is_some_and(Call::is_long_poll) && batch.calls().nth(1).is_none();
+        let _guard = Some(self.gate.enter()?).filter(|_| !is_poll);
         let deadline = self.limit(batch.timeout_ms);
         // The bucket may have been created a moment ago.
         self.topology.catch_up_or_refuse(batch.epoch).await?;
@@ -304,7 +307,7 @@ impl NodeCore {
         let request = TransactRequest { is_forwarded: true, stale, reply_bytes_max, ..new };
         let mut ended = account::attempt(deadline, || self.route(&request)).await;
         // An empty transaction only finds the leader, and a member measures its own requests.
-        if !is_empty && !from_member {
+        if !is_empty && !is_poll && !from_member {
             let served = Served { operation: operation(request.calls()), bucket, trace, from_member };
             ended = self.latencies.served(&served, deadline, ended);
         }

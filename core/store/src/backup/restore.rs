@@ -20,7 +20,7 @@ use crate::many::CONCURRENCY;
 use crate::options::expiry;
 use crate::{AdminOperation, Bucket, ScanOptions, Store, TimeLimit, Ttl, WriteOptions};
 use ringkeep_base::error::{Error, Result};
-use ringkeep_commands::Call;
+use ringkeep_commands::{Call, Command, is_inner_key};
 use ringkeep_peers::Caller;
 use ringkeep_ring::{BucketChanges, BucketSettings, Kind, Resolver, Topology};
 
@@ -96,7 +96,9 @@ fn check_file(path: &Path, limits: &Bucket, progress: &Progress) -> Result<(File
     while let Some((key, values)) = reader.next()? {
         // The checksum is not known yet, so this may be damage, too.
         let at = |error: Error| Error::invalid(format!("line {}: {}", reader.line, error.message()));
-        limits.check_key(&key).map_err(at)?;
+        if !is_inner_key(&key) {
+            limits.check_key(&key).map_err(at)?;
+        }
         values.iter().try_for_each(|value| limits.check_value(&value.bytes)).map_err(at)?;
         if reader.bytes - reported >= CHUNK_BYTES {
             reported = reader.bytes;
@@ -174,14 +176,17 @@ async fn check_empty(store: &Store, topology: &Topology) -> Result<()> {
                 ScanOptions { limit: Some(1), read: majority(bucket.kind), ..ScanOptions::default() };
             store.bucket(&bucket.name).scan(options).next().await
         };
-        if let Some(item) = retry(store, first).await? {
+        let queues = || async { store.bucket(&bucket.name).queues(1).await };
+        let queue = if bucket.kind == Kind::Strong { retry(store, queues).await?.pop() } else { None };
+        let key = retry(store, first).await?.map(|item| item.key);
+        if let Some(key) = key.or(queue.map(|queue| queue.name().clone())) {
             let remedy = match topology.restoring {
                 Some(_) => "Repeat the unfinished restore with the same backup",
                 None => "Create a new cluster, or clear its buckets",
             };
             return Err(Error::invalid(format!(
                 "bucket {:?} already has data (key {:?}): restore needs an empty cluster. {remedy}",
-                bucket.name, item.key
+                bucket.name, key
             )));
         }
     }
@@ -226,11 +231,10 @@ async fn load(store: &Store, settings: &BucketSettings, items: &[Item]) -> Resul
     }
     let resolved = &retry(store, || bucket.resolve_or_wait(deadline(store))).await?;
     let puts = |Item { key, values, .. }: &Item| {
-        Vec::from_iter(
-            values
-                .iter()
-                .map(|value| Call::put(key.clone(), value.bytes.clone(), expiry(Some(ttl_of(value))))),
-        )
+        Vec::from_iter(values.iter().map(|value| Call {
+            expiry: expiry(Some(ttl_of(value))),
+            ..Command::Restore.call([key.clone(), value.bytes.clone()])
+        }))
     };
     let calls: Vec<_> = items.iter().flat_map(puts).collect();
     let many = Many { limit: TimeLimit(None), caller: Caller::Thread, stale: false };

@@ -124,6 +124,10 @@ impl Life {
         self.stored
     }
 
+    pub(super) fn has_ended(&self) -> bool {
+        matches!(self.phase, Phase::Ended { .. })
+    }
+
     /// Stops the holder. No renewal is sent from now on, whatever becomes of the release.
     pub(super) fn end(&mut self, now: Duration) {
         let loss = if let Status::Lost(loss) = self.status(now) { Some(loss) } else { None };

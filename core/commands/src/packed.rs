@@ -1,0 +1,70 @@
+//! Several numbers in one argument, reply, key or value. Each has eight bytes, big-endian, so keys sort by them.
+
+use bytes::Bytes;
+
+use ringkeep_base::error::{Error, Result};
+use ringkeep_base::inner;
+
+/// Packs numbers.
+#[must_use]
+pub fn pack<const N: usize>(numbers: [u64; N]) -> Bytes {
+    Bytes::copy_from_slice(numbers.map(u64::to_be_bytes).as_flattened())
+}
+
+/// Reads packed numbers.
+///
+/// # Errors
+/// `InvalidArgument` if there are more or fewer.
+pub fn unpack<const N: usize>(bytes: &[u8]) -> Result<[u64; N]> {
+    let (numbers, rest) = bytes.as_chunks::<8>();
+    let numbers = <[[u8; 8]; N]>::try_from(numbers).ok().filter(|_| rest.is_empty());
+    let fault = || Error::invalid(format!("{N} packed numbers were expected, not {} bytes", bytes.len()));
+    numbers.map(|numbers| numbers.map(u64::from_be_bytes)).ok_or_else(fault)
+}
+
+/// The kinds of inner records. `docs/FORMATS.md` describes them.
+#[derive(Clone, Copy, Debug)]
+#[repr(u8)]
+pub enum Inner {
+    /// The counts and positions of a queue.
+    Queue = b'q',
+    /// The value of a job.
+    Job = b'j',
+    /// The time at which to look at a job that was claimed before.
+    Timer = b't',
+    /// The lease of a claim.
+    Lease = b'l',
+    /// A job that has used up its attempts.
+    Dead = b'd',
+    /// A permit of a semaphore, apart from the first.
+    Permit = b'p',
+    /// The lock of the process that computes a value.
+    Computing = b'c',
+    /// The state of a rate limit.
+    Rate = b'r',
+}
+
+impl Inner {
+    /// The key of such a record.
+    ///
+    /// # Errors
+    /// `InvalidArgument` if the name is too long.
+    pub fn key<const N: usize>(self, name: &[u8], suffix: [u64; N]) -> Result<Bytes> {
+        let key = inner::key(self as u8, name, suffix.map(u64::to_be_bytes).as_flattened());
+        key.map(Bytes::from).ok_or_else(|| {
+            let most = inner::NAME_BYTES_MAX;
+            Error::invalid(format!("the name has {} bytes, more than {most}: shorten it", name.len()))
+        })
+    }
+
+    /// The start of the keys of all such records.
+    #[must_use]
+    pub fn prefix(self) -> Bytes {
+        [inner::MARK, &[self as u8]].concat().into()
+    }
+}
+
+/// The numbers at the end of an inner key.
+pub(crate) fn suffix<const N: usize>(key: &[u8]) -> Result<[u64; N]> {
+    unpack(key.get(key.len().saturating_sub(8 * N)..).unwrap_or_default())
+}

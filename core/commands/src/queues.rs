@@ -1,0 +1,357 @@
+//! Job queues. Each command reads and writes a few inner records, however long the queue is. See decision 0056.
+//!
+//! Jobs are sorted by their id: the time at which they are due, and a serial number. The *head* is the last job that
+//! was claimed for the first time. Each job up to it is done, dead, or has a *timer*, which says when to look at it
+//! again. A claim has a lease, which ends by elapsed time as a lock does. So a wrong clock never lets two hold a job.
+
+use bytes::Bytes;
+
+use super::call::Call;
+use super::lines::Ticket;
+use super::packed::{Inner, pack, suffix, unpack};
+use super::reply::{Done, Reply, Stop};
+use super::view::{Expiry, FoundValue, View};
+use ringkeep_base::error::{Error, Result};
+use ringkeep_base::planted;
+
+/// The id of a job: when it is due by the clock of its queue, and a serial number.
+type Id = [u64; 2];
+
+/// The longest delay: 3,660 days.
+const DELAY_MS_MAX: u64 = 3_660 * 86_400_000;
+/// The most timers that one claim handles.
+const TIMERS_MAX: usize = 128;
+/// How often a waiting worker looks for leases that have ended, in milliseconds. To find the next timer instead, it
+/// would have to pass those of all finished jobs.
+const RECHECK_MS: u64 = 500;
+/// A claim that finds no job stores how far it has read the timers after this many milliseconds.
+const FLOOR_MS: u64 = 10_000;
+/// How long the record of an empty queue stays, in milliseconds. It keeps the ids unique.
+const EMPTY_MS: u64 = 3_600_000;
+/// The most dead jobs in a reply, and the bytes of values after which it ends.
+const DEAD_MAX: (usize, usize) = (1_000, 1 << 20);
+
+/// How a claim ends.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub enum Ending {
+    /// The job is deleted.
+    Done = 0,
+    /// The job returns after a delay, unless this was its last attempt.
+    Released = 1,
+    /// No worker has seen the job, so the attempt does not count.
+    Unseen = 2,
+}
+
+/// Checks the delay of a job.
+///
+/// # Errors
+/// `InvalidArgument` if it exceeds ten years.
+pub fn check_delay(delay_ms: u64) -> Result<()> {
+    if delay_ms > DELAY_MS_MAX {
+        return Err(Error::invalid(format!(
+            "delay={} s exceeds ten years: check its unit",
+            delay_ms / 1_000
+        )));
+    }
+    Ok(())
+}
+
+/// A queue during a command.
+struct Queue<'a> {
+    view: &'a mut dyn View,
+    name: &'a Bytes,
+    key: Bytes,
+    /// The time by the clock of the queue: the wall clock plus `offset_ms`. It never goes back, and never stands still.
+    now: u64,
+    offset_ms: u64,
+    /// Whether the wall clock has gone back since the last write.
+    has_new_offset: bool,
+    serial: u64,
+    head: Id,
+    /// No timer is earlier. Scans begin there, so they pass each deleted timer only once.
+    floor: u64,
+    /// The numbers of jobs after the head, of timers, of timers that belong to a claim, and of dead jobs.
+    fresh: u64,
+    timers: u64,
+    claimed: u64,
+    dead: u64,
+}
+
+/// A job that was claimed before, and is neither done nor dead.
+#[derive(Clone, Copy)]
+struct Timer {
+    at: u64,
+    id: Id,
+    attempts: u64,
+    /// The `max_attempts` of its claim. 0 if it was given back.
+    attempts_max: u64,
+}
+
+impl<'a> Queue<'a> {
+    fn load(view: &'a mut dyn View, call: &'a Call) -> Result<Self> {
+        let (name, wall_ms) = (call.key(), view.now_ms());
+        let key = Inner::Queue.key(name, [])?;
+        let new = [0, 0, 0, wall_ms, 0, wall_ms, 0, 0, 0, 0];
+        let [written, offset_ms, serial, due, number, floor, fresh, timers, claimed, dead] =
+            view.get(&key)?.map_or(Ok(new), |found| unpack(&found.value))?;
+        let now = wall_ms.saturating_add(offset_ms).max(written);
+        let (head, has_new_offset, offset_ms) = ([due, number], now - wall_ms != offset_ms, now - wall_ms);
+        Ok(Self {
+            view,
+            name,
+            key,
+            now,
+            offset_ms,
+            has_new_offset,
+            serial,
+            head,
+            floor,
+            fresh,
+            timers,
+            claimed,
+            dead,
+        })
+    }
+
+    fn store(&mut self) -> Result<()> {
+        let Self { now, offset_ms, serial, head: [due, number], fresh, timers, claimed, dead, .. } = *self;
+        let floor = if timers == 0 { now } else { self.floor };
+        let expiry = if [fresh, timers, dead] == [0; 3] { Expiry::AfterMs(EMPTY_MS) } else { Expiry::Never };
+        let value = pack([now, offset_ms, serial, due, number, floor, fresh, timers, claimed, dead]);
+        self.view.put(&self.key, value, expiry)
+    }
+
+    /// The time after a delay.
+    fn after(&self, delay_ms: u64) -> Result<u64> {
+        check_delay(delay_ms).map(|()| self.now.saturating_add(delay_ms))
+    }
+
+    /// Tells the waiting workers about a job that is ready at this time.
+    fn announce(&mut self, at: u64) -> Result<()> {
+        match at.saturating_sub(self.now) {
+            0 => self.view.lines()?.signal(&self.key),
+            delay_ms => self.view.lines()?.set_alarm(&self.key, delay_ms),
+        }
+        Ok(())
+    }
+
+    /// The first records of a kind after an id, with their ids.
+    fn following(&mut self, kind: Inner, [due, number]: Id, limit: usize) -> Result<Vec<(Id, Bytes)>> {
+        let from = kind.key(self.name, [due, number.saturating_add(1)])?;
+        let found = self.view.range(&from, &kind.key(self.name, [u64::MAX])?, limit)?;
+        found.into_iter().map(|(key, found)| Ok((suffix(&key)?, found.value))).collect()
+    }
+
+    /// The first job after the head.
+    fn first_fresh(&mut self) -> Result<Option<(Id, Bytes)>> {
+        if self.fresh == 0 { Ok(None) } else { Ok(self.following(Inner::Job, self.head, 1)?.pop()) }
+    }
+
+    fn due_timers(&mut self) -> Result<Vec<Timer>> {
+        if self.timers == 0 {
+            return Ok(Vec::new());
+        }
+        let [from, to] = [self.floor, self.now.saturating_add(1)].map(|at| Inner::Timer.key(self.name, [at]));
+        let decode = |(key, found): (Bytes, FoundValue)| {
+            let ([at, due, number], [attempts, attempts_max]) = (suffix(&key)?, unpack(&found.value)?);
+            Ok(Timer { at, id: [due, number], attempts, attempts_max })
+        };
+        self.view.range(&from?, &to?, TIMERS_MAX)?.into_iter().map(decode).collect()
+    }
+
+    fn timer_key(&self, at: u64, [due, number]: Id) -> Result<Bytes> {
+        Inner::Timer.key(self.name, [at, due, number])
+    }
+
+    fn set_timer(&mut self, Timer { at, id, attempts, attempts_max }: Timer) -> Result<()> {
+        self.timers = self.timers.saturating_add(1);
+        self.claimed = self.claimed.saturating_add(u64::from(attempts_max > 0));
+        self.view.put(&self.timer_key(at, id)?, pack([attempts, attempts_max]), Expiry::Never)
+    }
+
+    fn clear_timer(&mut self, timer: Timer) -> Result<()> {
+        self.timers = self.timers.saturating_sub(1);
+        self.claimed = self.claimed.saturating_sub(u64::from(timer.attempts_max > 0));
+        self.view.delete(&self.timer_key(timer.at, timer.id)?)
+    }
+
+    /// Moves a job to the dead ones if its claim was its last attempt. Returns whether it was.
+    fn bury(&mut self, timer: Timer) -> Result<bool> {
+        if !(1..=timer.attempts).contains(&timer.attempts_max) {
+            return Ok(false);
+        }
+        self.dead = self.dead.saturating_add(1);
+        self.view.put(&Inner::Dead.key(self.name, timer.id)?, pack([timer.attempts]), Expiry::Never)?;
+        Ok(true)
+    }
+
+    /// Handles due timers until one has a job to deliver again. Returns its id, its value and its attempts.
+    fn take_returned(&mut self, due: Vec<Timer>) -> Result<Option<(Id, Bytes, u64)>> {
+        let is_all = due.len() < TIMERS_MAX;
+        for timer in due {
+            self.floor = timer.at;
+            self.clear_timer(timer)?;
+            let lease_key = Inner::Lease.key(self.name, timer.id)?;
+            let lease = self.view.get(&lease_key)?;
+            planted!(ClaimsIgnoreLeases => let lease = None::<FoundValue>);
+            if let Some(lease) = lease {
+                // The worker has renewed its lease. That does not move the timer.
+                let ([holder, _], end) = (unpack(&lease.value)?, lease.expires.unwrap_or(0));
+                let at =
+                    end.saturating_add(self.offset_ms).clamp(self.after(RECHECK_MS)?, self.after(EMPTY_MS)?);
+                self.set_timer(Timer { at, ..timer })?;
+                self.view.put(&lease_key, pack([holder, at]), Expiry::Keep)?;
+            } else if !self.bury(timer)?
+                && let Some(job) = self.view.get(&Inner::Job.key(self.name, timer.id)?)?
+            {
+                return Ok(Some((timer.id, job.value, timer.attempts)));
+            }
+        }
+        self.floor = if is_all { self.now } else { self.floor };
+        Ok(None)
+    }
+
+    /// The lease of a holder, and its timer. The second argument has the id of the job, and the holder. Refuses the
+    /// transaction if the lease has ended.
+    fn own_lease(&mut self, call: &Call) -> Result<(Bytes, Timer), Stop> {
+        let [due, number, holder] = unpack(call.argument(1))?;
+        let (id, key) = ([due, number], Inner::Lease.key(self.name, [due, number])?);
+        let lease = self.view.get(&key)?.map(|found| unpack(&found.value)).transpose()?;
+        let [_, at] = lease.filter(|[other, _]| *other == holder).ok_or(Stop::Refused(None))?;
+        let timer = self.view.get(&self.timer_key(at, id)?)?.ok_or(Stop::Refused(None))?;
+        let [attempts, attempts_max] = unpack(&timer.value)?;
+        Ok((key, Timer { at, id, attempts, attempts_max }))
+    }
+}
+
+/// The arguments are the queue, the value, and the delay in milliseconds. The reply is the id.
+pub(crate) fn push(view: &mut dyn View, call: &Call) -> Done {
+    let ([delay_ms], mut queue) = (unpack(call.argument(2))?, Queue::load(view, call)?);
+    (queue.serial, queue.fresh) = (queue.serial.saturating_add(1), queue.fresh.saturating_add(1));
+    let id @ [due, _] = [queue.after(delay_ms)?, queue.serial];
+    queue.view.put(&Inner::Job.key(queue.name, id)?, call.argument(1).clone(), Expiry::Never)?;
+    queue.store()?;
+    queue.announce(due)?;
+    Ok(Reply::Bulk(pack(id)))
+}
+
+/// The second argument has the holder, the lease in milliseconds, the most attempts, and 1 if the worker waits. The
+/// third is its ticket. The reply has the id and the attempts, and then the value. Without a job, it has null and the
+/// waiter's place.
+pub(crate) fn claim(view: &mut dyn View, call: &Call) -> Done {
+    let [holder, lease_ms, attempts_max, waits] = unpack(call.argument(1))?;
+    let (ticket, mut queue) = (Ticket::unpack(call.argument(2))?, Queue::load(view, call)?);
+    let due = queue.due_timers()?;
+    let is_changed = !due.is_empty()
+        || queue.has_new_offset
+        || queue.timers > 0 && queue.floor.saturating_add(FLOOR_MS) < queue.now;
+    let (mut job, mut next) = (queue.take_returned(due)?, u64::MAX);
+    if job.is_none() {
+        match queue.first_fresh()? {
+            Some((id @ [due, _], value)) if due <= queue.now => {
+                (queue.head, queue.fresh, job) = (id, queue.fresh - 1, Some((id, value, 0)));
+            }
+            later => next = later.map_or(next, |([due, _], _)| due),
+        }
+    }
+    let Some((id @ [due, number], value, attempts)) = job else {
+        if is_changed {
+            queue.store()?;
+        }
+        let recheck_ms = if queue.floor < queue.now { 0 } else { RECHECK_MS };
+        let next = if queue.timers > 0 { next.min(queue.after(recheck_ms)?) } else { next };
+        let (unix_ms, lines) = (queue.view.now_ms(), queue.view.lines()?);
+        let place = lines.join(&queue.key, ticket, waits != 0, unix_ms)?;
+        lines.set_alarm(&queue.key, next - queue.now);
+        return Ok(Reply::Array(vec![Reply::Null, place]));
+    };
+    let (at, attempts) = (queue.now.saturating_add(lease_ms), attempts.saturating_add(1));
+    queue.set_timer(Timer { at, id, attempts, attempts_max: attempts_max.max(1) })?;
+    queue.view.put(&Inner::Lease.key(queue.name, id)?, pack([holder, at]), Expiry::ElapsedMs(lease_ms))?;
+    queue.store()?;
+    let lines = queue.view.lines()?;
+    lines.remove(ticket);
+    // Further jobs may be ready. If they are not, the next worker sets the alarm for them.
+    lines.signal_first(&queue.key, usize::from(queue.fresh > 0 || queue.timers > queue.claimed));
+    lines.set_alarm(&queue.key, lease_ms.min(RECHECK_MS));
+    Ok(Reply::Array(vec![Reply::Bulk(pack([due, number, attempts])), Reply::Bulk(value)]))
+}
+
+pub(crate) fn extend(view: &mut dyn View, call: &Call) -> Done {
+    let ([_, _, holder], mut queue) = (unpack(call.argument(1))?, Queue::load(view, call)?);
+    let (lease, timer) = queue.own_lease(call)?;
+    queue.view.put(&lease, pack([holder, timer.at]), call.expiry)?;
+    Ok(Reply::Ok)
+}
+
+/// The third argument has the `Ending`, and a delay in milliseconds.
+pub(crate) fn finish(view: &mut dyn View, call: &Call) -> Done {
+    let ([ending, delay_ms], mut queue) = (unpack(call.argument(2))?, Queue::load(view, call)?);
+    let ((lease, timer), at) = (queue.own_lease(call)?, queue.after(delay_ms)?);
+    queue.view.delete(&lease)?;
+    queue.clear_timer(timer)?;
+    let is_unseen = ending == Ending::Unseen as u64;
+    if ending == Ending::Done as u64 {
+        queue.view.delete(&Inner::Job.key(queue.name, timer.id)?)?;
+    } else if is_unseen || !queue.bury(timer)? {
+        let attempts = timer.attempts.saturating_sub(u64::from(is_unseen));
+        queue.set_timer(Timer { at, attempts, attempts_max: 0, ..timer })?;
+        queue.announce(at)?;
+    }
+    queue.store()?;
+    Ok(Reply::Ok)
+}
+
+/// The reply has the numbers of waiting, claimed and dead jobs, and the age of the oldest ready one in milliseconds.
+pub(crate) fn stats(view: &mut dyn View, call: &Call) -> Done {
+    let mut queue = Queue::load(view, call)?;
+    let mut oldest = queue.first_fresh()?.map_or(u64::MAX, |([due, _], _)| due);
+    let mut claimed = queue.claimed;
+    for Timer { id: id @ [due, _], attempts_max, .. } in queue.due_timers()? {
+        // A job whose lease has ended waits for the next claim, which delivers it or moves it to the dead ones.
+        if queue.view.get(&Inner::Lease.key(queue.name, id)?)?.is_none() {
+            (claimed, oldest) = (claimed.saturating_sub(u64::from(attempts_max > 0)), oldest.min(due));
+        }
+    }
+    let (waiting, dead) = (queue.fresh.saturating_add(queue.timers).saturating_sub(claimed), queue.dead);
+    Ok(Reply::Bulk(pack([waiting, claimed, dead, queue.now.saturating_sub(oldest)])))
+}
+
+/// The second argument has the id after which to begin, and a limit. The reply has two items for each job, as that of
+/// `claim`.
+pub(crate) fn dead_jobs(view: &mut dyn View, call: &Call) -> Done {
+    let ([due, number, limit], mut queue) = (unpack(call.argument(1))?, Queue::load(view, call)?);
+    let Some(limit) = usize::try_from(limit).ok().filter(|limit| (1..=DEAD_MAX.0).contains(limit)) else {
+        return Err(Error::invalid(format!("limit={limit} is not between 1 and {}", DEAD_MAX.0)).into());
+    };
+    let (mut replies, mut bytes) = (Vec::new(), 0);
+    for (id @ [due, number], attempts) in queue.following(Inner::Dead, [due, number], limit)? {
+        let ([attempts], job) = (unpack(&attempts)?, queue.view.get(&Inner::Job.key(queue.name, id)?)?);
+        let value = job.map(|job| job.value).unwrap_or_default();
+        bytes += value.len();
+        replies.extend([pack([due, number, attempts]), value].map(Reply::Bulk));
+        if bytes >= DEAD_MAX.1 {
+            break;
+        }
+    }
+    Ok(Reply::Array(replies))
+}
+
+/// The second argument has the id, and 1 to deliver the job again or 0 to delete it. The reply is 1 if it was dead.
+pub(crate) fn revive(view: &mut dyn View, call: &Call) -> Done {
+    let ([due, number, again], mut queue) = (unpack(call.argument(1))?, Queue::load(view, call)?);
+    let (id, key) = ([due, number], Inner::Dead.key(queue.name, [due, number])?);
+    if queue.view.get(&key)?.is_none() {
+        return Ok(Reply::Integer(0));
+    }
+    queue.view.delete(&key)?;
+    queue.dead = queue.dead.saturating_sub(1);
+    if again == 0 {
+        queue.view.delete(&Inner::Job.key(queue.name, id)?)?;
+    } else {
+        queue.set_timer(Timer { at: queue.now, id, attempts: 0, attempts_max: 0 })?;
+        queue.announce(queue.now)?;
+    }
+    queue.store()?;
+    Ok(Reply::Integer(1))
+}

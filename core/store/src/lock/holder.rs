@@ -1,0 +1,435 @@
+//! Sends the requests that take, renew and end a lock or the claim of a job.
+
+use std::collections::BTreeMap;
+use std::sync::{Arc, Weak};
+use std::time::Duration;
+
+use bytes::Bytes;
+use futures_util::future::join_all;
+use parking_lot::Mutex;
+
+use super::life::{Life, Next, Reply, Request, Status};
+use crate::bucket::Bucket;
+use crate::options::milliseconds;
+use crate::strong::{no_reply, numbers, transact};
+use crate::version::Version;
+use crate::waiters::Waiter;
+use ringkeep_base::Backoff;
+use ringkeep_base::env::{BoxFuture, Deadline, Env};
+use ringkeep_base::error::{Detail, Error, ErrorKind, Result};
+use ringkeep_commands::{self as commands, Call, Command, Ending, Expiry, LOCK_MARK, pack};
+use ringkeep_peers::{Caller, TransactRequest};
+use ringkeep_ring::shard::ShardId;
+
+/// Pauses between attempts while the cluster cannot be reached.
+const BACKOFF: Backoff = Backoff::from_ms(20, 200);
+/// The least timeout of a repeated request, and the longest of one in the background.
+const TIMEOUTS: (Duration, Duration) = (Duration::from_secs(1), Duration::from_secs(5));
+const FOREIGN: &str = "another value was stored under its key";
+
+/// The thing that is held.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub(crate) enum Subject {
+    Lock { permits: u32 },
+    Job { attempts_max: u32 },
+}
+
+/// A lock or a claim from its first request on. Dropping it undoes whatever was sent.
+#[derive(Debug)]
+pub(crate) struct Guard(Arc<Holder>);
+
+/// The part that a guard shares with its background task.
+#[derive(Debug)]
+struct Holder {
+    bucket: Bucket,
+    /// The key of the lock, or the name of the queue.
+    key: Bytes,
+    subject: Subject,
+    /// A random number that identifies the holder.
+    id: u64,
+    /// `LOCK_MARK` and the id.
+    value: Bytes,
+    ttl: Duration,
+    life: Mutex<Life>,
+    progress: Mutex<Progress>,
+    waiter: Waiter,
+    /// Held during each request.
+    turn: tokio::sync::Mutex<()>,
+    /// Wakes the background task when the holder stops.
+    ended: tokio::sync::Notify,
+}
+
+#[derive(Default, Debug)]
+struct Progress {
+    /// Whether the next attempt may take a place in the line.
+    waits: bool,
+    /// Whether the background task runs.
+    is_maintained: bool,
+    /// The id of the claimed job, and its replies until the worker gets them.
+    job: Option<[u64; 2]>,
+    undelivered: Option<[commands::Reply; 2]>,
+    /// How the claim ends, with a delay in milliseconds.
+    ending: Option<(Ending, u64)>,
+    /// Whether the leader has confirmed that ending.
+    is_finished: bool,
+}
+
+/// The locks and claims of a store that are being acquired, held or released. `None` once the store closes.
+#[derive(Debug)]
+pub(crate) struct Locks(Mutex<Option<BTreeMap<u64, Weak<Holder>>>>);
+
+impl Locks {
+    pub(crate) fn new() -> Self {
+        Self(Mutex::new(Some(BTreeMap::new())))
+    }
+
+    /// Releases all of them, as far as the cluster can be reached, and refuses new ones.
+    pub(crate) async fn close(&self, deadline: Deadline) {
+        let holders = self.0.lock().take().unwrap_or_default();
+        let holders: Vec<_> = holders.values().filter_map(Weak::upgrade).collect();
+        for holder in &holders {
+            holder.end(None);
+        }
+        let release = async |holder: &Arc<Holder>| {
+            while holder.send(deadline).await.is_ok_and(|sent| sent) {}
+            holder.waiter.leave(deadline).await;
+        };
+        join_all(holders.iter().map(release)).await;
+    }
+}
+
+fn closed() -> Error {
+    Error::new(ErrorKind::Closed, "the store is closed: open it again")
+}
+
+impl Guard {
+    pub(crate) fn new(bucket: Bucket, key: Bytes, ttl: Duration, subject: Subject) -> Result<Self> {
+        let id = bucket.env().random();
+        let value = Bytes::from([LOCK_MARK, format!("{id:016x}").as_bytes()].concat());
+        let (life, waiter) = (Mutex::new(Life::new(ttl)), Waiter::new(bucket.clone(), id));
+        let (progress, turn, ended) = Default::default();
+        let holder =
+            Arc::new(Holder { bucket, key, subject, id, value, ttl, life, progress, waiter, turn, ended });
+        let added =
+            holder.bucket.store.locks.0.lock().as_mut().map(|all| all.insert(id, Arc::downgrade(&holder)));
+        added.map(|_| Self(holder)).ok_or_else(closed)
+    }
+
+    /// Tries until the wait is over. Returns the fence, or the refusal if others have the lock or there is no job.
+    pub(crate) async fn acquire(&self, wait: Option<Duration>) -> Result<Result<Version>> {
+        let acquired = self.0.acquire(wait).await?;
+        if acquired.is_ok() {
+            self.0.start_maintenance();
+        }
+        Ok(acquired)
+    }
+
+    /// Takes the replies with the claimed job. From now on, its attempt counts.
+    pub(crate) fn deliver(&self) -> Option<[commands::Reply; 2]> {
+        self.0.progress.lock().undelivered.take()
+    }
+
+    pub(crate) fn check(&self) -> Result<()> {
+        let text = match (self.0.status(), self.0.subject) {
+            (Status::Held, _) => return Ok(()),
+            (Status::Lost(reason), _) => return Err(self.0.lost(reason)),
+            (_, Subject::Lock { .. }) => "the lock was released before: acquire it again",
+            (_, Subject::Job { .. }) => "the job is done or was given back: claim the next one",
+        };
+        Err(Error::new(ErrorKind::ConditionFailed, text))
+    }
+
+    /// Stops the renewals. The background task sends the ending.
+    pub(crate) fn end(&self, ending: Ending, delay_ms: u64) {
+        self.0.end(Some((ending, delay_ms)));
+    }
+
+    /// Like `end`, but waits for the leader.
+    pub(crate) async fn finish(&self, ending: Ending, delay_ms: u64) -> Result<()> {
+        let holder = &self.0;
+        let first = holder.end(Some((ending, delay_ms)));
+        let deadline = holder.env().deadline(holder.bucket.store.timeout());
+        let mut sent = Ok(true);
+        while matches!(sent, Ok(true)) && holder.life.lock().stored().is_some() {
+            sent = holder.send(deadline).await;
+        }
+        if first.is_none() && ending == Ending::Done {
+            // The store has given the job back when it closed.
+            return Err(closed());
+        }
+        match holder.status() {
+            // No other worker can have had the job, although this one was not sure.
+            Status::Lost(_) if holder.progress.lock().is_finished => Ok(()),
+            Status::Lost(reason) => Err(holder.lost(reason)),
+            _ => sent.map(drop).map_err(|error| error.maybe_applied_if(true)),
+        }
+    }
+}
+
+impl Drop for Guard {
+    fn drop(&mut self) {
+        self.0.end(None);
+        if self.0.waiter.has_place() || self.0.turn.try_lock().is_err() || self.0.has_request() {
+            self.0.start_maintenance();
+        }
+    }
+}
+
+impl Holder {
+    fn env(&self) -> &Env {
+        self.bucket.env()
+    }
+
+    fn status(&self) -> Status {
+        self.life.lock().status(self.env().uptime())
+    }
+
+    fn has_request(&self) -> bool {
+        self.life.lock().request(self.env().uptime()).is_some()
+    }
+
+    fn lost(&self, reason: &str) -> Error {
+        let text = match self.subject {
+            Subject::Lock { .. } => {
+                format!("the lock is lost: {reason}. Stop the work that it protects, and acquire it again")
+            }
+            Subject::Job { .. } => {
+                format!("the lease is lost: {reason}. Stop, because the job is delivered again")
+            }
+        };
+        Error::new(ErrorKind::ConditionFailed, text)
+    }
+
+    /// Stops the holder. Only the first ending counts, and is returned. Without one, a job is given back.
+    fn end(&self, ending: Option<(Ending, u64)>) -> Option<(Ending, u64)> {
+        let (mut life, mut progress, now) = (self.life.lock(), self.progress.lock(), self.env().uptime());
+        if !life.has_ended() {
+            progress.ending = ending;
+        }
+        life.end(now);
+        self.ended.notify_one();
+        self.waiter.wake();
+        progress.ending
+    }
+
+    async fn acquire(self: &Arc<Self>, wait: Option<Duration>) -> Result<Result<Version>> {
+        let (env, timeout) = (self.env(), self.bucket.store.timeout());
+        let (waiting, mut attempt) = (env.deadline(wait.unwrap_or(self.ttl)), env.deadline(timeout));
+        let (mut is_patient, mut backoff) = (wait.is_some(), BACKOFF);
+        loop {
+            // The last attempt gives up the place in the line.
+            let is_last = waiting.passed();
+            self.progress.lock().waits = !is_last;
+            let sent = self.send(attempt).await;
+            let stored = self.life.lock().stored();
+            match (self.status(), stored, sent) {
+                (Status::Held, Some(fence), _) => return Ok(Ok(fence)),
+                (Status::Lost(reason), ..) => return Err(self.lost(reason)),
+                (Status::Released, ..) => return Err(closed()),
+                // The key has this holder's lock, which must be renewed before it counts.
+                (_, _, Ok(_)) if !attempt.passed() => continue,
+                (_, _, Ok(_)) if waiting.passed() => {
+                    let text = "the cluster answered too late for the ttl or the lease: raise it";
+                    return Err(Error::new(ErrorKind::Timeout, text));
+                }
+                (_, _, Ok(_)) => {}
+                (_, _, Err(refusal)) if refusal.kind() == ErrorKind::ConditionFailed => {
+                    if is_last {
+                        return Ok(Err(refusal));
+                    }
+                    (is_patient, backoff) = (true, BACKOFF);
+                    self.waiter.sleep(waiting).await;
+                }
+                (_, _, Err(error)) if error.retryable() && is_patient && !waiting.passed() => {
+                    env.sleep(backoff.jittered(env).min(waiting.remaining())).await;
+                }
+                (_, _, Err(error)) => return Err(error),
+            }
+            attempt = env.deadline(timeout.min(waiting.remaining().max(TIMEOUTS.0)));
+        }
+    }
+
+    fn start_maintenance(self: &Arc<Self>) {
+        if !std::mem::replace(&mut self.progress.lock().is_maintained, true) {
+            self.env().spawn(Arc::clone(self).maintain());
+        }
+    }
+
+    /// Renews the lock while it is held, and cleans up after its holder has stopped.
+    async fn maintain(self: Arc<Self>) {
+        let env = self.env();
+        // A request to a leader that hangs must leave time to ask another.
+        let timeout = (self.ttl / 3).clamp(TIMEOUTS.0, TIMEOUTS.1);
+        // An attempt to take the lock may still be in flight.
+        drop(self.turn.lock().await);
+        self.waiter.leave(env.deadline(timeout)).await;
+        loop {
+            let next = self.life.lock().next(env.uptime());
+            match next {
+                // The state machine has taken note of the failure.
+                Next::Send => drop(self.send(env.deadline(timeout)).await),
+                Next::Wait(pause) => drop(env.deadline(pause).limit(self.ended.notified()).await),
+                Next::Finish => return,
+            }
+        }
+    }
+
+    /// Sends the next request and gives its reply to the state machine. Returns false if there is none to send.
+    /// The request runs to its end even if the caller gives up, because the cleanup needs its result.
+    ///
+    /// # Errors
+    /// `ConditionFailed` if this holder has to wait, `InvalidArgument` if the key of a lock has another value.
+    /// Otherwise as for a write.
+    async fn send(self: &Arc<Self>, deadline: Deadline) -> Result<bool> {
+        let holder = Arc::clone(self);
+        let sending = async move {
+            let _turn = deadline.limit(holder.turn.lock()).await?;
+            let sent = holder.env().uptime();
+            let Some(request) = holder.life.lock().request(sent) else { return Ok(false) };
+            let result = holder.call(&request, deadline).await;
+            let reply = holder.reply(&result);
+            holder.life.lock().reply(&request, sent, reply.clone(), holder.env().uptime());
+            match (result, reply, request) {
+                (_, Reply::Gone(FOREIGN), Request::Take) => Err(Error::invalid(
+                    "the key has a value that is not a lock: use another key, or delete the value",
+                )),
+                // The caller cannot repeat this request.
+                (Err(error), Reply::Gone(_), Request::Take) | (Err(error), Reply::Failed { .. }, _) => {
+                    Err(error.with_request(None))
+                }
+                _ => Ok(true),
+            }
+        };
+        let mut detached = Detached { env: self.env(), future: None };
+        let sent = detached.future.insert(Box::pin(sending)).await;
+        detached.future = None;
+        sent
+    }
+
+    /// The command for a request. `None` if it concerns a job that this holder never learned of.
+    fn command(&self, request: &Request) -> Option<Call> {
+        let (progress, key, ttl_ms) = (self.progress.lock(), self.key.clone(), milliseconds(self.ttl));
+        let (waits, ticket) = (u64::from(progress.waits), || self.waiter.ticket().pack());
+        let call = match (self.subject, request) {
+            (Subject::Lock { permits }, Request::Renew(own) | Request::Delete(own)) => {
+                let command = if let Request::Renew(_) = request { Command::Renew } else { Command::Release };
+                command.call([key, self.value.clone(), pack([permits.into(), own.time().0])])
+            }
+            (Subject::Lock { permits }, _) => {
+                Command::Acquire.call([key, self.value.clone(), pack([permits.into(), waits]), ticket()])
+            }
+            (Subject::Job { .. }, Request::Renew(_) | Request::Delete(_)) => {
+                let lease = progress.job.map(|[due, serial]| pack([due, serial, self.id]))?;
+                let unasked = if progress.undelivered.is_some() { Ending::Unseen } else { Ending::Released };
+                let (ending, delay_ms) = progress.ending.unwrap_or((unasked, 0));
+                match request {
+                    Request::Renew(_) => Command::Extend.call([key, lease]),
+                    _ => Command::Finish.call([key, lease, pack([ending as u64, delay_ms])]),
+                }
+            }
+            (Subject::Job { attempts_max }, _) => {
+                Command::Claim.call([key, pack([self.id, ttl_ms, attempts_max.into(), waits]), ticket()])
+            }
+        };
+        Some(Call { expiry: Expiry::ElapsedMs(ttl_ms), ..call })
+    }
+
+    async fn call(&self, request: &Request, deadline: Deadline) -> Result<Option<Version>> {
+        let (resolved, trace) = (self.bucket.resolve_or_wait(deadline).await?, self.env().trace());
+        let shard = ShardId { partition: resolved.partition(&self.key), bucket: resolved.id };
+        let message = match request {
+            Request::Cancel(name) => TransactRequest::cancel(resolved.id, name.clone(), deadline, trace),
+            _ => {
+                let call = self.command(request).ok_or_else(|| self.refusal(None))?;
+                TransactRequest {
+                    is_replaceable: true,
+                    ..TransactRequest::new(shard, [call], deadline, trace)
+                }
+            }
+        };
+        // The caller may be an event loop's thread, which must not wait for the disk.
+        let message = TransactRequest { caller: Caller::EventLoop, ..message };
+        let (reply, version) = transact(&self.bucket, &resolved, message).await?.last()?;
+        match (request, reply) {
+            (Request::Take, commands::Reply::Array(replies)) => {
+                match <[_; 2]>::try_from(replies).map_err(|_| no_reply())? {
+                    job @ [commands::Reply::Bulk(_), _] => {
+                        let ([due, serial, _], mut progress) = (numbers(&job[0])?, self.progress.lock());
+                        (progress.job, progress.undelivered) = (Some([due, serial]), Some(job));
+                    }
+                    [other, place] => {
+                        self.waiter.place(shard, &place)?;
+                        return Err(self.refusal(other.into_found()));
+                    }
+                }
+            }
+            (Request::Delete(_), _) => {
+                self.progress.lock().is_finished = matches!(self.subject, Subject::Job { .. })
+            }
+            _ => {}
+        }
+        if *request == Request::Take {
+            self.waiter.place(shard, &commands::Reply::Null)?;
+        }
+        Ok(version)
+    }
+
+    /// The error of a holder that has to wait. `other` is the lock of another one.
+    fn refusal(&self, other: Option<commands::FoundValue>) -> Error {
+        let (key, found) = (self.key.clone(), other.map(|found| (found.value, found.version.0)));
+        let text = match found {
+            Some(_) => "another process holds the lock: try again later, or wait for it",
+            None => "the lock goes to a process that has waited longer: try again later, or wait for it",
+        };
+        Error::new(ErrorKind::ConditionFailed, text).with_detail(Detail::ConditionFailed { key, found })
+    }
+
+    fn reply(&self, result: &Result<Option<Version>>) -> Reply {
+        let error = match result {
+            Ok(version) => return Reply::Done(*version),
+            Err(error) => error,
+        };
+        let Detail::ConditionFailed { found, .. } = error.detail() else {
+            let name = error.request().map(str::to_owned);
+            // Another owner takes over from one with a bad disk or clock.
+            let passing =
+                [ErrorKind::Io, ErrorKind::StorageFull, ErrorKind::Corruption, ErrorKind::ClockSkew];
+            return Reply::Failed {
+                retryable: error.retryable() || passing.contains(&error.kind()),
+                maybe_applied: error.maybe_applied(),
+                name,
+            };
+        };
+        match (found, self.subject) {
+            (Some((value, version)), _) if *value == self.value => Reply::Own(Version::from_number(*version)),
+            (Some((value, _)), _) if value.starts_with(LOCK_MARK) => {
+                Reply::Gone("another process has taken it")
+            }
+            (Some(_), _) => Reply::Gone(FOREIGN),
+            (None, Subject::Lock { .. }) => Reply::Gone("it has expired, or its key was deleted"),
+            (None, Subject::Job { .. }) => Reply::Gone("it has expired"),
+        }
+    }
+}
+
+impl Drop for Holder {
+    fn drop(&mut self) {
+        if let Some(holders) = &mut *self.bucket.store.locks.0.lock() {
+            holders.remove(&self.id);
+        }
+    }
+}
+
+/// A request that continues in the background if its caller gives up.
+struct Detached<'a> {
+    env: &'a Env,
+    future: Option<BoxFuture<'static, Result<bool>>>,
+}
+
+impl Drop for Detached<'_> {
+    fn drop(&mut self) {
+        if let Some(future) = self.future.take().filter(|_| !std::thread::panicking()) {
+            self.env.spawn(async move { drop(future.await) });
+        }
+    }
+}

@@ -1,0 +1,331 @@
+//! Job queues. A queue lies in one shard, whose leader runs its commands. A claim is held as a lock is.
+
+use std::future::IntoFuture;
+use std::time::Duration;
+
+use bytes::Bytes;
+
+use super::bucket::Bucket;
+use super::lock::{Guard, Subject, check_ttl};
+use super::options::{ScanOptions, WriteOptions, milliseconds, request_options};
+use super::strong::{no_reply, numbers};
+use ringkeep_base::env::BoxFuture;
+use ringkeep_base::error::{Error, Result};
+use ringkeep_base::inner;
+use ringkeep_commands::{Call, Command, Ending, Inner, Reply, pack};
+
+/// Default lease of a claim.
+const LEASE: Duration = Duration::from_secs(30);
+/// Default number of attempts.
+const ATTEMPTS_MAX: u32 = 5;
+
+/// A queue of jobs. See [`Bucket::queue`]. Cheap to clone.
+#[derive(Clone, Debug)]
+pub struct Queue {
+    bucket: Bucket,
+    name: Bytes,
+    attempts_max: u32,
+}
+
+/// The state of a queue.
+#[derive(Clone, Copy, PartialEq, Eq, Default, Debug)]
+pub struct QueueStats {
+    /// The jobs that wait for a worker, including delayed ones.
+    pub waiting: u64,
+    /// The jobs that workers hold.
+    pub claimed: u64,
+    /// The jobs that have used up their attempts.
+    pub dead: u64,
+    /// The time since the oldest ready job was first due. Zero if none is ready.
+    pub age: Duration,
+}
+
+/// A job that has used up its attempts.
+#[derive(Clone, PartialEq, Eq, Debug)]
+pub struct DeadJob {
+    /// The id that `push` has returned.
+    pub id: String,
+    /// The value.
+    pub value: Bytes,
+    /// How often it was delivered.
+    pub attempts: u32,
+}
+
+/// See [`Queue::push`].
+#[derive(Debug)]
+pub struct Push {
+    queue: Queue,
+    value: Bytes,
+    delay: Duration,
+    options: WriteOptions,
+}
+
+/// See [`Queue::claim`].
+#[derive(Debug)]
+pub struct ClaimJob {
+    queue: Queue,
+    lease: Duration,
+    wait: Duration,
+}
+
+/// A job that this process holds until it is done or released, or until its lease is lost. The lease is renewed in
+/// the background. Dropping the claim gives the job back.
+#[derive(Debug)]
+pub struct Claim {
+    guard: Guard,
+    job: DeadJob,
+}
+
+request_options!(Push);
+
+impl Bucket {
+    /// Opens a queue, which exists while it has jobs. It delivers each job at least once, and the oldest first. The
+    /// name has at most 4,000 bytes. It may have a `{tag}`, and does not touch the key with the same name. Only in
+    /// strong buckets.
+    #[must_use]
+    pub fn queue(&self, name: impl Into<Bytes>) -> Queue {
+        Queue { bucket: self.clone(), name: name.into(), attempts_max: ATTEMPTS_MAX }
+    }
+
+    /// Lists the queues that have had jobs within the last hour, at most `limit`.
+    ///
+    /// # Errors
+    /// As for a scan.
+    pub async fn queues(&self, limit: u64) -> Result<Vec<Queue>> {
+        let options =
+            ScanOptions { prefix: Inner::Queue.prefix(), limit: Some(limit), ..ScanOptions::default() };
+        let (mut scan, mut queues) = (self.scan(options), Vec::new());
+        while let Some(item) = scan.next().await? {
+            queues.extend(inner::name(&item.key).map(|name| self.queue(Bytes::copy_from_slice(name))));
+        }
+        queues.sort_by(|one, other| one.name.cmp(&other.name));
+        Ok(queues)
+    }
+}
+
+fn delay_ms(delay: Duration) -> u64 {
+    if delay.is_zero() { 0 } else { milliseconds(delay) }
+}
+
+/// The command that adds a job.
+pub(crate) fn push(name: Bytes, value: Bytes, delay: Duration) -> Call {
+    Command::Push.call([name, value, pack([delay_ms(delay)])])
+}
+
+fn parse_id(id: &str) -> Result<[u64; 2]> {
+    let parsed = id.split_once('-').and_then(|(due, serial)| Some([due.parse().ok()?, serial.parse().ok()?]));
+    let shown = || id.chars().take(64).collect::<String>();
+    parsed.ok_or_else(|| {
+        Error::invalid(format!("{:?} is not the id of a job: take it from the dead jobs", shown()))
+    })
+}
+
+/// Reads a job from its two replies.
+fn job(head: &Reply, value: &Reply) -> Result<DeadJob> {
+    let ([due, serial, attempts], value) = (numbers(head)?, value.bytes().cloned().ok_or_else(no_reply)?);
+    Ok(DeadJob {
+        id: format!("{due}-{serial}"),
+        value,
+        attempts: u32::try_from(attempts).unwrap_or(u32::MAX),
+    })
+}
+
+impl Queue {
+    /// Returns the name.
+    #[must_use]
+    pub fn name(&self) -> &Bytes {
+        &self.name
+    }
+
+    /// Sets how often a job is delivered before it is dead, at least 1. Default 5. It applies to the claims through
+    /// this handle.
+    #[must_use]
+    pub fn max_attempts(self, attempts_max: u32) -> Self {
+        Self { attempts_max, ..self }
+    }
+
+    /// Adds a job and returns its id.
+    pub fn push(&self, value: impl Into<Bytes>) -> Push {
+        Push {
+            queue: self.clone(),
+            value: value.into(),
+            delay: Duration::ZERO,
+            options: WriteOptions::default(),
+        }
+    }
+
+    /// Takes the oldest job that is ready. Returns `None` if there is none within the wait.
+    pub fn claim(&self) -> ClaimJob {
+        ClaimJob { queue: self.clone(), lease: LEASE, wait: Duration::ZERO }
+    }
+
+    async fn command<const N: usize>(&self, command: Command, numbers: [u64; N]) -> Result<Reply> {
+        let call = command.call([self.name.clone()].into_iter().chain((N > 0).then(|| pack(numbers))));
+        // The caller may be an event loop's thread, which must not wait for the disk.
+        self.bucket.command(call, &WriteOptions { event_loop: true, ..WriteOptions::default() }).await
+    }
+
+    /// Counts the jobs. It takes the same time for any number of them.
+    ///
+    /// # Errors
+    /// As for a read.
+    pub async fn stats(&self) -> Result<QueueStats> {
+        let counted = self.command(Command::QueueStats, []).await.and_then(|reply| numbers(&reply));
+        let [waiting, claimed, dead, age_ms] = counted.map_err(|error| error.during("stats"))?;
+        Ok(QueueStats { waiting, claimed, dead, age: Duration::from_millis(age_ms) })
+    }
+
+    /// Lists the dead jobs after the one with this id, the oldest first. `limit` is between 1 and 1,000. A page also
+    /// ends after 1 MiB, so only an empty one is the last.
+    ///
+    /// # Errors
+    /// As for a read.
+    pub async fn dead(&self, after: Option<&str>, limit: u32) -> Result<Vec<DeadJob>> {
+        let listed = async {
+            let [due, serial] = after.map_or(Ok([0, 0]), parse_id)?;
+            let Reply::Array(replies) = self.command(Command::DeadJobs, [due, serial, limit.into()]).await?
+            else {
+                return Err(no_reply());
+            };
+            replies.as_chunks().0.iter().map(|[head, value]| job(head, value)).collect()
+        };
+        listed.await.map_err(|error: Error| error.during("dead"))
+    }
+
+    /// Lets a dead job be delivered again, with all of its attempts. Returns whether it was dead.
+    ///
+    /// # Errors
+    /// As for a write.
+    pub async fn retry(&self, id: &str) -> Result<bool> {
+        self.revive(id, true).await.map_err(|error| error.during("retry"))
+    }
+
+    /// Deletes a dead job. Returns whether it was dead.
+    ///
+    /// # Errors
+    /// As for a write.
+    pub async fn discard(&self, id: &str) -> Result<bool> {
+        self.revive(id, false).await.map_err(|error| error.during("discard"))
+    }
+
+    async fn revive(&self, id: &str, again: bool) -> Result<bool> {
+        let [due, serial] = parse_id(id)?;
+        // To call it again is always safe, so its error needs no request.
+        let revived = self.command(Command::Revive, [due, serial, again.into()]).await;
+        Ok(revived.map_err(|error| error.with_request(None))? == Reply::Integer(1))
+    }
+}
+
+impl Push {
+    /// Sets the time before which the job is not delivered, at most ten years.
+    #[must_use]
+    pub fn delay(mut self, delay: Duration) -> Self {
+        self.delay = delay;
+        self
+    }
+}
+
+impl IntoFuture for Push {
+    type Output = Result<String>;
+    type IntoFuture = BoxFuture<'static, Self::Output>;
+    fn into_future(self) -> Self::IntoFuture {
+        let Self { queue: Queue { bucket, name, .. }, value, delay, options } = self;
+        Box::pin(async move {
+            let pushed = bucket.command(push(name, value, delay), &options).await.and_then(|id| numbers(&id));
+            pushed
+                .map(|[due, serial]| format!("{due}-{serial}"))
+                .map_err(|error| options.after_retry(error).during("push"))
+        })
+    }
+}
+
+impl ClaimJob {
+    /// Sets the lease: how long the job stays claimed after this process has died. At least 100 ms, default 30 s.
+    #[must_use]
+    pub fn lease(mut self, lease: Duration) -> Self {
+        self.lease = lease;
+        self
+    }
+
+    /// Sets how long to wait for a job, or for a cluster that cannot be reached. By default, it tries once.
+    #[must_use]
+    pub fn wait(mut self, wait: Duration) -> Self {
+        self.wait = wait;
+        self
+    }
+
+    async fn run(self) -> Result<Option<Claim>> {
+        let Self { queue: Queue { bucket, name, attempts_max }, lease, wait } = self;
+        check_ttl("lease", lease)?;
+        if attempts_max == 0 {
+            return Err(Error::invalid("max_attempts=0: a job needs at least one attempt"));
+        }
+        let guard = Guard::new(bucket, name, lease, Subject::Job { attempts_max })?;
+        let Ok(_) = guard.acquire(Some(wait)).await? else { return Ok(None) };
+        let [head, value] = guard.deliver().ok_or_else(no_reply)?;
+        Ok(Some(Claim { job: job(&head, &value)?, guard }))
+    }
+}
+
+impl IntoFuture for ClaimJob {
+    type Output = Result<Option<Claim>>;
+    type IntoFuture = BoxFuture<'static, Self::Output>;
+    fn into_future(self) -> Self::IntoFuture {
+        Box::pin(async move { self.run().await.map_err(|error| error.during("claim")) })
+    }
+}
+
+impl Claim {
+    /// Returns the id of the job, which is the same in each attempt.
+    #[must_use]
+    pub fn id(&self) -> &str {
+        &self.job.id
+    }
+
+    /// Returns the value of the job.
+    #[must_use]
+    pub fn value(&self) -> &Bytes {
+        &self.job.value
+    }
+
+    /// Returns how often the job has been delivered, including this time.
+    #[must_use]
+    pub fn attempts(&self) -> u32 {
+        self.job.attempts
+    }
+
+    /// Checks that this process still holds the job.
+    ///
+    /// # Errors
+    /// `ConditionFailed` once the lease is lost or the claim has ended. Another worker may have the job then.
+    pub fn check(&self) -> Result<()> {
+        self.guard.check().map_err(|error| error.during("claim"))
+    }
+
+    /// Deletes the job. Of `done` and `release`, only the first call counts.
+    ///
+    /// # Errors
+    /// `ConditionFailed` if the lease was lost, so that the job is delivered again. After any other error, the
+    /// request is repeated in the background.
+    pub async fn done(&self) -> Result<()> {
+        self.guard.finish(Ending::Done, 0).await.map_err(|error| error.during("done"))
+    }
+
+    /// Gives the job back, to be delivered again after a delay. After its last attempt, it is dead instead.
+    ///
+    /// # Errors
+    /// `InvalidArgument` if the delay exceeds ten years. Otherwise the same as for `done`.
+    pub async fn release(&self, delay: Duration) -> Result<()> {
+        let released = async {
+            ringkeep_commands::check_delay(delay_ms(delay))?;
+            self.guard.finish(Ending::Released, delay_ms(delay)).await
+        };
+        released.await.map_err(|error| error.during("release"))
+    }
+
+    /// Gives the job back without counting the attempt. Only for the bindings, if a canceled call has claimed it.
+    #[doc(hidden)]
+    pub fn unseen(&self) {
+        self.guard.end(Ending::Unseen, 0);
+    }
+}

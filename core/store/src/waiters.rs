@@ -1,0 +1,200 @@
+//! The calls of a store that wait for a lock or a job. All waiters in a shard share one long poll, with which the
+//! store fetches their signals from the leader. See `ringkeep_commands::Lines`.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::sync::atomic::{AtomicU64, Ordering};
+use std::sync::{Arc, OnceLock, Weak};
+use std::time::Duration;
+
+use parking_lot::Mutex;
+use tokio::sync::Notify;
+
+use super::bucket::Bucket;
+use super::handle::StoreInner;
+use super::strong::no_reply;
+use ringkeep_base::Backoff;
+use ringkeep_base::env::{Deadline, Env};
+use ringkeep_base::error::{ErrorKind, Result};
+use ringkeep_commands::{Command, Outcome, POLL_MS, Reply, Ticket, pack, unpack};
+use ringkeep_peers::TransactRequest;
+use ringkeep_ring::shard::ShardId;
+
+/// The timeout of a poll. A leader that hangs is noticed after this time.
+const POLL_TIMEOUT: Duration = Duration::from_millis(POLL_MS * 3 / 2);
+/// Pauses after failed polls.
+const BACKOFF: Backoff = Backoff::from_ms(20, 500);
+
+/// The waiters of a store.
+#[derive(Default, Debug)]
+pub(crate) struct Waiters {
+    session: OnceLock<u64>,
+    state: Mutex<State>,
+}
+
+#[derive(Default, Debug)]
+struct State {
+    /// By the number of the waiter. It is here before its first attempt, because the signal may overtake the answer.
+    signals: BTreeMap<u64, Arc<Notify>>,
+    /// The shards that have a task with a poll.
+    polls: BTreeMap<ShardId, Polling>,
+}
+
+#[derive(Default, Debug)]
+struct Polling {
+    /// The incarnation of the session at the leader, and the number of its signals that have arrived.
+    incarnation: u64,
+    received: u64,
+    /// The waiters that have a place in this incarnation.
+    asleep: BTreeSet<u64>,
+    /// Ends a poll for an earlier incarnation.
+    restart: Arc<Notify>,
+}
+
+impl State {
+    /// Changes to another incarnation. The waiters of the former one have lost their places, so they try again.
+    fn follow(&mut self, shard: ShardId, incarnation: u64) -> &mut Polling {
+        let polling = self.polls.entry(shard).or_default();
+        if polling.incarnation != incarnation {
+            (polling.incarnation, polling.received) = (incarnation, 0);
+            let lost = std::mem::take(&mut polling.asleep);
+            lost.iter().filter_map(|waiter| self.signals.get(waiter)).for_each(|signal| signal.notify_one());
+        }
+        polling
+    }
+
+    /// Takes the reply to a poll.
+    fn receive(&mut self, shard: ShardId, reply: &[u8]) {
+        let mut numbers = reply.as_chunks::<8>().0.iter().map(|bytes| u64::from_be_bytes(*bytes));
+        let (incarnation, received) = (numbers.next().unwrap_or(0), numbers.next().unwrap_or(0));
+        self.follow(shard, incarnation).received = received;
+        numbers.filter_map(|waiter| self.signals.get(&waiter)).for_each(|signal| signal.notify_one());
+    }
+}
+
+/// One call that may have to wait.
+#[derive(Debug)]
+pub(crate) struct Waiter {
+    bucket: Bucket,
+    number: u64,
+    arrival: AtomicU64,
+    /// The shard in which it has a place, and the incarnation of the session there.
+    place: Mutex<Option<(ShardId, u64)>>,
+    signal: Arc<Notify>,
+}
+
+impl Waiter {
+    /// Creates a waiter with a number that is unique in its store.
+    pub(crate) fn new(bucket: Bucket, number: u64) -> Self {
+        let signal = Arc::new(Notify::new());
+        bucket.store.waiters.state.lock().signals.insert(number, Arc::clone(&signal));
+        Self { bucket, number, arrival: AtomicU64::new(0), place: Mutex::default(), signal }
+    }
+
+    pub(crate) fn ticket(&self) -> Ticket {
+        let session = *self.bucket.store.waiters.session.get_or_init(|| self.bucket.env().random());
+        Ticket { arrival: self.arrival.load(Ordering::Relaxed), session, waiter: self.number }
+    }
+
+    /// Takes the part of a reply that says where it waits. Null if it does not.
+    pub(crate) fn place(&self, shard: ShardId, reply: &Reply) -> Result<()> {
+        let place = reply.bytes().map(|bytes| unpack(bytes)).transpose()?;
+        place.iter().for_each(|[arrival, _]| self.arrival.store(*arrival, Ordering::Relaxed));
+        *self.place.lock() = place.map(|[_, incarnation]| (shard, incarnation));
+        Ok(())
+    }
+
+    pub(crate) fn has_place(&self) -> bool {
+        self.place.lock().is_some()
+    }
+
+    pub(crate) fn wake(&self) {
+        self.signal.notify_one();
+    }
+
+    /// Waits for a signal. Returns at once without a place.
+    pub(crate) async fn sleep(&self, deadline: Deadline) {
+        let Some((shard, incarnation)) = *self.place.lock() else { return };
+        let (store, env) = (&self.bucket.store, self.bucket.env());
+        {
+            let mut state = store.waiters.state.lock();
+            match state.polls.get(&shard) {
+                None => env.spawn(poll(Arc::downgrade(store), env.clone(), shard, self.ticket().session)),
+                Some(polling) if polling.incarnation != incarnation => polling.restart.notify_one(),
+                Some(_) => {}
+            }
+            state.follow(shard, incarnation).asleep.insert(self.number);
+        }
+        let _asleep = Asleep(self, shard);
+        let _late = deadline.limit(self.signal.notified()).await;
+    }
+
+    /// Gives up its place, so that the next waiter need not wait for the end of its grace.
+    pub(crate) async fn leave(&self, deadline: Deadline) {
+        let Some((shard, _)) = self.place.lock().take() else { return };
+        let call = Command::Leave.call([self.ticket().pack()]);
+        let request = TransactRequest::new(shard, [call], deadline, self.bucket.env().trace());
+        let _failed = Arc::clone(&self.bucket.store.backend).transact(request).await;
+    }
+}
+
+impl Drop for Waiter {
+    fn drop(&mut self) {
+        self.bucket.store.waiters.state.lock().signals.remove(&self.number);
+    }
+}
+
+struct Asleep<'a>(&'a Waiter, ShardId);
+
+impl Drop for Asleep<'_> {
+    fn drop(&mut self) {
+        if let Some(polling) = self.0.bucket.store.waiters.state.lock().polls.get_mut(&self.1) {
+            polling.asleep.remove(&self.0.number);
+        }
+    }
+}
+
+/// Fetches the signals of a shard while any waiter sleeps there. It does not keep the store open.
+async fn poll(store: Weak<StoreInner>, env: Env, shard: ShardId, session: u64) {
+    let mut backoff = BACKOFF;
+    while let Some((backend, numbers, restart)) = store.upgrade().and_then(|store| {
+        let polls = &mut store.waiters.state.lock().polls;
+        let Some(polling) = polls.get(&shard).filter(|polling| !polling.asleep.is_empty()) else {
+            polls.remove(&shard);
+            return None;
+        };
+        let numbers = [session, polling.incarnation, polling.received];
+        Some((Arc::clone(&store.backend), numbers, Arc::clone(&polling.restart)))
+    }) {
+        let call = Command::Poll.call([pack(numbers)]);
+        let request = TransactRequest::new(shard, [call], env.deadline(POLL_TIMEOUT), env.trace());
+        let polled = tokio::select! {
+            biased;
+            () = restart.notified() => continue,
+            polled = backend.transact(request) => polled,
+        };
+        let reply = polled.and_then(|results| match results.only()?.outcome {
+            Outcome::Done { replies, .. } => {
+                replies.first().and_then(Reply::bytes).cloned().ok_or_else(no_reply)
+            }
+            _ => Err(no_reply()),
+        });
+        let receive = |reply: &[u8]| {
+            store.upgrade().iter().for_each(|store| store.waiters.state.lock().receive(shard, reply));
+        };
+        match reply {
+            Ok(reply) => {
+                backoff = BACKOFF;
+                receive(&reply);
+            }
+            Err(error) => {
+                // The waiters get the error from their own attempts.
+                if !error.retryable() {
+                    receive(&[]);
+                }
+                if error.kind() != ErrorKind::Closed {
+                    env.sleep(backoff.jittered(&env)).await;
+                }
+            }
+        }
+    }
+}
