@@ -145,6 +145,16 @@ bugs! {
     SenderLacksBatch,
     /// A leader answers a write early, although a third owner holds a lease.
     AnswersEarlyDespiteLease,
+    /// A watcher does not read its keys again after a gap in its feed.
+    WatchersIgnoreGaps,
+    /// A watcher's scan does not report the keys that were deleted.
+    ScansKeepDeletedKeys,
+    /// A watcher reads a changed key under a read lease.
+    WatchersReadLocally,
+    /// A session does not tell its watchers that it lacks keys.
+    DroppedKeysUnreported,
+    /// A subscriber gets a message after a later one of the same publisher.
+    OvertakenMessagesArrive,
 }
 
 thread_local! {

@@ -221,4 +221,6 @@ table! {
     DeadJobs("deadjobs", 3, First, Read, queues::dead_jobs, "", ""),
     /// Delivers a dead job again, or deletes it.
     Revive("revive", 3, First, Write, queues::revive, "", ""),
+    /// Like `Get`, but no read lease applies: it waits for the batches that the leader has begun.
+    GetLatest("getlatest", 2, First, Read, strings::get, "", ""),
 }

@@ -4,10 +4,12 @@
 mod checks;
 mod lease;
 mod rejections;
+mod sessions;
 
 pub use checks::{RequestChecks, bucket_for, check_kind};
 pub use lease::Lease;
 pub use rejections::Rejections;
+pub use sessions::Sessions;
 
 use std::collections::BTreeSet;
 use std::sync::Arc;

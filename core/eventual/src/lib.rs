@@ -29,7 +29,7 @@ use ringkeep_base::hlc::Hlc;
 use ringkeep_base::ids::{BucketId, Epoch, NodeNumber, PartitionId};
 use ringkeep_base::settings::Settings;
 use ringkeep_base::throttle::Throttle;
-use ringkeep_engines::{BucketEngine, Lease, Rejections, RequestChecks, Topologies};
+use ringkeep_engines::{BucketEngine, Lease, Rejections, RequestChecks, Sessions, Topologies};
 use ringkeep_peers::{Peers, TopologySource};
 use ringkeep_ring::Topology;
 use ringkeep_ring::moves::Report;
@@ -89,6 +89,8 @@ pub struct EventualDeps {
     pub throttle: Arc<Throttle>,
     /// Checks the requests of other members.
     pub checks: Arc<RequestChecks>,
+    /// Learns of each stored key.
+    pub sessions: Arc<Sessions>,
     /// Counts rejected requests.
     pub rejections: Arc<Rejections>,
     /// Reports damage of the disk to the other engine.
@@ -120,8 +122,9 @@ impl Eventual {
         let opening = engine.opening();
         let hints =
             Hints::load(Arc::clone(&engine), HintLimits::of(&settings), env.clone(), Arc::clone(&events))?;
-        let replica =
+        let mut replica =
             Replica::open(engine, env.clone(), hlc, deps.number, topology.partitions, Limits::of(&settings))?;
+        replica.sessions = Some(deps.sessions);
         let (replica, hints) = (Arc::new(replica), Arc::new(hints));
         let context = Context { env, settings, replica, hints, lease, peers, source, events, throttle };
         if opening.may_have_forgotten() {

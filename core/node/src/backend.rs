@@ -11,7 +11,7 @@ use super::health::Operation;
 use ringkeep_base::account::{self, ITEM_BYTES, Scope};
 use ringkeep_base::env::{BoxFuture, Deadline, Env};
 use ringkeep_base::error::{Error, ErrorKind, Result};
-use ringkeep_base::ids::{Epoch, Time};
+use ringkeep_base::ids::{Epoch, NodeNumber, Time};
 use ringkeep_base::planted;
 use ringkeep_base::settings::Settings;
 use ringkeep_causality::Payload;
@@ -24,6 +24,7 @@ use ringkeep_peers::{
 };
 use ringkeep_ring::{BucketSettings, Topology};
 use ringkeep_store::{Backend, Status};
+use ringkeep_wire::feed::{FeedPage, FeedRequest};
 use ringkeep_wire::strong::Transaction;
 
 /// Polling interval of `ready`.
@@ -215,6 +216,18 @@ impl Backend for NodeCore {
             drop(self.gate.enter()?);
             self.events_page(&request).await
         })
+    }
+
+    fn home(&self) -> Option<NodeNumber> {
+        self.serving.get().map(|serving| serving.number)
+    }
+
+    fn feed(
+        self: Arc<Self>,
+        request: FeedRequest,
+        deadline: Deadline,
+    ) -> BoxFuture<'static, Result<FeedPage>> {
+        Box::pin(async move { self.feed_anywhere(request, deadline).await })
     }
 
     fn metrics(&self) -> Vec<(String, f64)> {

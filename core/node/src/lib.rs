@@ -38,7 +38,7 @@ use ringkeep_base::hlc::Hlc;
 use ringkeep_base::settings::Settings;
 use ringkeep_base::throttle::Throttle;
 use ringkeep_engines::Rejections;
-use ringkeep_engines::{Lease, RequestChecks};
+use ringkeep_engines::{Lease, RequestChecks, Sessions};
 use ringkeep_peers::{Peers, Router, TopologySource};
 use ringkeep_storage::Engine;
 use ringkeep_store::Store;
@@ -210,6 +210,7 @@ pub(crate) struct NodeCore {
     peers: Arc<Peers>,
     router: Router,
     events: Arc<Events>,
+    sessions: Arc<Sessions>,
     /// The address for other nodes. Empty until this node listens.
     address: Arc<OnceLock<String>>,
 

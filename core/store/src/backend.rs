@@ -9,7 +9,7 @@ use bytes::Bytes;
 use super::admin::Status;
 use ringkeep_base::env::{BoxFuture, Deadline, Env};
 use ringkeep_base::error::Result;
-use ringkeep_base::ids::Time;
+use ringkeep_base::ids::{NodeNumber, Time};
 use ringkeep_base::settings::Settings;
 use ringkeep_commands::FoundValue;
 use ringkeep_peers::{
@@ -17,6 +17,7 @@ use ringkeep_peers::{
     ReadRequest, ScanRequest, ScannedPage, TransactRequest, TransactResults, WriteRequest, Written,
 };
 use ringkeep_ring::{BucketSettings, Topology};
+use ringkeep_wire::feed::{FeedPage, FeedRequest};
 
 /// Executes the operations of a store.
 pub trait Backend: Send + Sync + Debug + 'static {
@@ -71,6 +72,14 @@ pub trait Backend: Send + Sync + Debug + 'static {
     fn explain(self: Arc<Self>, request: ExplainRequest) -> BoxFuture<'static, Result<Explanation>>;
     /// Waits for events after a given number.
     fn events(self: Arc<Self>, request: EventsRequest) -> BoxFuture<'static, Result<EventsPage>>;
+    /// Returns the member through which all requests go: the node itself, or the one at a client's socket.
+    fn home(&self) -> Option<NodeNumber>;
+    /// Sends a request about a feed to its member, at most once.
+    fn feed(
+        self: Arc<Self>,
+        request: FeedRequest,
+        deadline: Deadline,
+    ) -> BoxFuture<'static, Result<FeedPage>>;
     /// Returns counters and gauges by name.
     fn metrics(&self) -> Vec<(String, f64)>;
     /// Closes the backend. Waits for operations in progress, at most for `timeout`. Idempotent.

@@ -9,6 +9,7 @@ use std::time::Duration;
 use super::admin::Status;
 use super::backend::Backend;
 use super::bucket::Bucket;
+use super::feed::Feeds;
 use super::lock::Locks;
 use super::options::check_timeout;
 use super::waiters::Waiters;
@@ -45,6 +46,7 @@ pub(crate) struct StoreInner {
     pub(crate) defaults: Defaults,
     pub(crate) locks: Locks,
     pub(crate) waiters: Waiters,
+    pub(crate) feeds: Feeds,
     floor: AtomicU64,
 }
 
@@ -85,6 +87,7 @@ impl Store {
             defaults,
             locks: Locks::new(),
             waiters: Waiters::default(),
+            feeds: Feeds::default(),
             floor: AtomicU64::new(0),
         }))
     }
@@ -185,6 +188,7 @@ impl Store {
         let store = Arc::clone(&self.0);
         let timeout = timeout.unwrap_or(Duration::from_millis(store.backend.settings().timeouts.close_ms));
         Box::pin(async move {
+            store.feeds.close();
             let releasing = store.backend.env().deadline(RELEASE_TIMEOUT.min(timeout / 2));
             store.locks.close(releasing).await;
             let closing = Arc::clone(&store.backend).close(timeout.saturating_sub(releasing.age()));

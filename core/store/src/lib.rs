@@ -12,6 +12,7 @@ mod context;
 mod count;
 mod entry;
 mod export;
+mod feed;
 mod handle;
 mod inquiry;
 mod job;
@@ -41,6 +42,9 @@ pub use context::Context;
 pub use count::Count;
 pub use entry::{Entry, Receipt, Value};
 pub use export::Imported;
+pub use feed::{
+    Change, Message, Mirror, MirrorOptions, Publish, Subscribe, Subscription, Watch, WatchOptions,
+};
 pub use handle::{Defaults, Store};
 pub use inquiry::ClusterEvents;
 pub use job::Job;

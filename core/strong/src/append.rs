@@ -61,6 +61,8 @@ impl Appender {
     ) -> Result<Option<(Lsn, Position)>> {
         let position = Position { term: state.hard_state.current_term, version };
         let info = BatchInfo::new(position, changes.0.iter().map(|(key, _)| key), request);
+        // The reads of watchers wait for the lock of the shard.
+        self.deps.sessions.changed(id.bucket, version, info.keys());
         let locks = changes
             .0
             .iter()

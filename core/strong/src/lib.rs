@@ -74,7 +74,7 @@ use ringkeep_base::hlc::Hlc;
 use ringkeep_base::ids::NodeNumber;
 use ringkeep_base::settings::Settings;
 use ringkeep_base::throttle::Throttle;
-use ringkeep_engines::Lease;
+use ringkeep_engines::{Lease, Sessions};
 use ringkeep_peers::{Peers, TopologySource};
 use ringkeep_ring::BucketSettings;
 use ringkeep_storage::Engine;
@@ -150,6 +150,8 @@ pub struct StrongDeps {
     pub has_wrong_clock: Arc<AtomicBool>,
     /// Names the origin of `Env::uptime`: this node, and the boot of its machine.
     pub timer: String,
+    /// Learns of the keys that this node changes as a leader.
+    pub sessions: Arc<Sessions>,
     /// Sets the pace of catch-ups.
     pub throttle: Arc<Throttle>,
 }

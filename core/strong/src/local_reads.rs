@@ -124,7 +124,8 @@ impl LocalReads {
         rules: Rules,
         room: &mut usize,
     ) -> Option<Outcome> {
-        if calls.is_empty() || calls.iter().any(|call| call.writes() || call.command == Command::Snapshot) {
+        let needs_leader = |call: &Call| matches!(call.command, Command::Snapshot | Command::GetLatest);
+        if calls.is_empty() || calls.iter().any(|call| call.writes() || needs_leader(call)) {
             return None;
         }
         self.under_lease(&*self.replicas.owned(id)?, |state| {

@@ -69,6 +69,7 @@ fn alone_with(disk: &MemoryDisk, durability: Durability) -> (Arc<Strong>, Arc<Cl
     let (bucket, member) = (BucketSettings::named("default", Replicas::Count(1)), Member::named("a"));
     let topology = Topology::found(ClusterId([1; 16]), [2; 16], 16, bucket, vec![member], true).unwrap();
     let deps = StrongDeps {
+        sessions: ringkeep_engines::Sessions::new(&env, &settings),
         throttle: Arc::new(Throttle::new(env.clone())),
         env: env.clone(),
         engine,

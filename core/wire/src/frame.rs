@@ -82,6 +82,8 @@ kinds! {
     List = 0x23,
     /// Asks another owner for read leases, or returns them.
     Lease = 0x24,
+    /// Follows keys and channels, polls for their news, or publishes a message.
+    Feed = 0x25,
     /// Response to `Apply`.
     Applied = 0x90,
     /// Response to `Fetch` or `Read` with a record.
@@ -120,6 +122,8 @@ kinds! {
     Listed = 0xa5,
     /// Response to `Lease`.
     Leased = 0xa6,
+    /// Response to `Feed`.
+    Fed = 0xa7,
 }
 
 impl Kind {
@@ -132,7 +136,7 @@ impl Kind {
     /// Whether a node coordinates this kind of request for an application.
     #[must_use]
     pub fn is_coordinated(self) -> bool {
-        matches!(self, Self::Write | Self::Read | Self::Scan | Self::Transact)
+        matches!(self, Self::Write | Self::Read | Self::Scan | Self::Transact | Self::Feed)
     }
 }
 

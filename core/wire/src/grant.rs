@@ -210,6 +210,8 @@ fn needed(request: &Request, message: Option<&Kind>) -> (AccessLevel, &'static s
     match (request, message) {
         (Request::Read { .. } | Request::Scan { .. }, _) => (AccessLevel::Reader, "read"),
         (Request::Write { .. }, _) => (AccessLevel::Writer, "write"),
+        (Request::Feed(feed), _) if feed.publishes() => (AccessLevel::Writer, "publish"),
+        (Request::Feed(_), _) => (AccessLevel::Reader, "read"),
         (Request::Transact(batch), _) => match batch.rights() {
             Rights::Read => (AccessLevel::Reader, "read"),
             Rights::Write => (AccessLevel::Writer, "write"),
@@ -234,6 +236,7 @@ fn touched(request: &Request, message: Option<&Kind>) -> Result<Touched> {
     Ok(match (request, message) {
         (Request::Read { route, .. } | Request::Write { route, .. }, _) => Touched::Bucket(route.bucket),
         (Request::Transact(batch), _) => Touched::Bucket(batch.bucket),
+        (Request::Feed(feed), _) => Touched::Bucket(feed.bucket),
         (Request::Scan(ScanPageRequest { bucket, .. }), _) => Touched::Bucket(*bucket),
         (_, Some(Kind::Explain(explain))) => Touched::Bucket(BucketId(explain.bucket)),
         (_, Some(Kind::StartJob(start))) => {

@@ -11,6 +11,7 @@ mod connection_limit;
 pub mod control;
 mod election;
 mod failure;
+pub mod feed;
 mod frame;
 mod grant;
 mod handler;

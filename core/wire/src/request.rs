@@ -4,6 +4,7 @@ mod encoding;
 
 use bytes::Bytes;
 
+use super::feed::FeedRequest;
 use super::frame::Kind;
 use super::ingest::Ingest;
 use super::layout::layout;
@@ -99,6 +100,8 @@ pub enum Request {
     List(Listing),
     /// Asks another owner for read leases, or returns them.
     Lease(LeaseRequest),
+    /// Follows keys and channels, polls for their news, or publishes a message.
+    Feed(FeedRequest),
 }
 
 /// Asks a node to list what its copies hold, ordered by bucket and key.
@@ -230,6 +233,7 @@ impl Request {
             Self::Ballot(_) => Kind::Ballot,
             Self::List(_) => Kind::List,
             Self::Lease(_) => Kind::Lease,
+            Self::Feed(_) => Kind::Feed,
         }
     }
 
@@ -249,6 +253,7 @@ impl Request {
             | Self::Control(_)
             | Self::Replicate { .. }
             | Self::Lease(_)
+            | Self::Feed(_)
             | Self::Ballot(_) => None,
             Self::List(listing) => Some(&mut listing.trace),
         }

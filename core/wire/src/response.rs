@@ -4,6 +4,7 @@ use bytes::{BufMut, Bytes};
 
 use super::codec::{Reader, put_dot, put_epoch, put_length, put_short_bytes};
 use super::failure;
+use super::feed::FeedPage;
 use super::frame::Kind;
 use super::layout::{Field, Layout};
 use super::listing::Listed;
@@ -111,6 +112,8 @@ pub enum Response {
     Listed(Listed),
     /// An owner's answers to a request for leases, in the order of its shards.
     Leased(Vec<LeaseAnswer>),
+    /// The news of a feed.
+    Fed(FeedPage),
     /// The request failed. The error says whether it may have been applied.
     Failed(Error),
     /// The request arrived after its deadline and was not executed. The caller gets it as a failure.
@@ -146,6 +149,7 @@ impl Response {
             Self::Replicated(_) => Kind::Replicated,
             Self::Vote(_) => Kind::Vote,
             Self::Leased(_) => Kind::Leased,
+            Self::Fed(_) => Kind::Fed,
             Self::Listed(_) => Kind::Listed,
         }
     }
@@ -157,6 +161,7 @@ impl Response {
             Self::Page { items, .. } => {
                 items.iter().map(|item| ITEM_BYTES + item.key.len() + item.content.len()).sum()
             }
+            Self::Fed(page) => page.content_bytes(),
             Self::Listed(Listed { items, .. }) => {
                 items.iter().map(|(key, found)| ITEM_BYTES + key.len() + found.value.len()).sum()
             }
@@ -182,7 +187,7 @@ impl Response {
                 answers => answers.len() > 1,
             },
             Self::Page { items, .. } => items.len() > 1,
-            other => matches!(other, Self::Listed(_)),
+            other => matches!(other, Self::Listed(_) | Self::Fed(_)),
         }
     }
 
@@ -259,6 +264,7 @@ impl Response {
             Self::Replicated(answers) => put_updated(head, answers),
             Self::Vote(vote) => vote.put(head),
             Self::Leased(answers) => answers.put_field(head),
+            Self::Fed(page) => page.put(head),
             Self::Listed(listed) => return listed.put(head),
         }
         &EMPTY
@@ -315,6 +321,7 @@ impl Response {
             Kind::Replicated => Self::Replicated(read_updated(&mut reader)?),
             Kind::Vote => Self::Vote(Vote::read(&mut reader)?),
             Kind::Leased => Self::Leased(Field::read_field(&mut reader, (LEASED_SHARDS_MAX, ()))?),
+            Kind::Fed => Self::Fed(Layout::read(&mut reader)?),
             Kind::Listed => Self::Listed(Listed::read(&mut reader)?),
             other => return Err(Error::corrupt(format!("{other:?} is not a response"))),
         };

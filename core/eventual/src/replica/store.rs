@@ -27,6 +27,7 @@ use ringkeep_base::planted;
 use ringkeep_base::settings::Settings;
 use ringkeep_causality::encoding::{self, decode, encode};
 use ringkeep_causality::{Clock, Record};
+use ringkeep_engines::Sessions;
 use ringkeep_storage::engine::{Batch, Cached, Engine, Lsn};
 use ringkeep_storage::key::{DATA_PREFIX_BYTES, data_key};
 
@@ -129,6 +130,8 @@ pub struct Replica {
     pub trees: Trees,
     /// When partitions have tombstones to collect.
     pub gc_schedule: GcSchedule,
+    /// Learns of each key that is stored in an owner's copy.
+    pub(crate) sessions: Option<Arc<Sessions>>,
     pub(super) engine: Arc<dyn Engine>,
     pub(super) copies: Arc<Copies>,
     pub(super) fallbacks: Fallbacks,
@@ -164,6 +167,7 @@ impl Replica {
             unsynced: Unsynced::new(Arc::clone(&engine)),
             trees: Trees::new(partitions, Arc::clone(&copies), stored),
             gc_schedule: GcSchedule::new(env.clone(), partitions),
+            sessions: None,
             engine,
             copies,
             fallbacks,
@@ -404,13 +408,15 @@ impl Replica {
         }
     }
 
-    /// Updates the Merkle tree and the schedule of collection after a record of an owner's copy was stored.
+    /// Updates the Merkle tree, the schedule of collection and watchers after an owner's record was stored.
     pub(super) fn stored(&self, change: &RecordChange<'_>) {
         self.trees.record_changed(change);
         let size = |record: &Bytes| size(change.key, record) + DATA_PREFIX_BYTES as u64;
         self.freed.shrunk(self.engine.as_ref(), change.before.map_or(0, size), change.after.map_or(0, size));
         if let Some(after) = change.after {
             self.gc_schedule.note(change.partition, after);
+            // Records have no order, so watchers read the key in any case.
+            self.sessions.iter().for_each(|all| all.changed(change.bucket, Time(u64::MAX), [change.key]));
         }
     }
 

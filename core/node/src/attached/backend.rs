@@ -10,7 +10,7 @@ use super::AttachedCore;
 use crate::backend::{ONCE, REPEATABLE};
 use ringkeep_base::env::{BoxFuture, Deadline, Env};
 use ringkeep_base::error::Result;
-use ringkeep_base::ids::Time;
+use ringkeep_base::ids::{NodeNumber, Time};
 use ringkeep_base::settings::Settings;
 use ringkeep_commands::FoundValue;
 use ringkeep_peers::{
@@ -19,6 +19,7 @@ use ringkeep_peers::{
 };
 use ringkeep_ring::{BucketSettings, Topology};
 use ringkeep_store::{Backend, Status};
+use ringkeep_wire::feed::{FeedPage, FeedRequest};
 
 impl Backend for AttachedCore {
     fn env(&self) -> &Env {
@@ -131,6 +132,20 @@ impl Backend for AttachedCore {
             let wait = Duration::from_millis(request.wait_ms.into());
             let deadline = self.env.deadline(wait + self.settings.timeout());
             self.carry_out(deadline, REPEATABLE, |backend| backend.events(request.clone())).await
+        })
+    }
+
+    fn home(&self) -> Option<NodeNumber> {
+        self.backend().home()
+    }
+
+    fn feed(
+        self: Arc<Self>,
+        request: FeedRequest,
+        deadline: Deadline,
+    ) -> BoxFuture<'static, Result<FeedPage>> {
+        Box::pin(async move {
+            self.carry_out(deadline, ONCE, |backend| backend.feed(request.clone(), deadline)).await
         })
     }
 

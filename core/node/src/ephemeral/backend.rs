@@ -10,7 +10,7 @@ use crate::NodeCore;
 use crate::backend::{ONCE, REPEATABLE};
 use ringkeep_base::env::{BoxFuture, Deadline, Env};
 use ringkeep_base::error::Result;
-use ringkeep_base::ids::Time;
+use ringkeep_base::ids::{NodeNumber, Time};
 use ringkeep_base::settings::Settings;
 use ringkeep_commands::FoundValue;
 use ringkeep_peers::{
@@ -19,6 +19,7 @@ use ringkeep_peers::{
 };
 use ringkeep_ring::{BucketSettings, Topology};
 use ringkeep_store::{Backend, Status};
+use ringkeep_wire::feed::{FeedPage, FeedRequest};
 
 impl Incarnations {
     /// Runs an operation. If it fails because its incarnation has ended, the next one repeats it once it is a
@@ -131,6 +132,18 @@ impl Backend for Incarnations {
 
     fn started(self: Arc<Self>) -> BoxFuture<'static, Result<()>> {
         self.forward(None, REPEATABLE, move |core| core.started())
+    }
+
+    fn home(&self) -> Option<NodeNumber> {
+        self.current().home()
+    }
+
+    fn feed(
+        self: Arc<Self>,
+        request: FeedRequest,
+        deadline: Deadline,
+    ) -> BoxFuture<'static, Result<FeedPage>> {
+        self.current().feed(request, deadline)
     }
 
     fn metrics(&self) -> Vec<(String, f64)> {

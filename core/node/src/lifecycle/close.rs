@@ -86,8 +86,11 @@ impl Shutdown {
                 () = self.leave_within(timeout.saturating_sub(DRAIN_TIMEOUT.min(timeout / 4))) => {}
             }
         }
+        let limit = deadline.min(self.context.env.deadline(DRAIN_TIMEOUT / 2));
+        let _fetched = limit.limit(self.context.sessions.drained()).await;
         self.gate.close();
         self.context.events.end();
+        self.context.sessions.close();
         let _drained = deadline.limit(self.gate.empty()).await;
         let limit = deadline.min(self.context.env.deadline(DRAIN_TIMEOUT));
         for engine in engines(&self.context.serving) {
@@ -112,6 +115,7 @@ impl Shutdown {
 
     /// Ends an incarnation that was superseded, and frees its ports. The engine stays open.
     pub(crate) async fn retire(&self) {
+        self.context.sessions.close();
         self.context.events.end();
         let _answered = self.context.env.deadline(DRAIN_TIMEOUT).limit(self.answered()).await;
         self.stop();

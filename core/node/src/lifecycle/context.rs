@@ -9,7 +9,7 @@ use crate::health::NodeClock;
 use ringkeep_base::env::Env;
 use ringkeep_base::events::Events;
 use ringkeep_base::settings::Settings;
-use ringkeep_engines::Rejections;
+use ringkeep_engines::{Rejections, Sessions};
 use ringkeep_peers::Peers;
 use ringkeep_storage::Engine;
 
@@ -23,6 +23,7 @@ pub(crate) struct NodeContext {
     pub(crate) incarnation: Incarnation,
     pub(crate) peers: Arc<Peers>,
     pub(crate) events: Arc<Events>,
+    pub(crate) sessions: Arc<Sessions>,
     pub(crate) rejections: Arc<Rejections>,
     pub(crate) clock: Arc<NodeClock>,
     /// The address for other nodes. Set once this node listens.

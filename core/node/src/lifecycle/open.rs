@@ -27,7 +27,7 @@ use ringkeep_base::hlc::Hlc;
 use ringkeep_base::settings::Settings;
 use ringkeep_base::throttle::Throttle;
 use ringkeep_engines::Rejections;
-use ringkeep_engines::{Lease, RequestChecks};
+use ringkeep_engines::{Lease, RequestChecks, Sessions};
 use ringkeep_membership::chain::TopologyChange;
 use ringkeep_peers::{Check, Introduce, Peers, Pool, Router, TopologySource};
 use ringkeep_ring::{Departure, Location, Topology};
@@ -155,6 +155,7 @@ impl Loaded {
         NodeContext {
             env: self.env.clone(),
             peers: reach(weak, &settings, &self.env, Arc::clone(&host.transport)),
+            sessions: Sessions::new(&self.env, &settings),
             settings: Arc::new(settings),
             engine,
             identity: self.identity.clone(),
@@ -216,6 +217,7 @@ fn compose(
         topology,
         peers: context.peers,
         events: context.events,
+        sessions: context.sessions,
         clock: context.clock,
         rejections: context.rejections,
         problems,

@@ -19,6 +19,8 @@ use ringkeep_strong::{Strong, StrongDeps};
 pub(crate) struct Serving {
     /// This node's number in the topology.
     pub(crate) number: NodeNumber,
+    /// When the node began to serve.
+    pub(crate) since: tokio::time::Instant,
     pub(crate) strong: Arc<Strong>,
     pub(crate) eventual: Arc<Eventual>,
 }
@@ -34,7 +36,7 @@ impl Serving {
             core.engine.synced(core.engine.apply(Batch::new())?).await?;
             core.engine.accept_opening()?;
         }
-        let serving = Self { number, strong, eventual };
+        let serving = Self { number, since: core.env.now(), strong, eventual };
         for engine in serving.engines() {
             engine.start(&core.topology.watched());
         }
@@ -69,6 +71,7 @@ fn open_strong(core: &NodeCore, number: NodeNumber) -> Result<Arc<Strong>> {
         peers: Arc::clone(&core.peers),
         source: Arc::clone(&core.topology) as Arc<dyn TopologySource>,
         number,
+        sessions: Arc::clone(&core.sessions),
         has_wrong_clock: core.clock.is_doubted(),
         throttle: Arc::clone(&core.throttle),
     };
@@ -92,6 +95,7 @@ async fn open_eventual(
         number,
         events: Arc::clone(&core.events),
         throttle: Arc::clone(&core.throttle),
+        sessions: Arc::clone(&core.sessions),
         checks: Arc::clone(&core.checks),
         rejections: Arc::clone(&core.rejections),
         on_damage: StrongDamageHandler(Box::new(move |ranges| strong.replicas.damaged(ranges))),

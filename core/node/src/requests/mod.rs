@@ -3,10 +3,12 @@
 //! - `service` receives them and sends the responses.
 //! - `coordinating` and `strong` handle requests for any key: they find its owners, or its leader.
 //! - `control` passes messages about the cluster to the other parts, and admits joining nodes.
+//! - `feeds` serves watchers, subscribers and publishers.
 //! - `inquiry` answers questions about the replicas of a key, and about events.
 
 mod control;
 mod coordinating;
+mod feeds;
 mod inquiry;
 mod service;
 mod strong;

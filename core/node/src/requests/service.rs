@@ -179,6 +179,7 @@ impl NodeCore {
             | Request::Ballot(_)
             | Request::Lease(_)
             | Request::List(_)) => Box::pin(self.answer_strong(strong, peer)).await,
+            Request::Feed(request) => Box::pin(self.answer_feed(request, peer)).await.map(Response::Fed),
             Request::Write { .. } | Request::Transact { .. } => {
                 unreachable!("`handle` creates other futures for these")
             }

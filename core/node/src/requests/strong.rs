@@ -240,6 +240,7 @@ impl NodeCore {
             Request::Replicate { epoch, updates } => {
                 self.topology.catch_up_or_refuse(epoch).await?;
                 self.handshakes.check_sender(from_member, self.handshakes.speaker(hello))?;
+                self.name_changes(&updates);
                 self.serving()?.strong.receiver.update(&updates).await.map(Response::Replicated)
             }
             Request::Ballot(ballot) => {

@@ -15,6 +15,7 @@ mod buckets;
 mod cluster;
 mod corruption;
 mod ephemeral;
+mod feeds;
 mod formats;
 mod from_env;
 mod gossip;

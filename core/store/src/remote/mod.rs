@@ -16,7 +16,7 @@ use crate::{Backend, Defaults, MemberStatus, Status, Store};
 use ringkeep_base::AccessLevel;
 use ringkeep_base::env::{BoxFuture, Deadline, Env};
 use ringkeep_base::error::{Error, ErrorKind, Result};
-use ringkeep_base::ids::{Epoch, Time};
+use ringkeep_base::ids::{Epoch, NodeNumber, Time};
 use ringkeep_base::settings::Settings;
 use ringkeep_peers::{
     AdminOperation, EventsPage, EventsRequest, ExplainRequest, Explanation, Introduce, JobId, JobWatch,
@@ -25,6 +25,7 @@ use ringkeep_peers::{
 };
 use ringkeep_ring::bucket::BUCKET_DEFAULT;
 use ringkeep_ring::{Kind, Location, Topology};
+use ringkeep_wire::feed::{FeedPage, FeedRequest};
 use ringkeep_wire::{Hello, Limits, LocalTransport, TcpTransport, Transport};
 use source::FetchedTopology;
 pub use uri::ConnectOptions;
@@ -353,6 +354,21 @@ impl Backend for ClientCore {
                 // `close` ends the connections first, so report `Closed` instead of their error.
                 page = self.source.events(&request, patience) => page.or_else(|error| self.open().and(Err(error))),
             }
+        })
+    }
+
+    fn home(&self) -> Option<NodeNumber> {
+        self.source.relay()?.number
+    }
+
+    fn feed(
+        self: Arc<Self>,
+        request: FeedRequest,
+        deadline: Deadline,
+    ) -> BoxFuture<'static, Result<FeedPage>> {
+        Box::pin(async move {
+            self.open()?;
+            self.peers.feed(request, deadline).await
         })
     }
 

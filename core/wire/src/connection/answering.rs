@@ -142,7 +142,10 @@ impl Connection {
 
 /// Whether a request needs little CPU time. Others, such as scans, get a task that another thread can run.
 fn is_short(kind: Kind) -> bool {
-    matches!(kind, Kind::Transact | Kind::Replicate | Kind::Write | Kind::Read | Kind::Apply | Kind::Fetch)
+    matches!(
+        kind,
+        Kind::Transact | Kind::Replicate | Kind::Write | Kind::Read | Kind::Apply | Kind::Fetch | Kind::Feed
+    )
 }
 
 /// Polls the requests that can continue, until it is the turn of other tasks.

@@ -122,6 +122,7 @@ fn is_overloaded(response: &Response) -> bool {
 pub(super) fn writes(request: &Request) -> bool {
     match request {
         Request::Transact(batch) => batch.transactions.iter().any(Transaction::writes),
+        Request::Feed(feed) => feed.publishes(),
         Request::Read { .. } | Request::Scan { .. } => false,
         Request::Fetch { .. } | Request::Page { .. } | Request::List(_) => false,
         _ => true,

@@ -56,6 +56,7 @@ impl Request {
             }
             Self::Ballot(ballot) => ballot.put(head),
             Self::Lease(request) => request.put(head),
+            Self::Feed(request) => request.put(head),
             Self::List(listing) => listing.put(head),
         }
         &EMPTY
@@ -128,6 +129,7 @@ impl Request {
             }
             Kind::Ballot => Self::Ballot(Ballot::read(&mut reader)?),
             Kind::Lease => Self::Lease(Layout::read(&mut reader)?),
+            Kind::Feed => Self::Feed(Layout::read(&mut reader)?),
             Kind::List => Self::List(Listing::read(&mut reader)?),
             other => return Err(Error::corrupt(format!("{other:?} is not a request"))),
         };

@@ -8,6 +8,7 @@ use tokio::net::TcpStream;
 
 use super::golden::frame;
 use super::{Echo, control, dial, echo, env, hello, samples, serve_echo, soon};
+use crate::feed::{FeedAction, FeedRequest};
 use crate::merkle::{MerkleRequest, RECORDS_MAX, REGIONS_MAX, ROOTS_MAX};
 use crate::{
     Arriving, Duplex, FIRST_BYTES_MAX, FrameDecoder, Grant, HEADER_BYTES, Hello, Kind, Limits, Listener,
@@ -143,7 +144,11 @@ fn keys_values_and_times_over_their_limits_are_refused() {
                 request.shards = vec![request.shards[0]; crate::strong::LEASED_SHARDS_MAX + 1];
                 true
             }
-            Request::Replicate { .. } | Request::Ballot(_) => false,
+            Request::Feed(FeedRequest { action: FeedAction::Follow { topics, .. }, .. }) => {
+                *topics = vec![topics[0].clone(); crate::feed::TOPICS_MAX + 1];
+                true
+            }
+            Request::Replicate { .. } | Request::Ballot(_) | Request::Feed(_) => false,
             Request::Write { .. } | Request::Merkle(_) | Request::Ship(_) | Request::Control(_) => false,
         };
         let kind = request.kind();

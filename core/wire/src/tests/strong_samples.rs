@@ -1,5 +1,6 @@
 //! Sample messages of strong buckets: one of each kind for the golden bytes, and random ones for round trips.
 
+use crate::feed::{FeedAction, FeedPage, FeedRequest, Published, Topic};
 use bytes::Bytes;
 use rand::rngs::SmallRng;
 use rand::{Rng, SeedableRng};
@@ -95,6 +96,8 @@ pub(super) fn requests(route: Route) -> Vec<(&'static str, Request)> {
         items_max: 100,
         bytes_max: 1 << 20,
     };
+    let feed = |action| Request::Feed(FeedRequest { bucket: route.bucket, member: NodeNumber(2), action });
+    let topic = Topic { is_channel: false, is_prefix: true, name: bytes("job:") };
     let ballot = Ballot { epoch: route.epoch, shard: SHARD, term: TERM, position: at(77), trial: true };
     vec![
         ("transact", transact(transactions())),
@@ -102,8 +105,25 @@ pub(super) fn requests(route: Route) -> Vec<(&'static str, Request)> {
         ("replicate", Request::Replicate { epoch: route.epoch, updates }),
         ("ballot", Request::Ballot(ballot)),
         ("list", Request::List(listing)),
+        (
+            "follow",
+            feed(FeedAction::Follow { session: 5, opens: true, revision: 2, topics: vec![(topic, true)] }),
+        ),
+        ("poll", feed(FeedAction::Poll { session: 5, wait_ms: 1_000 })),
+        ("publish", feed(FeedAction::Publish { message: published() })),
         ("lease", Request::Lease(LeaseRequest { process: 9, releases: false, shards: vec![(SHARD, TERM)] })),
     ]
+}
+
+fn published() -> Published {
+    Published { publisher: 7, route: 1, channel: bytes("room:1"), value: bytes("hello") }
+}
+
+fn fed() -> Response {
+    let (keys, messages) = (vec![(bytes("job:1"), Time(77))], vec![published()]);
+    let page =
+        FeedPage { now: Time(99 << 16), revision: 2, waited_ms: 40, keys, messages, ..FeedPage::default() };
+    Response::Fed(FeedPage { lacks_keys: true, ..page })
 }
 
 /// Returns one response of every kind.
@@ -166,6 +186,7 @@ pub(super) fn responses() -> Vec<(&'static str, Response)> {
         ("vote", Response::Vote(vote)),
         ("listed", Response::Listed(listed)),
         ("leased", Response::Leased(leased)),
+        ("fed", fed()),
     ]
 }
 

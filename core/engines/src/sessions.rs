@@ -1,0 +1,372 @@
+//! The sessions of the stores that watch keys or subscribe to channels at this member. Each collects the names of
+//! stored keys and published messages until its store polls. Writers and publishers never wait for a session: a full
+//! one drops its news, and its next page says so.
+
+use std::collections::{BTreeMap, BTreeSet, VecDeque};
+use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
+use std::time::Duration;
+
+use bytes::Bytes;
+use parking_lot::Mutex;
+use tokio::sync::Notify;
+use tokio::time::Instant;
+
+use ringkeep_base::account::{self, Charge, ITEM_BYTES, Scope};
+use ringkeep_base::env::Env;
+use ringkeep_base::error::{Error, ErrorKind, Result};
+use ringkeep_base::ids::{BucketId, Time};
+use ringkeep_base::inner::is_inner;
+use ringkeep_base::planted;
+use ringkeep_base::settings::Settings;
+use ringkeep_peers::Followers;
+use ringkeep_wire::feed::{FeedPage, MESSAGE_BYTES_MAX, Published, Topic};
+
+/// The longest wait of a poll. The rights of a client are checked again with the next one.
+const WAIT_MAX: Duration = Duration::from_secs(2);
+/// A session ends between one and two of these after its last poll.
+const IDLE_MAX: Duration = Duration::from_secs(5);
+/// The charge for a session. It is far more than its memory, because each one makes work for writers.
+const SESSION_BYTES: usize = 32 << 10;
+/// The charge for a topic, without its name.
+const TOPIC_BYTES: usize = 512;
+/// Most bytes of the messages in a session.
+const QUEUE_BYTES_MAX: usize = 8 << 20;
+/// A page ends after this many bytes of messages.
+const PAGE_MESSAGE_BYTES: usize = 256 << 10;
+/// How often a closing node looks whether its messages were fetched.
+const DRAIN_INTERVAL: Duration = Duration::from_millis(2);
+
+/// The account of a session's client, and the number that the client has chosen. No client can name another's.
+type SessionId = (Option<u64>, u64);
+
+/// The sessions at this member.
+#[derive(Debug)]
+pub struct Sessions {
+    env: Env,
+    /// Most bytes of the keys in a session, and of one message. A page with both fits into a frame.
+    part_bytes_max: usize,
+    /// The number of followed keys and prefixes. Without any, writes take no lock.
+    watched: AtomicUsize,
+    has_published: AtomicBool,
+    is_closed: AtomicBool,
+    buckets: Mutex<BTreeMap<BucketId, BucketSessions>>,
+}
+
+#[derive(Debug, Default)]
+struct BucketSessions {
+    followers: Followers<SessionId>,
+    sessions: BTreeMap<SessionId, Session>,
+}
+
+#[derive(Debug, Default)]
+struct Session {
+    topics: BTreeSet<Topic>,
+    topic_bytes: usize,
+    keys: BTreeMap<Bytes, Time>,
+    key_bytes: usize,
+    messages: VecDeque<Published>,
+    message_bytes: usize,
+    /// The number of the last message, which several topics may include.
+    last_message: u64,
+    /// The other fields of the next page.
+    page: FeedPage,
+    has_news: bool,
+    was_polled: bool,
+    news: Arc<Notify>,
+    /// `None` for the node's own process.
+    charge: Option<Charge>,
+}
+
+impl Sessions {
+    /// Creates an empty set of sessions.
+    #[must_use]
+    pub fn new(env: &Env, settings: &Settings) -> Arc<Self> {
+        Arc::new(Self {
+            env: env.clone(),
+            part_bytes_max: settings.limits.frame_bytes as usize / 4,
+            watched: AtomicUsize::new(0),
+            has_published: AtomicBool::new(false),
+            is_closed: AtomicBool::new(false),
+            buckets: Mutex::default(),
+        })
+    }
+
+    /// Names changed keys to their watchers. Call it once a read through the cluster would wait for the change or
+    /// see it, and before this node confirms it. Values with `version` or a later one include the change.
+    pub fn changed<'a>(&self, bucket: BucketId, version: Time, keys: impl IntoIterator<Item = &'a [u8]>) {
+        if self.watched.load(Ordering::SeqCst) == 0 {
+            return;
+        }
+        let mut buckets = self.buckets.lock();
+        let Some(BucketSessions { followers, sessions }) = buckets.get_mut(&bucket) else { return };
+        for key in keys.into_iter().filter(|key| !is_inner(key)) {
+            followers.visit(false, key, |id| {
+                sessions.get_mut(id).into_iter().for_each(|one| one.note(key, version, self.part_bytes_max));
+            });
+        }
+    }
+
+    /// Tells the watchers of a bucket that keys have changed whose names are not known.
+    pub fn changed_unnamed(&self, bucket: BucketId) {
+        if self.watched.load(Ordering::SeqCst) > 0
+            && let Some(bucket) = self.buckets.lock().get_mut(&bucket)
+        {
+            bucket.sessions.values_mut().for_each(Session::drop_keys);
+        }
+    }
+
+    /// Passes a message to the sessions that follow its channel.
+    ///
+    /// # Errors
+    /// `InvalidArgument` if it is too large.
+    pub fn publish(&self, bucket: BucketId, message: &Published) -> Result<()> {
+        let (bytes, most) = (message.value.len(), self.part_bytes_max.min(MESSAGE_BYTES_MAX));
+        if bytes > most {
+            let text = format!("the message has {bytes} bytes, more than {most}: raise limits.frame_bytes");
+            return Err(Error::invalid(text));
+        }
+        let mut buckets = self.buckets.lock();
+        self.has_published.store(true, Ordering::Relaxed);
+        let Some(BucketSessions { followers, sessions }) = buckets.get_mut(&bucket) else { return Ok(()) };
+        // A slice would keep the buffer of its connection in memory.
+        let copy = std::cell::LazyCell::new(|| Published {
+            channel: Bytes::copy_from_slice(&message.channel),
+            value: Bytes::copy_from_slice(&message.value),
+            ..*message
+        });
+        let number = self.env.trace().0;
+        followers.visit(true, &message.channel, |id| {
+            account::work(ITEM_BYTES);
+            sessions.get_mut(id).into_iter().for_each(|session| session.push(number, &copy));
+        });
+        Ok(())
+    }
+
+    /// Opens a session for the running request's client.
+    ///
+    /// # Errors
+    /// `InvalidArgument` if it exists, `Overloaded` if the client's account has no room.
+    pub fn open(self: &Arc<Self>, bucket: BucketId, session: u64) -> Result<()> {
+        let (id, mut charge) = (id_of(session), Scope::current().map(|scope| scope.account().input()));
+        charge.iter_mut().try_for_each(|charge| charge.set(SESSION_BYTES))?;
+        let mut buckets = self.buckets.lock();
+        let sessions = &mut buckets.entry(bucket).or_default().sessions;
+        if sessions.contains_key(&id) {
+            return Err(Error::invalid(format!("session {session} exists: choose another number")));
+        }
+        let page = FeedPage { began_late: self.has_published.load(Ordering::Relaxed), ..FeedPage::default() };
+        sessions.insert(id, Session { page, charge, ..Session::default() });
+        let sessions = Arc::clone(self);
+        self.env.spawn(async move {
+            sessions.env.sleep(IDLE_MAX).await;
+            while sessions.keep(bucket, id) {
+                sessions.env.sleep(IDLE_MAX).await;
+            }
+        });
+        Ok(())
+    }
+
+    /// Ends a session unless it was polled since the last call. Returns whether it goes on.
+    fn keep(&self, bucket: BucketId, id: SessionId) -> bool {
+        let mut buckets = self.buckets.lock();
+        let Some(BucketSessions { followers, sessions }) = buckets.get_mut(&bucket) else { return false };
+        if sessions.get_mut(&id).is_some_and(|session| std::mem::take(&mut session.was_polled)) {
+            return true;
+        }
+        for topic in sessions.remove(&id).into_iter().flat_map(|session| session.topics) {
+            followers.remove(&topic, &id);
+            self.watched.fetch_sub(usize::from(!topic.is_channel), Ordering::SeqCst);
+        }
+        if sessions.is_empty() {
+            buckets.remove(&bucket);
+        }
+        false
+    }
+
+    /// Changes the topics of a session.
+    ///
+    /// # Errors
+    /// `QuorumUnavailable` if the session has ended, `Overloaded` if the client's account has no room.
+    pub fn follow(
+        &self,
+        bucket: BucketId,
+        session: u64,
+        revision: u64,
+        topics: &[(Topic, bool)],
+    ) -> Result<()> {
+        let (id, mut buckets) = (id_of(session), self.buckets.lock());
+        let BucketSessions { followers, sessions } = buckets.get_mut(&bucket).ok_or_else(ended)?;
+        let session = sessions.get_mut(&id).ok_or_else(ended)?;
+        for (topic, follows) in topics {
+            let (bytes, keys) = (TOPIC_BYTES + topic.name.len(), usize::from(!topic.is_channel));
+            account::work(bytes);
+            if *follows && !session.topics.contains(topic) {
+                let all = session.byte_len() + bytes;
+                session.charge.iter_mut().try_for_each(|charge| charge.set(all))?;
+                let topic = Topic { name: Bytes::copy_from_slice(&topic.name), ..*topic };
+                followers.add(&topic, id);
+                session.topics.insert(topic);
+                session.topic_bytes += bytes;
+                self.watched.fetch_add(keys, Ordering::SeqCst);
+            } else if !*follows && session.topics.remove(topic) {
+                followers.remove(topic, &id);
+                session.topic_bytes -= bytes;
+                self.watched.fetch_sub(keys, Ordering::SeqCst);
+            }
+        }
+        session.was_polled = true;
+        session.settle();
+        if revision > 0 {
+            session.page.revision = revision;
+            session.wake();
+        }
+        Ok(())
+    }
+
+    /// Waits until a session has news, at most for `wait`, or until `interrupt` ends. Then takes its page.
+    ///
+    /// # Errors
+    /// `QuorumUnavailable` if the session has ended, or the node closes.
+    pub async fn poll(
+        &self,
+        bucket: BucketId,
+        session: u64,
+        wait: Duration,
+        interrupt: impl Future<Output = ()>,
+    ) -> Result<FeedPage> {
+        let (id, began) = (id_of(session), self.env.now());
+        let news = self.with(bucket, id, |session| Arc::clone(&session.news))?;
+        let notified = news.notified();
+        if !self.with(bucket, id, |session| session.has_news)? {
+            if self.is_closed.load(Ordering::SeqCst) {
+                return Err(Error::new(ErrorKind::QuorumUnavailable, "the member is closing"));
+            }
+            tokio::select! {
+                biased;
+                () = notified => {}
+                () = interrupt => {}
+                () = self.env.sleep(wait.min(WAIT_MAX)) => {}
+            }
+        }
+        let waited = self.env.now();
+        self.with(bucket, id, |session| session.take_page(began, waited))
+    }
+
+    fn with<T>(&self, bucket: BucketId, id: SessionId, act: impl FnOnce(&mut Session) -> T) -> Result<T> {
+        let mut buckets = self.buckets.lock();
+        let session = buckets.get_mut(&bucket).and_then(|all| all.sessions.get_mut(&id)).ok_or_else(ended)?;
+        session.was_polled = true;
+        Ok(act(session))
+    }
+
+    /// Waits until subscribers have fetched all messages. The caller limits the time.
+    pub async fn drained(&self) {
+        let has_messages = |all: &BucketSessions| all.sessions.values().any(|one| !one.messages.is_empty());
+        while self.buckets.lock().values().any(has_messages) {
+            self.env.sleep(DRAIN_INTERVAL).await;
+        }
+    }
+
+    /// Ends all waiting polls, and lets no further one wait.
+    pub fn close(&self) {
+        self.is_closed.store(true, Ordering::SeqCst);
+        let buckets = self.buckets.lock();
+        buckets.values().flat_map(|all| all.sessions.values()).for_each(|one| one.news.notify_waiters());
+    }
+}
+
+impl Session {
+    fn byte_len(&self) -> usize {
+        SESSION_BYTES + self.topic_bytes + self.key_bytes + self.message_bytes
+    }
+
+    /// Whether the account has room for more news. Most of it stays free, because the sessions of processes that
+    /// have died must not keep others of the same client from working.
+    fn has_room(&self, bytes: usize) -> bool {
+        let account = self.charge.as_ref().map(Charge::account);
+        account.is_none_or(|account| account.held() + bytes <= account.bytes_max() / 3)
+    }
+
+    /// Sets the charge to the present size.
+    fn settle(&mut self) {
+        let bytes = self.byte_len();
+        self.charge.iter_mut().for_each(|charge| charge.force(bytes));
+    }
+
+    fn wake(&mut self) {
+        if !std::mem::replace(&mut self.has_news, true) {
+            self.news.notify_waiters();
+        }
+    }
+
+    fn note(&mut self, key: &[u8], version: Time, bytes_max: usize) {
+        let bytes = ITEM_BYTES + key.len();
+        if let Some(noted) = self.keys.get_mut(key) {
+            *noted = version.max(*noted);
+        } else if self.key_bytes + bytes <= bytes_max && self.has_room(bytes) {
+            self.keys.insert(Bytes::copy_from_slice(key), version);
+            self.key_bytes += bytes;
+            self.settle();
+            self.wake();
+        } else {
+            self.drop_keys();
+        }
+    }
+
+    /// Records that the next page lacks keys.
+    fn drop_keys(&mut self) {
+        planted!(DroppedKeysUnreported => return);
+        self.page.lacks_keys = true;
+        self.wake();
+    }
+
+    fn push(&mut self, number: u64, message: &Published) {
+        if std::mem::replace(&mut self.last_message, number) == number {
+            return;
+        }
+        let bytes = message.byte_len();
+        while self.message_bytes + bytes > QUEUE_BYTES_MAX || !self.has_room(bytes) {
+            self.page.lacks_messages = true;
+            if self.pop().is_none() {
+                return self.wake();
+            }
+            self.settle();
+        }
+        self.messages.push_back(message.clone());
+        self.message_bytes += bytes;
+        self.settle();
+        self.wake();
+    }
+
+    fn pop(&mut self) -> Option<Published> {
+        self.messages.pop_front().inspect(|message| self.message_bytes -= message.byte_len())
+    }
+
+    fn take_page(&mut self, began: Instant, now: Instant) -> FeedPage {
+        let next = FeedPage {
+            revision: self.page.revision,
+            began_late: self.page.began_late,
+            ..FeedPage::default()
+        };
+        let mut page = std::mem::replace(&mut self.page, next);
+        page.waited_ms = u32::try_from(now.saturating_duration_since(began).as_millis()).unwrap_or(0);
+        page.keys = std::mem::take(&mut self.keys).into_iter().collect();
+        let left = self.message_bytes.saturating_sub(PAGE_MESSAGE_BYTES);
+        while self.message_bytes > left {
+            page.messages.extend(self.pop());
+        }
+        self.messages.shrink_to(2 * self.messages.len() + 16);
+        (self.key_bytes, self.has_news) = (0, !self.messages.is_empty());
+        self.settle();
+        page
+    }
+}
+
+fn id_of(session: u64) -> SessionId {
+    (Scope::current().map(|scope| scope.account().principal().id), session)
+}
+
+fn ended() -> Error {
+    Error::new(ErrorKind::QuorumUnavailable, "the session has ended: open another one")
+}

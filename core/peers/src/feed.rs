@@ -1,0 +1,106 @@
+//! The parts of feeds that members and stores share: finding the followers of a name, and asking another member.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::ops::Bound;
+
+use bytes::Bytes;
+
+use super::peers::Peers;
+use super::router::unexpected;
+use ringkeep_base::env::Deadline;
+use ringkeep_base::error::{Error, ErrorKind, Result};
+use ringkeep_wire::feed::{FeedPage, FeedRequest, Topic};
+use ringkeep_wire::{Request, Response};
+
+/// The followers of topics. The cost of a lookup does not grow with the number of topics that do not match.
+#[derive(Debug)]
+pub struct Followers<T> {
+    /// By whether they are channels, and whether they are prefixes.
+    topics: BTreeMap<(bool, bool), BTreeMap<Bytes, BTreeSet<T>>>,
+}
+
+impl<T> Default for Followers<T> {
+    fn default() -> Self {
+        Self { topics: BTreeMap::new() }
+    }
+}
+
+impl<T: Ord> Followers<T> {
+    /// Adds a follower. Returns whether the topic had none.
+    pub fn add(&mut self, topic: &Topic, follower: T) -> bool {
+        let names = self.topics.entry((topic.is_channel, topic.is_prefix)).or_default();
+        let followers = names.entry(topic.name.clone()).or_default();
+        followers.insert(follower) && followers.len() == 1
+    }
+
+    /// Removes a follower. Returns whether it was the last one of the topic.
+    pub fn remove(&mut self, topic: &Topic, follower: &T) -> bool {
+        let Some(names) = self.topics.get_mut(&(topic.is_channel, topic.is_prefix)) else { return false };
+        let was_last = |followers: &mut BTreeSet<T>| followers.remove(follower) && followers.is_empty();
+        names.get_mut(&topic.name).is_some_and(was_last) && names.remove(&topic.name).is_some()
+    }
+
+    /// Visits the followers of each topic that includes a key or a channel.
+    pub fn visit(&self, is_channel: bool, name: &[u8], mut visit: impl FnMut(&T)) {
+        let exact = self.topics.get(&(is_channel, false)).and_then(|names| names.get(name));
+        exact.into_iter().flatten().for_each(&mut visit);
+        let Some(prefixes) = self.topics.get(&(is_channel, true)) else { return };
+        // All further prefixes of the name are at or before `bound`.
+        let mut bound = Some(name);
+        while let Some((prefix, followers)) = bound.and_then(|bound| {
+            prefixes.range::<[u8], _>((Bound::Unbounded, Bound::Included(bound))).next_back()
+        }) {
+            let common = prefix.iter().zip(name).take_while(|(one, other)| one == other).count();
+            if common == prefix.len() {
+                followers.iter().for_each(&mut visit);
+                bound = common.checked_sub(1).and_then(|shorter| name.get(..shorter));
+            } else {
+                bound = name.get(..common);
+            }
+        }
+    }
+}
+
+impl Peers {
+    /// Sends a request about a feed to its member. Polls take long, so these requests say nothing about its health.
+    ///
+    /// # Errors
+    /// The errors of `call`, and that of the member.
+    pub async fn feed(&self, request: FeedRequest, deadline: Deadline) -> Result<FeedPage> {
+        let (member, known) = (request.member, self.address(request.member));
+        let unknown = || Error::new(ErrorKind::Io, format!("the address of n{member} is not known"));
+        let address = self.relay().or(known.as_deref()).ok_or_else(unknown)?;
+        match self.pool().call(address, &Request::Feed(request), deadline).await?.into_result()? {
+            Response::Fed(page) => Ok(page),
+            other => Err(unexpected(&other)),
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_name_finds_exactly_the_topics_that_include_it() {
+        let names = ["", "a", "aa", "aab", "ab", "abb", "b", "ba"];
+        let topic = |index: usize| Topic {
+            is_channel: index % 4 >= 2,
+            is_prefix: index % 2 == 1,
+            name: names[index / 4].into(),
+        };
+        let mut followers = Followers::default();
+        assert!((0..32).all(|index| followers.add(&topic(index), index)));
+        assert!(followers.remove(&topic(9), &9) && !followers.remove(&topic(9), &9));
+        for name in names.into_iter().chain(["aaa", "abc", "c"]) {
+            let mut found = Vec::new();
+            followers.visit(false, name.as_bytes(), |index| found.push(*index));
+            found.sort_unstable();
+            let includes = |Topic { is_channel, is_prefix, name: own }: Topic| {
+                !is_channel && (own == name || is_prefix && name.as_bytes().starts_with(&own))
+            };
+            let expected: Vec<_> = (0..32).filter(|index| *index != 9 && includes(topic(*index))).collect();
+            assert_eq!(found, expected, "{name}");
+        }
+    }
+}
