@@ -46,14 +46,11 @@ pub(crate) fn acquire(view: &mut dyn View, call: &Call) -> Done {
     let (free, lines) = (all.len() - taken().count(), view.lines()?);
     let is_next = !lines.has_ahead(key, ticket, free);
     planted!(NewcomersOvertake => let is_next = true);
-    let mut end_ms = taken().filter_map(|found| found.expires).min().unwrap_or(u64::MAX);
+    let end_ms = taken().filter_map(|found| found.expires).min().unwrap_or(u64::MAX);
     let (reply, free) = match all.iter().find(|(_, found)| found.is_none() && is_next) {
         Some((permit, _)) => {
             lines.remove(ticket);
             view.put(permit, holder.clone(), call.expiry)?;
-            if let Expiry::ElapsedMs(ttl_ms) = call.expiry {
-                end_ms = end_ms.min(now_ms.saturating_add(ttl_ms));
-            }
             (Reply::Ok, free - 1)
         }
         None => {
@@ -63,8 +60,9 @@ pub(crate) fn acquire(view: &mut dyn View, call: &Call) -> Done {
     };
     let lines = view.lines()?;
     lines.signal_first(key, free);
-    // A clock that has jumped back must not postpone the next look for long.
-    lines.set_alarm(key, end_ms.saturating_sub(now_ms).clamp(RECHECK_MS, 60_000));
+    // A clock that has gone back must not postpone the next look by more than the ttl.
+    let ttl_ms = if let Expiry::ElapsedMs(ttl_ms) = call.expiry { ttl_ms } else { 0 };
+    lines.set_alarm(key, end_ms.saturating_sub(now_ms).min(ttl_ms).max(RECHECK_MS));
     Ok(reply)
 }
 

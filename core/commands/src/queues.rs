@@ -196,11 +196,11 @@ impl<'a> Queue<'a> {
             planted!(ClaimsIgnoreLeases => let lease = None::<FoundValue>);
             if let Some(lease) = lease {
                 // The worker has renewed its lease. That does not move the timer.
-                let ([holder, _], end) = (unpack(&lease.value)?, lease.expires.unwrap_or(0));
-                let at =
-                    end.saturating_add(self.offset_ms).clamp(self.after(RECHECK_MS)?, self.after(EMPTY_MS)?);
+                let [holder, _, lease_ms] = unpack(&lease.value)?;
+                let left_ms = lease.expires.unwrap_or(0).saturating_sub(self.view.now_ms());
+                let at = self.now.saturating_add(left_ms.max(RECHECK_MS).min(lease_ms).max(1));
                 self.set_timer(Timer { at, ..timer })?;
-                self.view.put(&lease_key, pack([holder, at]), Expiry::Keep)?;
+                self.view.put(&lease_key, pack([holder, at, lease_ms]), Expiry::Keep)?;
             } else if !self.bury(timer)?
                 && let Some(job) = self.view.get(&Inner::Job.key(self.name, timer.id)?)?
             {
@@ -217,7 +217,7 @@ impl<'a> Queue<'a> {
         let [due, number, holder] = unpack(call.argument(1))?;
         let (id, key) = ([due, number], Inner::Lease.key(self.name, [due, number])?);
         let lease = self.view.get(&key)?.map(|found| unpack(&found.value)).transpose()?;
-        let [_, at] = lease.filter(|[other, _]| *other == holder).ok_or(Stop::Refused(None))?;
+        let [_, at, _] = lease.filter(|[other, _, _]| *other == holder).ok_or(Stop::Refused(None))?;
         let timer = self.view.get(&self.timer_key(at, id)?)?.ok_or(Stop::Refused(None))?;
         let [attempts, attempts_max] = unpack(&timer.value)?;
         Ok((key, Timer { at, id, attempts, attempts_max }))
@@ -267,7 +267,11 @@ pub(crate) fn claim(view: &mut dyn View, call: &Call) -> Done {
     };
     let (at, attempts) = (queue.now.saturating_add(lease_ms), attempts.saturating_add(1));
     queue.set_timer(Timer { at, id, attempts, attempts_max: attempts_max.max(1) })?;
-    queue.view.put(&Inner::Lease.key(queue.name, id)?, pack([holder, at]), Expiry::ElapsedMs(lease_ms))?;
+    queue.view.put(
+        &Inner::Lease.key(queue.name, id)?,
+        pack([holder, at, lease_ms]),
+        Expiry::ElapsedMs(lease_ms),
+    )?;
     queue.store()?;
     let lines = queue.view.lines()?;
     lines.remove(ticket);
@@ -278,9 +282,10 @@ pub(crate) fn claim(view: &mut dyn View, call: &Call) -> Done {
 }
 
 pub(crate) fn extend(view: &mut dyn View, call: &Call) -> Done {
-    let ([_, _, holder], mut queue) = (unpack(call.argument(1))?, Queue::load(view, call)?);
-    let (lease, timer) = queue.own_lease(call)?;
-    queue.view.put(&lease, pack([holder, timer.at]), call.expiry)?;
+    let mut queue = Queue::load(view, call)?;
+    let (key, _) = queue.own_lease(call)?;
+    let lease = queue.view.get(&key)?.ok_or(Stop::Refused(None))?;
+    queue.view.put(&key, lease.value, call.expiry)?;
     Ok(Reply::Ok)
 }
 

@@ -4,6 +4,7 @@ use std::future::IntoFuture;
 use std::time::Duration;
 
 use bytes::Bytes;
+use futures_util::future::try_join_all;
 
 use super::bucket::Bucket;
 use super::lock::{Guard, Subject, check_ttl};
@@ -18,6 +19,8 @@ use ringkeep_commands::{Call, Command, Ending, Inner, Reply, pack};
 const LEASE: Duration = Duration::from_secs(30);
 /// Default number of attempts.
 const ATTEMPTS_MAX: u32 = 5;
+/// Queues that a list counts at the same time.
+const CONCURRENCY: usize = 16;
 
 /// A queue of jobs. See [`Bucket::queue`]. Cheap to clone.
 #[derive(Clone, Debug)]
@@ -87,11 +90,11 @@ impl Bucket {
         Queue { bucket: self.clone(), name: name.into(), attempts_max: ATTEMPTS_MAX }
     }
 
-    /// Lists the queues that have had jobs within the last hour, at most `limit`.
+    /// Lists the queues that have had jobs within the last hour, at most `limit`, sorted by their names.
     ///
     /// # Errors
     /// As for a scan.
-    pub async fn queues(&self, limit: u64) -> Result<Vec<Queue>> {
+    pub async fn queues(&self, limit: u64) -> Result<Vec<(Bytes, QueueStats)>> {
         let options =
             ScanOptions { prefix: Inner::Queue.prefix(), limit: Some(limit), ..ScanOptions::default() };
         let (mut scan, mut queues) = (self.scan(options), Vec::new());
@@ -99,7 +102,12 @@ impl Bucket {
             queues.extend(inner::name(&item.key).map(|name| self.queue(Bytes::copy_from_slice(name))));
         }
         queues.sort_by(|one, other| one.name.cmp(&other.name));
-        Ok(queues)
+        let mut all = Vec::new();
+        for queues in queues.chunks(CONCURRENCY) {
+            let stats = try_join_all(queues.iter().map(Queue::stats)).await?;
+            all.extend(queues.iter().map(|queue| queue.name.clone()).zip(stats));
+        }
+        Ok(all)
     }
 }
 
@@ -131,12 +139,6 @@ fn job(head: &Reply, value: &Reply) -> Result<DeadJob> {
 }
 
 impl Queue {
-    /// Returns the name.
-    #[must_use]
-    pub fn name(&self) -> &Bytes {
-        &self.name
-    }
-
     /// Sets how often a job is delivered before it is dead, at least 1. Default 5. It applies to the claims through
     /// this handle.
     #[must_use]

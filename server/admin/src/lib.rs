@@ -11,6 +11,7 @@ mod document;
 mod fuzz;
 mod history;
 mod metrics;
+mod queues;
 mod routes;
 mod views;
 
@@ -37,6 +38,7 @@ use access::Access;
 pub use access::Right;
 use document::Document;
 use history::{History, INTERVAL};
+pub use queues::{QueueRow, queues};
 pub use routes::{ROUTES, Route};
 
 /// Time limit for the head of a request, and for an idle connection.

@@ -35,6 +35,8 @@ const REQUEST_WORK: usize = 256 << 10;
 const BODY_TIMEOUT: Duration = Duration::from_secs(5);
 /// Number of events in one response.
 const EVENTS: u32 = 50;
+/// Number of queues in one response.
+const QUEUES: usize = 50;
 
 /// The handler of a route.
 #[derive(Clone, Copy, Debug)]
@@ -50,6 +52,7 @@ enum Endpoint {
     Ring,
     History,
     Buckets,
+    Queues,
     Events,
     Explain,
     Siblings,
@@ -105,6 +108,7 @@ pub const ROUTES: &[Route] = &[
     get("/api/v1/ring", Right::Watch, Endpoint::Ring),
     get("/api/v1/history", Right::Watch, Endpoint::History),
     get("/api/v1/buckets", Right::Watch, Endpoint::Buckets),
+    get("/api/v1/queues", Right::Watch, Endpoint::Queues),
     get("/api/v1/events", Right::Watch, Endpoint::Events),
     get("/api/v1/explain", Right::Watch, Endpoint::Explain),
     get("/api/v1/siblings", Right::Watch, Endpoint::Siblings),
@@ -293,6 +297,7 @@ async fn show(shared: &Shared, endpoint: Endpoint, query: &Query) -> Result<Answ
             answer::json(ok, &shared.history.after(after))
         }
         Endpoint::Buckets => answer::json(ok, &node.buckets()?),
+        Endpoint::Queues => answer::json(ok, &super::queues(node, query.bucket.as_deref(), QUEUES).await?),
         Endpoint::Events => {
             let last = node.events_page(EventsRequest::default()).await?.last;
             let after = Some(last.saturating_sub(EVENTS.into()));

@@ -11,6 +11,7 @@ use super::buckets::Buckets;
 use super::duration;
 use super::keys::{Append, Delete, Get, Incr, Level, Put, Scan};
 use super::lock::Lock;
+use super::queues::Queues;
 
 /// Parses a path, and refuses URLs.
 fn path() -> impl TypedValueParser<Value = PathBuf> {
@@ -91,6 +92,8 @@ pub(super) enum RingCommand {
     Ring(Ring),
     /// Print cluster events until interrupted.
     Events(Events),
+    /// Show the length and the age of each queue.
+    Queues(Queues),
     /// List, create, change, clear and drop buckets.
     Buckets(Buckets),
     /// Compare the replicas of eventual buckets and repair differences. Strong buckets need no repair.
@@ -147,6 +150,7 @@ impl RingCommand {
             | Self::Ring(Ring { client, .. })
             | Self::Recover(client)
             | Self::Events(Events { client, .. })
+            | Self::Queues(Queues { client, .. })
             | Self::Buckets(Buckets { client, .. })
             | Self::Repair(Repair { client, .. })
             | Self::Alter(Alter { client, .. })

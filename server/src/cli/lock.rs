@@ -54,6 +54,9 @@ pub(super) struct Lock {
     /// How long to wait while another process holds the lock; 0 fails at once. The default is that of --ttl.
     #[arg(long, value_parser = duration::parse, value_name = "TIME")]
     pub(super) wait: Option<Duration>,
+    /// How many may hold the lock at once. All must give the same number.
+    #[arg(long, value_name = "COUNT", default_value_t = 1)]
+    pub(super) permits: u32,
     /// Name of a strong bucket.
     #[arg(short, long, default_value = "default")]
     pub(super) bucket: String,
@@ -106,7 +109,7 @@ impl Lock {
     }
 
     async fn acquire(&self, client: &Client) -> Result<ringkeep::Lock, Failure> {
-        let lock = client.bucket(&self.bucket).lock(self.name.clone()).ttl(self.ttl);
+        let lock = client.bucket(&self.bucket).lock(self.name.clone()).ttl(self.ttl).permits(self.permits);
         lock.wait(self.wait.unwrap_or(self.ttl)).await.map_err(|error| {
             if error.kind() != ErrorKind::ConditionFailed {
                 return self.failed(error);

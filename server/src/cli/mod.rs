@@ -18,6 +18,7 @@ mod lock;
 mod notify;
 mod outcome;
 mod output;
+mod queues;
 mod reference;
 mod secrets;
 mod serve;
@@ -134,6 +135,7 @@ async fn ask(client: Client, out: Output, command: RingCommand) -> Outcome {
         RingCommand::Top(top) => top::run(client, out, &top).await,
         RingCommand::Ring(ring) => cluster::ring(client, out, &ring).await,
         RingCommand::Events(events) => cluster::events(client, out, &events).await,
+        RingCommand::Queues(queues) => queues::run(client, out, &queues).await,
         RingCommand::Buckets(buckets) => buckets::run(client, out, buckets).await,
         RingCommand::Repair(repair) => {
             let patience = repair.client.timeout;

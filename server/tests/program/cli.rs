@@ -491,3 +491,26 @@ fn an_unread_log_does_not_delay_shutdown() {
     signal(&node, "-TERM");
     assert_eq!(node.exit_code(), Some(0));
 }
+
+#[tokio::test]
+async fn queues_are_shown_and_come_back_from_a_backup_file() {
+    let (old, new) = (Serving::start(&["--create"]), Serving::start(&["--create"]));
+    let env = ringkeep::Env::system(tokio::runtime::Handle::current()).unwrap();
+    let client = ringkeep::Client::connect(&old.uri(), env).await.unwrap();
+    for value in ["one", "two"] {
+        client.default_bucket().queue("mail").push(value).await.unwrap();
+    }
+    let _held = client.default_bucket().queue("mail").claim().await.unwrap();
+    let folder = tempfile::tempdir().unwrap();
+    let file = folder.path().join("backup").display().to_string();
+    old.run(&["backup", &file]).ok();
+    new.run(&["restore", &file]).ok();
+    contains(&new.run(&["queues"]).ok(), &["WAITING", "default  mail"]);
+    let fetched: Value =
+        serde_json::from_str(old.fetch("/api/v1/queues").split_once("\r\n\r\n").unwrap().1).unwrap();
+    for shown in [new.run(&["queues", "--json"]).json(), fetched] {
+        let counts = ["waiting", "claimed"].map(|name| shown[0][name].as_u64().unwrap());
+        assert!(counts.iter().sum::<u64>() == 2 && shown[0]["age_ms"].as_u64() > Some(0), "{shown}");
+    }
+    assert_eq!(new.run(&["scan"]).ok(), "");
+}

@@ -10,7 +10,7 @@ use super::backup::{OnProgress, Restored};
 use crate::NodeCore;
 use ringkeep_base::error::Result;
 use ringkeep_base::ids::BucketId;
-use ringkeep_commands::{Call, Expiry, FoundValue};
+use ringkeep_commands::{Call, Command, Expiry, FoundValue};
 use ringkeep_peers::{TransactRequest, current};
 use ringkeep_ring::shard::ShardId;
 use ringkeep_ring::{Topology, majority};
@@ -79,7 +79,7 @@ fn writes_of(
             Some(at) if at > now => Expiry::AfterMs(at - now),
             Some(_) => return None,
         };
-        Some(Call::put(key, value, expires))
+        Some(Call { expiry: expires, ..Command::Restore.call([key, value]) })
     };
     let calls: Vec<_> = values.into_iter().filter_map(put).collect();
     Ok(rounds(&topology, bucket, &calls).into_iter().map(|round| round.transactions).collect())

@@ -176,6 +176,7 @@ async fn two_of_three_backups_restore_a_strong_bucket_with_its_latest_writes() {
         accounts.put(format!("key:{number}"), vec![7; 100]).await.unwrap();
     }
     accounts.incr("visits", 1).await.unwrap();
+    accounts.queue("mail").push("job").await.unwrap();
     let backups = [0, 1].map(|index| directory.path().join(format!("backup-{index}")));
     old.settle(crate::TIMEOUT).await.unwrap();
     node.backup(&backups[0], QUIET).await.unwrap();
@@ -188,8 +189,13 @@ async fn two_of_three_backups_restore_a_strong_bucket_with_its_latest_writes() {
 
     let new = cluster(3, &directory.path().join("new")).await;
     let restored = restore(&new.node(2).unwrap(), &backups).await.unwrap();
-    assert_eq!((restored.records, restored.notes), (u64::from(KEYS), Vec::new()));
+    assert_eq!(
+        (restored.records, restored.notes),
+        (u64::from(KEYS) + 2, Vec::new()),
+        "a queue with one job has two"
+    );
     let accounts = new.node(0).unwrap().bucket("accounts");
+    assert_eq!(accounts.queue("mail").claim().await.unwrap().unwrap().value(), "job");
     assert_eq!(accounts.get("key:0").await.unwrap(), None);
     assert_eq!(accounts.count(ScanOptions::default()).await.unwrap(), u64::from(KEYS));
     assert_eq!(accounts.incr("visits", 1).await.unwrap(), 42);

@@ -39,6 +39,7 @@ mod strong;
 mod timeouts;
 mod tls;
 mod traces;
+mod waiting;
 
 use std::time::Duration;
 

@@ -35,10 +35,10 @@ async fn alone_in(env: Env) -> (Node, Bucket) {
 /// A wall clock that advances with the runtime's clock. If that is paused, a busy machine does not let
 /// anything expire early.
 #[derive(Debug)]
-struct Paced(tokio::time::Instant);
+pub(super) struct Paced(tokio::time::Instant);
 
 impl Paced {
-    fn env() -> Env {
+    pub(super) fn env() -> Env {
         let clock = Self(tokio::time::Instant::now());
         Env::system(tokio::runtime::Handle::current()).unwrap().with_wall(Arc::new(clock))
     }

@@ -179,7 +179,7 @@ async fn check_empty(store: &Store, topology: &Topology) -> Result<()> {
         let queues = || async { store.bucket(&bucket.name).queues(1).await };
         let queue = if bucket.kind == Kind::Strong { retry(store, queues).await?.pop() } else { None };
         let key = retry(store, first).await?.map(|item| item.key);
-        if let Some(key) = key.or(queue.map(|queue| queue.name().clone())) {
+        if let Some(key) = key.or(queue.map(|(name, _)| name)) {
             let remedy = match topology.restoring {
                 Some(_) => "Repeat the unfinished restore with the same backup",
                 None => "Create a new cluster, or clear its buckets",

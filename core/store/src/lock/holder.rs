@@ -157,10 +157,14 @@ impl Guard {
             // The store has given the job back when it closed.
             return Err(closed());
         }
+        let (is_job, is_finished) =
+            (matches!(holder.subject, Subject::Job { .. }), holder.progress.lock().is_finished);
         match holder.status() {
             // No other worker can have had the job, although this one was not sure.
-            Status::Lost(_) if holder.progress.lock().is_finished => Ok(()),
+            Status::Lost(_) if is_job && is_finished => Ok(()),
             Status::Lost(reason) => Err(holder.lost(reason)),
+            // The lease was gone. An earlier request that got no answer may have ended it.
+            _ if sent.is_ok() && is_job && !is_finished => Err(holder.lost("it has ended")),
             _ => sent.map(drop).map_err(|error| error.maybe_applied_if(true)),
         }
     }
@@ -194,7 +198,7 @@ impl Holder {
                 format!("the lock is lost: {reason}. Stop the work that it protects, and acquire it again")
             }
             Subject::Job { .. } => {
-                format!("the lease is lost: {reason}. Stop, because the job is delivered again")
+                format!("the lease is lost: {reason}. Stop, because another worker may get the job")
             }
         };
         Error::new(ErrorKind::ConditionFailed, text)
@@ -363,9 +367,7 @@ impl Holder {
                     }
                 }
             }
-            (Request::Delete(_), _) => {
-                self.progress.lock().is_finished = matches!(self.subject, Subject::Job { .. })
-            }
+            (Request::Delete(_), _) => self.progress.lock().is_finished = true,
             _ => {}
         }
         if *request == Request::Take {

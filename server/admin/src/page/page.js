@@ -148,6 +148,23 @@ async function events() {
   find('event-rows').replaceChildren(...list.reverse().map(line))
 }
 
+async function queues() {
+  const figure = (text) => element('td', { class: 'figure' }, text)
+  const line = ({ bucket, name, waiting, claimed, dead, age_ms: age }) =>
+    element(
+      'tr',
+      {},
+      element('th', { scope: 'row' }, element('b', {}, name), element('small', {}, bucket)),
+      ...[amount(waiting), amount(claimed), amount(dead), age === 0 ? '–' : span(age)].map(figure),
+    )
+  // Without a quorum, the last figures stay. The node itself still answers.
+  if (document.body.dataset.health === 'unavailable') return
+  const list = await ask('/api/v1/queues').catch(() => undefined)
+  if (!list) return
+  find('queues').hidden = list.length === 0
+  find('queue-rows').replaceChildren(...list.map(line))
+}
+
 /** Asks for confirmation, then sends the command. Shows the error if the node refuses it. */
 function confirm({ title, consequence, act, proof, path, body }) {
   const [dialog, button, input] = [find('confirmation'), find('confirm'), find('proof').querySelector('input')]
@@ -205,6 +222,7 @@ async function every(pause, act) {
 
 every(SECOND, look)
 every(2 * SECOND, events)
+every(5 * SECOND, queues)
 every(5 * SECOND, follow)
 every(5 * SECOND, lead)
 // Rare, because each search reads up to 1,000 keys of every bucket.

@@ -4,6 +4,7 @@
 
 mod locks;
 mod values;
+mod waiting;
 
 use std::time::Duration;
 
@@ -19,6 +20,7 @@ use crate::faults::{Extent, Fault, Jump, Timed, schedule};
 use crate::run::settle;
 pub use locks::{LOCK_IS_FREED, LOST_IS_FINAL, ONE_HOLDER};
 pub use values::{COUNTS_ONCE, EXPIRES_ON_TIME, SNAPSHOT, WORKS_AGAIN};
+pub use waiting::{IN_ORDER, NO_JOB_IS_LOST, ONE_CLAIM, PERMITS, RATE};
 
 const BUCKET: &str = "application";
 const DURATION_MS: u64 = 12_000;
@@ -45,12 +47,23 @@ struct Run<'a> {
     has_right_clocks: bool,
     locks: locks::Holders,
     values: values::Written,
+    waiting: Mutex<waiting::Seen>,
     report: Mutex<Report>,
 }
 
 /// Runs a seed on this thread, in simulated time.
 #[must_use]
 pub fn run(seed: u64) -> Report {
+    run_with(seed, false)
+}
+
+/// Like `run`, with queues, a semaphore, a rate limit and a line of waiters.
+#[must_use]
+pub fn run_waiting(seed: u64) -> Report {
+    run_with(seed, true)
+}
+
+fn run_with(seed: u64, waits: bool) -> Report {
     World::run(Plan::new(seed, 3, Durability::Sync), async |world| {
         let report = Mutex::new(Report { succeeded: 0, log: Vec::new(), violations: Vec::new() });
         let clients = start(&world).await.expect("no fault is active");
@@ -60,9 +73,10 @@ pub fn run(seed: u64) -> Report {
             has_right_clocks: seed.is_multiple_of(3),
             locks: locks::Holders::default(),
             values: values::Written::default(),
+            waiting: Mutex::default(),
             report,
         };
-        run.simulate(&clients).await;
+        run.simulate(&clients, waits).await;
         Report { log: world.recorder.book().log, ..run.report.into_inner() }
     })
 }
@@ -75,10 +89,13 @@ async fn start(world: &World) -> Result<Vec<ClientHost>> {
 }
 
 impl Run<'_> {
-    async fn simulate(&self, clients: &[ClientHost]) {
+    async fn simulate(&self, clients: &[ClientHost], waits: bool) {
         let cluster = &self.world.cluster;
         let buckets: Vec<Bucket> = clients.iter().map(|client| client.store.bucket(BUCKET)).collect();
         let work = buckets.iter().map(async |bucket| {
+            if waits {
+                return self.wait_for_things(bucket).await;
+            }
             let locks = join(self.compete(bucket), self.abandon_locks(bucket));
             let values = join(self.transfer(bucket), join(self.count(bucket), self.use_ttls(bucket)));
             join(locks, values).await;
@@ -89,6 +106,9 @@ impl Run<'_> {
         cluster.numbers().for_each(|node| cluster.apply(&Fault::Skew { node, ahead_ms: 0 }));
         let unsettled = settle(self.world).await;
         self.report.lock().violations.extend(unsettled);
+        if waits {
+            return self.check_waiting(&buckets).await;
+        }
         let bucket = cluster.node(0).bucket(BUCKET);
         self.check_values(&bucket).await;
         self.check_locks(&bucket).await;

@@ -8,7 +8,8 @@ use ringkeep_base::planted::Bug;
 use ringkeep_base::settings::Durability;
 use ringkeep_simulation::World;
 use ringkeep_simulation::application::{
-    COUNTS_ONCE, EXPIRES_ON_TIME, LOCK_IS_FREED, LOST_IS_FINAL, ONE_HOLDER, SNAPSHOT, WORKS_AGAIN, run,
+    COUNTS_ONCE, EXPIRES_ON_TIME, IN_ORDER, LOCK_IS_FREED, LOST_IS_FINAL, ONE_CLAIM, ONE_HOLDER, RATE,
+    Report, SNAPSHOT, WORKS_AGAIN, run, run_waiting,
 };
 use ringkeep_simulation::cluster::Plan;
 use ringkeep_simulation::faults::Fault;
@@ -30,8 +31,21 @@ const BUGS: [(Bug, &str); 9] = [
     (Bug::RetriesForgetEffects, COUNTS_ONCE),
 ];
 
+/// The same for `run_waiting`.
+const WAITING_BUGS: [(Bug, &str); 3] =
+    [(Bug::NewcomersOvertake, IN_ORDER), (Bug::ClaimsIgnoreLeases, ONE_CLAIM), (Bug::RateLimitsForget, RATE)];
+
 #[test]
 fn locks_retries_transactions_and_expiry_keep_their_promises() {
+    all_seeds_pass(run, 300);
+}
+
+#[test]
+fn queues_semaphores_rate_limits_and_waiters_keep_their_promises() {
+    all_seeds_pass(run_waiting, 60);
+}
+
+fn all_seeds_pass(run: fn(u64) -> Report, count: u64) {
     if let Some(seed) = number("RINGKEEP_SEED") {
         let report = run(seed);
         report.log.iter().for_each(|line| println!("{line}"));
@@ -39,7 +53,7 @@ fn locks_retries_transactions_and_expiry_keep_their_promises() {
         return;
     }
     let (first, count) =
-        (number("RINGKEEP_SEED_FIRST").unwrap_or(0), number("RINGKEEP_SEEDS").unwrap_or(300));
+        (number("RINGKEEP_SEED_FIRST").unwrap_or(0), number("RINGKEEP_SEEDS").unwrap_or(count));
     let results = on_all_threads(first..first + count, |seed| {
         let report = run(seed);
         (report.succeeded, report.violations.first().map(|found| format!("seed {seed}: {found}")))
@@ -56,6 +70,7 @@ fn a_seed_always_gives_the_same_log() {
     for seed in 0..4 {
         assert!(run(seed).log == run(seed).log, "seed {seed}");
     }
+    assert!(run_waiting(0).log == run_waiting(0).log);
 }
 
 #[test]
@@ -64,6 +79,9 @@ fn random_faults_reveal_planted_bugs() {
         let (bug, promise) = BUGS[usize::try_from(at).unwrap()];
         is_caught(bug, |seed| run(seed).violations.iter().any(|found| found.promise == promise));
     });
+    for (bug, promise) in WAITING_BUGS {
+        is_caught(bug, |seed| run_waiting(seed).violations.iter().any(|found| found.promise == promise));
+    }
 }
 
 #[test]
