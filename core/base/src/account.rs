@@ -24,7 +24,7 @@ mod tests;
 
 /// The charge for an open connection: its task, its smallest buffers and the state of TLS.
 const CONNECTION_BYTES: usize = 32 << 10;
-/// The charge for a request in progress, without its keys and values.
+/// The charge for a Redis command in progress, without its keys and values.
 pub const REQUEST_BYTES: usize = 4 << 10;
 /// The charge for the structures around one key or argument.
 pub const ITEM_BYTES: usize = 128;

@@ -11,12 +11,16 @@ use crate::request::Request;
 use crate::response::Response;
 use crate::transaction::{Answer, Transaction};
 use crate::transport::Admission;
-use ringkeep_base::account::{Charge, ITEM_BYTES, Principal, REQUEST_BYTES, REQUEST_WORK, Scope};
+use ringkeep_base::account::{Charge, ITEM_BYTES, Principal, REQUEST_WORK, Scope};
 use ringkeep_base::error::{Error, ErrorKind, Result};
 
 /// How long a client's request waits for room. The client may need an answer before it reads from its other
 /// connections, whose replies take the room.
 const ROOM_WAIT_MAX: Duration = Duration::from_millis(500);
+
+/// The memory of a request in progress, without its body: its task, and the futures of the layers below. A heap profile
+/// of 1,024 waiting reads showed this much.
+const REQUEST_BYTES: usize = 10 << 10;
 
 /// The body of the `Failed` response to requests for which an account has no room. It is encoded only once,
 /// because an overloaded node sends many.
