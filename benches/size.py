@@ -56,7 +56,7 @@ class Ring:
         library = self.directory / "slow_disk.so"
         subprocess.run(["cc", "-shared", "-fPIC", "-o", library, Path(__file__).with_name("slow_disk.c")], check=True)
         self.environment = {**os.environ, "LD_PRELOAD": str(library)}
-        # What the ring holds besides the megabytes that it was filled with.
+        # The data in the ring besides the megabytes that it was filled with.
         self.more_bytes = 0
 
     def start(self, node):

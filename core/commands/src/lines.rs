@@ -1,4 +1,4 @@
-//! Who waits for what in one shard. Only the leader has this, in memory. See decision 0056.
+//! The waiters of one shard. Only the leader has them, in memory. See decision 0056.
 //!
 //! A command that cannot succeed yet gives its waiter a place in the *line* of a topic, such as a lock. Another command
 //! or an alarm *signals* the first waiters, which then try again. A store has one *session* in the shard, and fetches
@@ -281,7 +281,7 @@ impl Lines {
                 },
                 Timer::Session(id) => match self.sessions.get(&id) {
                     Some(session) if session.end_ms > self.now_ms => {
-                        self.set_timer(session.end_ms, Timer::Session(id))
+                        self.set_timer(session.end_ms, Timer::Session(id));
                     }
                     _ => self.close(id),
                 },

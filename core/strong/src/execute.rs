@@ -76,10 +76,12 @@ impl WriteSet {
 
 /// The things that only the leader offers to commands.
 pub(crate) struct LeaderParts<'a> {
-    /// Returns the first stored records with `from <= key < to`, at most this many, and whether there may be more.
-    pub(crate) scan: &'a dyn Fn(&[u8], &[u8], usize) -> Result<Page>,
+    pub(crate) scan: Scan<'a>,
     pub(crate) lines: &'a mut Lines,
 }
+
+/// Returns the first stored records with `from <= key < to`, at most this many.
+type Scan<'a> = &'a dyn Fn(&[u8], &[u8], usize) -> Result<Page>;
 
 /// Records with their keys, and whether there may be more.
 pub(crate) type Page = (Vec<(Bytes, Record)>, bool);

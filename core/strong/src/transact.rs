@@ -337,12 +337,7 @@ impl Leader {
         }
         let (elected_ms, before) = (leading.elected_ms, state.backlog.position());
         let answer = match self.apply_transaction(run, &shard, state, transaction, elected_ms) {
-            Ok(Ok(Outcome::Unknown)) => {
-                // It is later than all versions in the shard. Some may come from a leader with a wrong clock, so only
-                // a client that has to repeat its request gets it.
-                let now = self.deps.hlc.read(self.deps.env.reading()).max(state.backlog.position().version);
-                Answer::Transacted(Transacted { outcome: Outcome::Unknown, leader: self.deps.number, now })
-            }
+            Ok(Ok(Outcome::Unknown)) => self.answer_unknown(state),
             Ok(Ok(outcome)) => self.answer(outcome),
             Ok(Err(LeaseNeeded(needed))) => return Ok(Started::Lease(needed)),
             // The error depends on what was read, so it needs the same confirmation as a read.
@@ -406,27 +401,7 @@ impl Leader {
                     WriteSet::default(),
                 )
             }
-            None => {
-                // The clocks are read under the lock of the shard, so that no stored time is later.
-                let policy = LazyCell::new(|| self.replicas.expiry_policy(elected_ms));
-                let (generation, engine) = (state.hard_state.generation, self.deps.engine());
-                let mut read = |key: &[u8]| keys::read(shard.id, generation, key, engine);
-                let scan = |from: &[u8], to: &[u8], limit| {
-                    keys::scan(shard.id, generation, [from, to], limit, engine)
-                };
-                let leader =
-                    state.leading.as_mut().map(|one| LeaderParts { scan: &scan, lines: &mut one.lines });
-                let executed = execute_at(
-                    leader,
-                    calls,
-                    &|| *policy,
-                    self.limits.rules(run.bucket),
-                    &mut run.room,
-                    &mut read,
-                );
-                state.leading.iter_mut().for_each(|one| waiters::start_timers(&self.deps.env, shard, one));
-                executed?
-            }
+            None => self.execute(run, shard, state, calls, elected_ms)?,
         };
         let is_retried_write = writes && *again;
         planted!(ForgetsRefusals => let is_retried_write = false);
@@ -450,6 +425,36 @@ impl Leader {
             run.unstored.batches.push((Arc::clone(shard), lsn, position));
         }
         Ok(Ok(outcome))
+    }
+
+    /// Runs commands on the leader's view of a shard.
+    fn execute(
+        &self,
+        run: &mut Run<'_>,
+        shard: &Arc<Shard>,
+        state: &mut State,
+        calls: &Calls,
+        elected_ms: u64,
+    ) -> Result<(Outcome, WriteSet)> {
+        // The clocks are read under the lock of the shard, so that no stored time is later.
+        let policy = LazyCell::new(|| self.replicas.expiry_policy(elected_ms));
+        let (generation, engine) = (state.hard_state.generation, self.deps.engine());
+        let mut read = |key: &[u8]| keys::read(shard.id, generation, key, engine);
+        let scan =
+            |from: &[u8], to: &[u8], limit| keys::scan(shard.id, generation, [from, to], limit, engine);
+        let leader = state.leading.as_mut().map(|one| LeaderParts { scan: &scan, lines: &mut one.lines });
+        let rules = self.limits.rules(run.bucket);
+        let executed = execute_at(leader, calls, &|| *policy, rules, &mut run.room, &mut read);
+        state.leading.iter_mut().for_each(|one| waiters::start_timers(&self.deps.env, shard, one));
+        executed
+    }
+
+    /// The answer to a request whose earlier attempts the shard has forgotten.
+    fn answer_unknown(&self, state: &State) -> Answer {
+        // It is later than all versions in the shard. Some may come from a leader with a wrong clock, so only a client
+        // that has to repeat its request gets it.
+        let now = self.deps.hlc.read(self.deps.env.reading()).max(state.backlog.position().version);
+        Answer::Transacted(Transacted { outcome: Outcome::Unknown, leader: self.deps.number, now })
     }
 
     fn answer(&self, outcome: Outcome) -> Answer {

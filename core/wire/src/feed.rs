@@ -33,7 +33,7 @@ pub struct FeedRequest {
     pub bucket: BucketId,
     /// The member that is meant. Another one passes a client's request on.
     pub member: NodeNumber,
-    /// What the member has to do.
+    /// The task of the member.
     pub action: FeedAction,
 }
 

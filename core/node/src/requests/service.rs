@@ -142,9 +142,8 @@ impl NodeCore {
             Request::Fetch { route, key, full } => {
                 self.topology.catch_up(route.epoch).await;
                 self.handshakes.check_asker(hello)?;
-                let replicas = self.replicas()?;
-                let fetch = || replicas.fetch(route, &key, full);
-                account::attempt(self.env.deadline(self.settings.timeout()), fetch).await
+                let (replicas, deadline) = (self.replicas()?, self.env.deadline(self.settings.timeout()));
+                account::attempt(deadline, || replicas.fetch(route, &key, full)).await
             }
             Request::Ingest(batch) => {
                 self.topology.catch_up(batch.route.epoch).await;
@@ -161,9 +160,8 @@ impl NodeCore {
             Request::Page(page) => {
                 self.topology.catch_up(page.epoch).await;
                 self.handshakes.check_asker(hello)?;
-                let replicas = self.replicas()?;
-                let list = || replicas.page(page.clone());
-                Box::pin(account::attempt(self.env.deadline(self.settings.timeout()), list)).await
+                let (replicas, deadline) = (self.replicas()?, self.env.deadline(self.settings.timeout()));
+                Box::pin(account::attempt(deadline, || replicas.page(page.clone()))).await
             }
             Request::Collect(collect) => {
                 self.topology.catch_up(collect.epoch).await;

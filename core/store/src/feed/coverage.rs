@@ -12,7 +12,7 @@ use ringkeep_base::ids::{BucketId, Epoch, NodeNumber, PartitionId};
 use ringkeep_base::planted;
 use ringkeep_ring::{BucketSettings, Topology, majority};
 
-/// What a feed has heard from each member.
+/// The news that a feed has from each member.
 #[derive(Debug)]
 pub(super) struct Coverage {
     pub(super) links: BTreeMap<NodeNumber, Link>,

@@ -91,6 +91,8 @@ fn keys_values_and_times_over_their_limits_are_refused() {
             }
             Request::Fetch { key, .. }
             | Request::Read { key, .. }
+            | Request::Merkle(MerkleRequest::Leaves { after: key, .. })
+            | Request::List(crate::listing::Listing { after: key, .. })
             | Request::Scan(ScanPageRequest { after: key, .. }) => {
                 *key = vec![0; 4_097].into();
                 true
@@ -119,10 +121,6 @@ fn keys_values_and_times_over_their_limits_are_refused() {
                 ingest.records = vec![ingest.records[0].clone(); RECORDS_MAX + 1];
                 true
             }
-            Request::Merkle(MerkleRequest::Leaves { after, .. }) => {
-                *after = vec![0; 4_097].into();
-                true
-            }
             Request::Merkle(MerkleRequest::Roots { roots, .. }) => {
                 *roots = vec![roots[0]; ROOTS_MAX + 1];
                 true
@@ -134,10 +132,6 @@ fn keys_values_and_times_over_their_limits_are_refused() {
             Request::Transact(batch) => {
                 let first = &mut batch.transactions[0];
                 first.calls = vec![first.calls[0].clone(); ringkeep_commands::CALLS_MAX + 1].into();
-                true
-            }
-            Request::List(listing) => {
-                listing.after = vec![0; 4_097].into();
                 true
             }
             Request::Lease(request) => {

@@ -159,7 +159,7 @@ impl Run<'_> {
             let holds = count * LIMIT.1 <= LIMIT.0 * (LIMIT.1 + to.saturating_sub(from));
             self.expect(holds, RATE, || format!("{count} calls passed between {from} and {to} ms"));
         }
-        self.check_jobs(&queue(&buckets[1])).await;
+        self.check_jobs(&queue(buckets.get(1).expect("there are three clients"))).await;
         self.check_order(buckets).await;
     }
 
@@ -185,7 +185,8 @@ impl Run<'_> {
     async fn check_order(&self, buckets: &[Bucket]) {
         let (order, node) = (Mutex::new(Vec::new()), u32::try_from(self.below(3)).unwrap_or(0));
         let take = async |number: usize| {
-            let lock = buckets[number % buckets.len()].lock("line").wait(Duration::from_secs(60)).await;
+            let bucket = buckets.iter().cycle().nth(number).expect("there are clients");
+            let lock = bucket.lock("line").wait(Duration::from_secs(60)).await;
             order.lock().extend(lock.as_ref().map(|_| number));
             lock
         };

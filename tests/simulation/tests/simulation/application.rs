@@ -45,6 +45,7 @@ fn queues_semaphores_rate_limits_and_waiters_keep_their_promises() {
     all_seeds_pass(run_waiting, 60);
 }
 
+#[expect(clippy::print_stdout, reason = "the harness shows the log of a seed")]
 fn all_seeds_pass(run: fn(u64) -> Report, count: u64) {
     if let Some(seed) = number("RINGKEEP_SEED") {
         let report = run(seed);
