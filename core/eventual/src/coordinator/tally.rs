@@ -52,6 +52,8 @@ pub struct Tally {
     asked: Nodes,
     /// A fallback had no space left for a write.
     full: bool,
+    /// Whether a node has failed for another reason than a lack of space.
+    has_other_failure: bool,
 }
 
 impl Tally {
@@ -59,7 +61,7 @@ impl Tally {
     #[must_use]
     pub fn new(name: &'static str, requirement: Requirement) -> Self {
         let (answered, failed, asked) = (Nodes::new(), BTreeMap::new(), Nodes::new());
-        Self { name, requirement, answered, failed, asked, full: false }
+        Self { name, requirement, answered, failed, asked, full: false, has_other_failure: false }
     }
 
     /// Adds a replica that the caller asks itself.
@@ -109,6 +111,7 @@ impl Count for Tally {
         // A full disk of an owner is an ordinary failure, because a fallback replaces it.
         let no_space = self.name == "w" && error.kind() == ErrorKind::StorageFull;
         self.full |= no_space && self.requirement.sloppy && !self.requirement.owners().contains(&node);
+        self.has_other_failure |= !no_space;
         if !self.answered.contains(&node) {
             self.failed.insert(node, error.message().to_owned());
         }
@@ -138,7 +141,9 @@ impl Count for Tally {
         let there = self.requirement.owners().len();
         let (needed, received) = (self.requirement.needed(), self.answered.len());
         let error = unavailable(self.name, self.whom(), needed, received, there, replicas);
-        if !self.full {
+        // If only full owners are missing, a coordinator that still has space reports the same as a full one.
+        let lacks_only_space = !self.failed.is_empty() && !self.has_other_failure;
+        if !self.full && !lacks_only_space {
             return error;
         }
         // Retrying does not help: space is free again only after an owner returns or the drain has finished.
@@ -297,9 +302,17 @@ mod tests {
             tally.failed(NodeNumber(node), &full);
         }
         assert_eq!(tally.error().kind(), ErrorKind::StorageFull);
-        let mut strict = Tally::new("w", requirement(&[(&[1], 1)]));
-        strict.failed(NodeNumber(1), &full);
-        assert_eq!(strict.error().kind(), ErrorKind::QuorumUnavailable);
+    }
+
+    #[test]
+    fn full_owners_make_the_failure_one_of_space_unless_another_is_away() {
+        for second in [ErrorKind::StorageFull, ErrorKind::QuorumUnavailable] {
+            let mut tally = Tally::new("w", requirement(&[(&[1, 2, 3], 2)]));
+            tally.answered(NodeNumber(1));
+            tally.failed(NodeNumber(2), &Error::new(ErrorKind::StorageFull, "full"));
+            tally.failed(NodeNumber(3), &Error::new(second, "no"));
+            assert_eq!(tally.error().kind(), second);
+        }
     }
 
     #[test]

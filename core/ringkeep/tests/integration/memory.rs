@@ -17,16 +17,16 @@ async fn cluster(size: usize, settings: Settings) -> Cluster {
     Cluster::start(ClusterOptions { size, n: 3, path: None, settings }).await.unwrap()
 }
 
-async fn put(bucket: &Bucket, number: usize) -> Result<(), ErrorKind> {
-    bucket.put(format!("k{number}"), vec![7; VALUE_BYTES]).await.map(drop).map_err(|error| error.kind())
+async fn put(bucket: &Bucket, number: usize) -> ringkeep::Result<()> {
+    bucket.put(format!("k{number}"), vec![7; VALUE_BYTES]).await.map(drop)
 }
 
 /// Writes until a write is refused. Returns the number of stored keys.
 async fn fill(bucket: &Bucket, watched: &Node) -> usize {
     let mut warned = false;
     for number in 0..usize::try_from(MEMORY_BYTES).unwrap() / VALUE_BYTES {
-        if let Err(kind) = put(bucket, number).await {
-            assert_eq!((kind, warned), (ErrorKind::StorageFull, true));
+        if let Err(error) = put(bucket, number).await {
+            assert_eq!((error.kind(), warned), (ErrorKind::StorageFull, true), "{error}");
             return number;
         }
         warned |= watched.metrics()["problem_memory_low"] > 0.0;
@@ -74,7 +74,7 @@ async fn full_followers_do_not_block_the_deletes_of_a_larger_leader() {
     for number in stored..stored + 100 {
         match put(&bucket, number).await {
             Ok(()) => {}
-            Err(kind) => refused += usize::from(kind == ErrorKind::StorageFull),
+            Err(error) => refused += usize::from(error.kind() == ErrorKind::StorageFull),
         }
     }
     assert!(refused > 50, "{refused}");
