@@ -9,6 +9,7 @@ use futures_util::{StreamExt, stream};
 
 use super::bucket::Bucket;
 use super::handle::{Store, StoreInner};
+use ringkeep_base::account;
 use ringkeep_base::env::BoxFuture;
 use ringkeep_base::error::{ErrorKind, Result};
 use ringkeep_base::ids::NodeNumber;
@@ -25,6 +26,8 @@ const STREAM: (u32, u32) = (64, 10_000);
 const LEADERS_WAIT: Duration = Duration::from_secs(2);
 /// Number of partitions that are asked for their leader concurrently.
 const LEADERS_CONCURRENCY: usize = 256;
+/// The memory of the request for one leader, which a client of the status page is charged for.
+const LEADER_BYTES: usize = 8 << 10;
 
 impl Bucket {
     /// Returns the owners of each partition, as node ids in preference order.
@@ -46,10 +49,13 @@ impl Bucket {
     #[must_use]
     pub fn leaders(&self) -> BoxFuture<'static, Result<Vec<Option<String>>>> {
         let bucket = self.clone();
-        Box::pin(async move { bucket.leaders_now().await.map_err(|error| error.during("leaders")) })
+        Box::pin(async move {
+            let found = async { account::attempt(bucket.deadline(None)?, || bucket.leaders_now()).await };
+            found.await.map_err(|error| error.during("leaders"))
+        })
     }
 
-    async fn leaders_now(self) -> Result<Vec<Option<String>>> {
+    async fn leaders_now(&self) -> Result<Vec<Option<String>>> {
         let resolved = self.resolve_or_wait(self.deadline(None)?).await?;
         let backend = &self.store.backend;
         let topology = backend.topology().ok_or_else(no_cluster)?;
@@ -57,6 +63,7 @@ impl Bucket {
         let mut asked = Vec::new();
         // Without data there are no leaders. An election would also fix the owners of all partitions.
         let asks = resolved.kind == Kind::Strong && topology.sealed;
+        account::hold(if asks { topology.partitions as usize * LEADER_BYTES } else { 0 })?;
         for partition in topology.partition_ids().filter(|_| asks) {
             // A transaction without commands only finds the leader.
             let shard = ShardId { partition, bucket: resolved.id };
