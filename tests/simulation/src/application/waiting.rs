@@ -181,7 +181,7 @@ impl Run<'_> {
         });
     }
 
-    /// Waiters arrive one after the other while a node dies. The holder asks again as soon as it has released.
+    /// Waiters arrive one after the other while a node dies. The holder asks again while it releases.
     async fn check_order(&self, buckets: &[Bucket]) {
         let (order, node) = (Mutex::new(Vec::new()), u32::try_from(self.below(3)).unwrap_or(0));
         let take = async |number: usize| {
@@ -199,10 +199,9 @@ impl Run<'_> {
             self.sleep_ms(3_000).await;
             self.world.cluster.apply(&Fault::Kill { node });
             self.sleep_ms(10_000).await;
-            if let Ok(first) = first {
-                drop(first.release().await);
-            }
-            drop(take(6).await);
+            // The new request arrives before the first waiter has heard of the release.
+            let (_released, last) = join(join_all(first.iter().map(Lock::release)), take(6)).await;
+            drop(last);
         };
         join(waiters, holder).await;
         self.expect(order.lock().iter().copied().eq(0..=6), IN_ORDER, || format!("{order:?}"));
