@@ -59,6 +59,9 @@ test('the_packages_contain_what_they_need_and_no_more', (t) => {
   for (const needed of ['index.js', 'index.d.ts', 'keyv.js', 'bin/ringkeep.js', 'lib/store.js', 'lib/errors.d.ts', 'LICENSE-MIT']) {
     assert.ok(files.includes(needed), needed)
   }
+  for (const entry of Object.values(manifest.exports).flatMap((each) => (each.types ? Object.values(each) : []))) {
+    assert.ok(files.includes(path.normalize(entry)), entry)
+  }
   assert.deepEqual(files.filter((name) => /^(test|node_modules|build\.js|pack\.js)|\.node$/.test(name)), [])
   assert.equal(manifest.optionalDependencies[addon.manifest.name], version)
   assert.equal(manifest.scripts ?? addon.manifest.scripts, undefined)

@@ -1,0 +1,67 @@
+'use strict'
+// A session store for express-session. `express-session.d.ts` documents it.
+
+const { Store } = require('express-session')
+const { checkNames } = require('./lib/options.js')
+
+const DAY = 24 * 60 * 60 * 1000
+
+class SessionStore extends Store {
+  #bucket
+  #prefix
+  #ttl
+
+  constructor(store, o = {}) {
+    super()
+    checkNames(o, ['bucket', 'prefix', 'ttl'])
+    this.#bucket = store.bucket(o.bucket ?? 'default', { codec: 'json' })
+    this.#prefix = o.prefix ?? 'session:'
+    this.#ttl = o.ttl ?? DAY
+  }
+
+  /** The time until the cookie expires. It is at least 1, because a ttl of 0 never ends. */
+  #left({ cookie }) {
+    return cookie?.expires ? Math.max(1, new Date(cookie.expires) - Date.now()) : this.#ttl
+  }
+
+  get(id, callback) {
+    answer(callback, async () => (await this.#bucket.get(this.#prefix + id)) ?? null)
+  }
+
+  set(id, session, callback) {
+    answer(callback, async () => void (await this.#bucket.put(this.#prefix + id, session, { ttl: this.#left(session) })))
+  }
+
+  touch(id, session, callback) {
+    answer(callback, async () => void (await this.#bucket.touch(this.#prefix + id, this.#left(session))))
+  }
+
+  destroy(id, callback) {
+    answer(callback, async () => void (await this.#bucket.delete(this.#prefix + id)))
+  }
+
+  all(callback) {
+    answer(callback, async () => {
+      const sessions = Object.create(null)
+      for await (const [key, session] of this.#bucket.scan({ prefix: this.#prefix })) {
+        sessions[String(key).slice(this.#prefix.length)] = session
+      }
+      return sessions
+    })
+  }
+
+  length(callback) {
+    answer(callback, () => this.#bucket.count({ prefix: this.#prefix }))
+  }
+
+  clear(callback) {
+    answer(callback, async () => void (await this.#bucket.clear({ prefix: this.#prefix })))
+  }
+}
+
+/** Passes the outcome of `work` to a callback, which express-session may leave out. */
+function answer(callback, work) {
+  work().then((result) => callback?.(null, result), (error) => callback?.(error))
+}
+
+module.exports = { SessionStore }
