@@ -82,6 +82,12 @@ class RingkeepCache(BaseCache):  # type: ignore[misc]
             return False
         return True
 
+    def get_or_set(self, key: Any, default: Any, timeout: Any = DEFAULT_TIMEOUT, version: int | None = None) -> Any:
+        """Lets one caller compute a missing value. The others wait for it, for a minute at most."""
+        if (ttl := self._ttl(timeout)) is None or not callable(default):
+            return super().get_or_set(key, default, timeout, version)
+        return pickle.loads(self._bucket.get_or_set(self._key(key, version), lambda: pickle.dumps(default()), ttl=ttl))
+
     def touch(self, key: Any, timeout: Any = DEFAULT_TIMEOUT, version: int | None = None) -> bool:
         if (ttl := self._ttl(timeout)) is None:
             return self.delete(key, version)

@@ -127,6 +127,18 @@ def test_django_counts_every_increment_and_keeps_the_expiry(ring: Ring) -> None:
     assert cache.touch("hits", 600) and ring.db.read("django::1:hits").expires != (None,)
 
 
+def test_one_caller_of_django_computes_a_missing_value(ring: Ring) -> None:
+    runs = []
+
+    def compute() -> None:
+        runs.append(1)
+        time.sleep(0.2)
+
+    with ThreadPoolExecutor(4) as pool:
+        assert list(pool.map(lambda _: RingkeepCache(ring.uri, {}).get_or_set("k", compute), range(4))) == [None] * 4
+    assert runs == [1] and ring.db.read("django::1:k").expires != (None,)
+
+
 def flask_server(**settings: Any) -> Callable[[], int]:
     """Returns a function that sends a request, and returns its status."""
     from flask import Flask
