@@ -24,6 +24,10 @@ nav:
       - Rust: docs/RUST.md
       - C and C++: docs/C.md
   - Guides:
+      - Web frameworks: docs/guides/frameworks.md
+      - Rate limits: docs/guides/rate-limits.md
+      - Feature flags: docs/guides/feature-flags.md
+      - Once each minute: docs/guides/schedules.md
       - Counters: docs/guides/counters.md
       - Locks: docs/guides/locks.md
       - Leader election: docs/guides/leader-election.md
@@ -31,6 +35,7 @@ nav:
       - Sessions: docs/guides/sessions.md
       - Shopping carts: docs/guides/carts.md
       - Caches: docs/guides/caches.md
+      - A chat: examples/chat/README.md
       - Load many keys: docs/guides/loading.md
       - Deploying your application: docs/guides/deploying.md
       - Running a cluster: docs/guides/cluster.md

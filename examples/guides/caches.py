@@ -1,37 +1,25 @@
-"""Caches the prices of a slow service for five minutes. All processes share the cache."""
+"""Caches the prices of a slow service for five minutes. One caller asks for each price, and the others wait for it."""
 
 import sys
 import time
-from contextlib import suppress
+from concurrent.futures import ThreadPoolExecutor
 
 import ringkeep
-from ringkeep.errors import Error
 
 asked = []
 
 
 def ask_service(product):
-    """Asks the slow service."""
     asked.append(product)
-    time.sleep(0.1)
+    time.sleep(0.2)
     return len(product)
 
 
-def price(cache, product):
-    """Returns a price, from the cache if possible. An error of the cache only costs time."""
-    found = None
-    with suppress(Error):
-        found = cache.get(product)
-    if found is None:
-        found = ask_service(product)
-        with suppress(Error):
-            cache.put(product, found)
-    return found
+def price(product):
+    return cache.get_or_set(f"price:{product}", lambda: ask_service(product), ttl=300)
 
 
-with ringkeep.connect(sys.argv[1]) as db:
-    db.cluster.create_bucket("prices", kind="eventual", r="one", w="one", ttl=300)
-    cache = db.bucket("prices", codec="json")
-    products = [f"product {number}" for number in range(20)]
-    prices = [price(cache, product) for _ in range(10) for product in products]
-    print(len(prices), "prices, most of them from the cache:", len(asked) < 100)
+with ringkeep.connect(sys.argv[1]) as db, ThreadPoolExecutor(4) as pool:
+    cache = db.bucket("default", codec="json")
+    prices = list(pool.map(price, [number for number in "0123456789" for _ in range(4)]))
+    print(len(prices), "prices from", len(asked), "questions")

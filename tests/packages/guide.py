@@ -30,14 +30,17 @@ with ringkeep.open(sys.argv[1], listen=sys.argv[1], seeds=sys.argv[2:]) as node:
 #: The bucket of each program, a key that exists for at least a second before the program ends, and the role of
 #: the member to kill. Eventual buckets have no leader.
 KEYS = {
-    "caches": ("prices", "product 0", "owner"),
+    "caches": ("default", "price:0", "leader"),
     "carts": ("carts", "ada", "owner"),
-    "counters": ("counters", "orders", "leader"),
-    "job-queues": ("mail", "job:00000020", "leader"),
+    "counters": ("default", "orders", "leader"),
+    "feature-flags": ("default", "flags:checkout", "leader"),
+    "job-queues": ("default", "mail", "leader"),
     "leader-election": ("newsletter", "{news}:sent", "leader"),
     "loading": ("products", "product:0", "leader"),
     "locks": ("locks", "daily-report", "leader"),
-    "sessions": ("sessions", "attempts:ada", "leader"),
+    "rate-limits": ("default", "user:ada", "leader"),
+    "schedules": ("default", "{cleanup}last", "leader"),
+    "sessions": ("default", "session:", "leader"),
 }
 
 
@@ -63,11 +66,22 @@ class Member:
         self.process.wait()
 
 
+def find(bucket: ringkeep.Bucket[bytes], key: str) -> str | bytes | None:
+    """Returns the key once the program uses it. Queues and rate limits have the leader of the key with their name."""
+    if key == "mail":
+        return key if bucket.queue(key).stats().waiting else None
+    if key == "user:ada":
+        return key if bucket.rate_limit(key, limit=100, per=24 * 3600, cost=0).remaining < 100 else None
+    if key.endswith(":"):
+        return next((found for found, _ in bucket.scan(prefix=key)), None)
+    return key if key in bucket else None
+
+
 def wait_for_member(program: subprocess.Popen[bytes], bucket: ringkeep.Bucket[bytes], key: str, role: str) -> str:
     """Waits until the program has stored the key. Returns the id of the first member with this role for the key."""
     while program.poll() is None:
         try:
-            replicas = bucket.explain(key).replicas if key in bucket else []
+            replicas = bucket.explain(found).replicas if (found := find(bucket, key)) else []
         except Error:
             # The bucket does not exist yet, or the machine is slow.
             replicas = []
