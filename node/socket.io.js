@@ -34,13 +34,22 @@ class RingkeepAdapter extends ClusterAdapterWithHeartbeat {
         super.init()
         for await (const { value, missed } of messages) {
           if (missed) this.#onError(new Error(`ringkeep: packets on ${this.#channel} may have been lost`))
-          for (const line of value.split('\n')) this.onMessage(JSON.parse(line, revive))
+          for (const line of value.split('\n')) this.#receive(line)
         }
       } catch (error) {
         if (signal.aborted || error.code === 'RINGKEEP_CLOSED') return
         this.#onError(error)
         await sleep(1000, undefined, { ref: false })
       }
+    }
+  }
+
+  #receive(line) {
+    try {
+      this.onMessage(JSON.parse(line, revive))
+    } catch (error) {
+      // A listener of the application may throw. That must not cost the packets after this one.
+      this.#onError(error)
     }
   }
 

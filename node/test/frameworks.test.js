@@ -162,6 +162,8 @@ test('socket_io_reaches_the_clients_of_all_servers_after_a_member_is_killed', as
   await until(() => one.socket.rooms.has('room') && other.socket.rooms.has('room'))
   assert.deepEqual((await other.io.in('room').timeout(120_000).fetchSockets()).map(({ id }) => id).sort(), ids)
   const told = once(other.io, 'between servers')
+  other.io.on('fault', () => assert.fail('a listener throws'))
+  for (let i = 0; i < 2; i++) one.io.serverSideEmit('fault')
   one.io.serverSideEmit('between servers', 7)
   assert.deepEqual(await told, [7])
 
