@@ -3,6 +3,9 @@
 The caller's process is a member of a ring of three, on disk. Redis is one local server without persistence. The
 stores take turns. Prints medians, and the CPU time of the caller and its servers for each call.
 
+The workers are threads or tasks of the caller, and their CPU time includes the pushes. The watcher is a client in
+another process, whose CPU time is not counted.
+
 Run by `scripts/bench app`. To measure given builds, run it with the Python of `scripts/bench-setup`:
 
     PYTHONPATH=python build/bench-venv/bin/python benches/app/app.py build/prefix/bin/ringkeep --node-package node
@@ -12,7 +15,9 @@ from __future__ import annotations
 
 import argparse
 import json
+import os
 import shutil
+import signal
 import socket
 import statistics
 import subprocess
@@ -35,6 +40,9 @@ ROWS = [
     ("take and release a lock ÷ Redis", "ring lock", "redis lock", 0.7, 1.1),
     ("one node alone: `get` ÷ lmdb", "alone get", "embedded get", 0.8, 1.1),
     ("one node alone: `put` ÷ rocksdict or classic-level", "alone put", "embedded put", 0.9, 2),
+    ("jobs, 4 workers ÷ `LMOVE` and `LREM`", "ring jobs", "redis jobs", 0.6, 1.2),
+    ("a change reaches a watcher ÷ `PUBLISH`", "ring watch", "redis watch", 0.25, 0.67),
+    ("a read of a mirror ÷ `dict` or `Map`", "memory mirror", "memory dict", 0.1, 0.33),
 ]
 
 Process = subprocess.Popen[str]
@@ -50,11 +58,12 @@ def free_ports(count: int) -> list[int]:
 @contextmanager
 def running(*command: object, stderr: int | None = subprocess.DEVNULL) -> Iterator[Process]:
     words, pipe = [str(part) for part in command], subprocess.PIPE
-    with subprocess.Popen(words, stdin=pipe, stdout=pipe, stderr=stderr, text=True) as process:
+    with subprocess.Popen(words, stdin=pipe, stdout=pipe, stderr=stderr, text=True, process_group=0) as process:
         try:
             yield process
         finally:
-            process.kill()
+            # The group includes the watchers of a caller.
+            os.killpg(process.pid, signal.SIGKILL)
 
 
 def cpu_seconds(processes: list[Process]) -> float:
@@ -106,7 +115,7 @@ def report(language: str, figures: dict[str, list[Figure]]) -> list[str]:
         ratio = statistics.median(ratios)
         speeds.append(f"{ratio:.2f}" if ratio >= minimum else f"**{ratio:.2f}**")
         clock, cpu = (
-            " : ".join(f"{statistics.median(figure[column] for figure in figures[step]):.1f}" for step in (ours, theirs))
+            " : ".join(f"{statistics.median(figure[column] for figure in figures[step]):.2f}" for step in (ours, theirs))
             for column in (0, 1)
         )
         print(f"| {title} | {speeds[-1]} | {min(ratios):.2f} to {max(ratios):.2f} | {clock} | {cpu} |")

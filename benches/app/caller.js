@@ -2,6 +2,7 @@
 // The application of app.py in Node.js. Prints the names of its steps. Then it repeats each step that its input names,
 // and prints the calls and their seconds.
 
+const { spawn } = require('node:child_process')
 const readline = require('node:readline')
 const { setTimeout: sleep } = require('node:timers/promises')
 const { ClassicLevel } = require('classic-level')
@@ -13,6 +14,7 @@ const plan = JSON.parse(process.argv[3])
 const KEYS = Array.from({ length: 10_000 }, (_, number) => `user:${String(number).padStart(8, '0')}`)
 const VALUE = Buffer.alloc(100, 'v')
 const UNLOCK = "if redis.call('get', KEYS[1]) == ARGV[1] then return redis.call('del', KEYS[1]) end"
+const [JOBS, WORKERS, CHANGES] = [1000, 4, 200]
 
 const hundred = (at) => KEYS.slice(at - (at % 100), at - (at % 100) + 100)
 
@@ -21,8 +23,63 @@ async function filled(bucket) {
   return bucket
 }
 
-async function ringSteps() {
-  const db = await ringkeep.open(`${plan.directory}/member`, { listen: plan.seeds[0], seeds: plan.seeds })
+// Fills a queue, and measures how long the workers need to empty it. `work` returns whether it got a job.
+async function jobs(push, work) {
+  for (const key of KEYS.slice(0, JOBS)) await push(key.padEnd(VALUE.length))
+  const start = performance.now()
+  let done = 0
+  await Promise.all(Array.from({ length: WORKERS }, async () => { while (await work()) done++ }))
+  return [done, (performance.now() - start) / 1000]
+}
+
+// Starts a watcher. Returns a round in which each change counts with the median time until it arrives there.
+async function watched(store, change) {
+  await change()
+  const command = [`${__dirname}/watcher.js`, ...process.argv.slice(2), store]
+  const watcher = spawn(process.execPath, command, { stdio: ['ignore', 'pipe', 'inherit'] })
+  const lines = readline.createInterface({ input: watcher.stdout })[Symbol.asyncIterator]()
+  await lines.next()
+  return async () => {
+    const delays = []
+    while (delays.length < CHANGES) {
+      const start = process.hrtime.bigint()
+      await change()
+      delays.push(Number(BigInt((await lines.next()).value) - start) / 1e9)
+    }
+    return [CHANGES, CHANGES * delays.sort((a, b) => a - b)[CHANGES / 2]]
+  }
+}
+
+// Reads 100 keys in a loop without a function of its own, which would take longer than a read.
+function reads(map) {
+  const start = performance.now()
+  let found = 0
+  for (let at = 0; at < 200_000; at++) if (map.get(KEYS[at % 100]) !== undefined) found++
+  return [found, (performance.now() - start) / 1000]
+}
+
+// Returns the steps that measure a whole round themselves.
+async function rounds(db, redis) {
+  const queue = db.queue('jobs')
+  const redisWork = async () => {
+    const job = await redis.lmoveBuffer('jobs', 'claimed', 'LEFT', 'RIGHT')
+    return job !== null && redis.lrem('claimed', 1, job)
+  }
+  // A mirror and a watch make the members note each write, so they have a bucket of their own.
+  await db.cluster.createBucket('watched')
+  const bucket = await filled(db.bucket('watched'))
+  const [mirror, map] = [await bucket.mirror({ prefix: 'user:' }), new Map(KEYS.map((key) => [key, VALUE]))]
+  return {
+    'ring jobs': () => jobs((value) => queue.push(value), () => queue.claim({}, () => true)),
+    'redis jobs': () => jobs((value) => redis.rpush('jobs', value), redisWork),
+    'ring watch': await watched('ring', () => bucket.put('signal', VALUE)),
+    'redis watch': await watched('redis', () => redis.publish('signal', VALUE)),
+    'memory mirror': () => reads(mirror),
+    'memory dict': () => reads(map)
+  }
+}
+
+async function ringSteps(db) {
   await db.ready()
   const isHealthy = ({ health, members, partitionsMoving }) => health === 'healthy' && members.length === 3 && !partitionsMoving
   while (!isHealthy(await db.cluster.status())) await sleep(100)
@@ -45,8 +102,7 @@ async function ringSteps() {
   return { ...steps, 'ring local_get': (key) => local.get(key) }
 }
 
-async function redisSteps() {
-  const redis = new Redis(plan.redis_port, '127.0.0.1')
+async function redisSteps(redis) {
   redis.defineCommand('unlock', { numberOfKeys: 1, lua: UNLOCK })
   await redis.mset(KEYS.flatMap((key) => [key, VALUE]))
   return {
@@ -91,12 +147,15 @@ async function repeat(step, first) {
 }
 
 async function main() {
-  const steps = { ...(await ringSteps()), ...(await redisSteps()), ...(await embeddedSteps()) }
-  console.log(JSON.stringify(Object.keys(steps)))
+  const db = await ringkeep.open(`${plan.directory}/member`, { listen: plan.seeds[0], seeds: plan.seeds })
+  const redis = new Redis(plan.redis_port, '127.0.0.1')
+  const steps = { ...(await ringSteps(db)), ...(await redisSteps(redis)), ...(await embeddedSteps()) }
+  const whole = await rounds(db, redis)
+  console.log(JSON.stringify(Object.keys({ ...steps, ...whole })))
   const done = {}
   for await (const name of readline.createInterface({ input: process.stdin })) {
-    const [calls, seconds] = await repeat(steps[name], (done[name] ??= 0))
-    done[name] += calls
+    const [calls, seconds] = await (whole[name]?.() ?? repeat(steps[name], done[name] ?? 0))
+    done[name] = (done[name] ?? 0) + calls
     console.log(JSON.stringify([calls, seconds]))
   }
 }

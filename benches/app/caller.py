@@ -4,8 +4,13 @@ Prints the names of its steps. Then it repeats each step that its input names, a
 """
 
 import json
+import statistics
+import subprocess
 import sys
 import time
+from concurrent.futures import ThreadPoolExecutor
+from functools import partial
+from pathlib import Path
 
 import hiredis  # noqa: F401 (without it, redis-py silently takes its slow parser)
 import lmdb
@@ -20,6 +25,7 @@ VALUE = b"v" * 100
 HUNDREDS = {key: KEYS[at // 100 * 100 :][:100] for at, key in enumerate(KEYS)}
 COUNTERS = {key: b"count:" + key for key in KEYS}
 LOCKS = {key: b"lock:" + key for key in KEYS}
+JOBS, WORKERS, CHANGES = 1_000, 4, 200
 
 
 def held(lock):
@@ -33,8 +39,67 @@ def filled(bucket):
     return bucket
 
 
-def ring_steps():
-    db = ringkeep.open(f"{PLAN['directory']}/member", listen=PLAN["seeds"][0], seeds=PLAN["seeds"])
+def jobs(push, work):
+    """Fills a queue, and measures how long the workers need to empty it. `work` returns whether it got a job."""
+    for key in KEYS[:JOBS]:
+        push(key.ljust(len(VALUE)))
+    with ThreadPoolExecutor(WORKERS) as pool:
+        start = time.perf_counter()
+        assert sum(pool.map(lambda _: sum(iter(work, False)), range(WORKERS))) == JOBS
+        return JOBS, time.perf_counter() - start
+
+
+def watched(store, change):
+    """Starts a watcher. Returns a round in which each change counts with the median time until it arrives there."""
+    change()
+    command = [sys.executable, Path(__file__).with_name("watcher.py"), store, sys.argv[1]]
+    watcher = subprocess.Popen(command, stdin=subprocess.DEVNULL, stdout=subprocess.PIPE, text=True)
+    watcher.stdout.readline()
+
+    def delay():
+        start = time.monotonic()
+        change()
+        return float(watcher.stdout.readline()) - start
+
+    return lambda: (CHANGES, CHANGES * statistics.median(delay() for _ in range(CHANGES)))
+
+
+def reads(mapping):
+    """Reads 100 keys in a loop without a function of its own, which would take longer than a read."""
+    keys = [key.decode() for key in KEYS[:100]] * 2_000
+    start = time.perf_counter()
+    for key in keys:
+        mapping.get(key)
+    return len(keys), time.perf_counter() - start
+
+
+def rounds(db, client):
+    """Returns the steps that measure a whole round themselves."""
+    queue = db.queue("jobs")
+
+    def ring_work():
+        if job := queue.claim():
+            job.done()
+        return job is not None
+
+    def redis_work():
+        job = client.lmove("jobs", "claimed")
+        return job is not None and client.lrem("claimed", 1, job) == 1
+
+    # A mirror and a watch make the members note each write, so they have a bucket of their own.
+    db.cluster.create_bucket("watched")
+    bucket = filled(db.bucket("watched"))
+    return {
+        "ring jobs": partial(jobs, queue.push, ring_work),
+        "redis jobs": partial(jobs, partial(client.rpush, "jobs"), redis_work),
+        "ring watch": watched("ring", partial(bucket.put, "signal", VALUE)),
+        "redis watch": watched("redis", partial(client.publish, "signal", VALUE)),
+        "memory mirror": partial(reads, bucket.mirror(prefix="user:")),
+        "memory dict": partial(reads, {key.decode(): VALUE for key in KEYS}),
+    }
+
+
+def ring_steps(db):
     db.ready()
     while (status := db.cluster.status()).health != "healthy" or len(status.members) < 3 or status.partitions_moving:
         time.sleep(0.1)
@@ -54,8 +119,7 @@ def ring_steps():
     return steps | {"ring local_get": filled(db.bucket("local")).get}
 
 
-def redis_steps():
-    client = redis.Redis(host="127.0.0.1", port=PLAN["redis_port"])
+def redis_steps(client):
     client.mset(dict.fromkeys(KEYS, VALUE))
     return {
         "redis get": client.get,
@@ -98,11 +162,14 @@ def repeat(step, first):
 
 
 def main():
-    steps = ring_steps() | redis_steps() | embedded_steps()
-    print(json.dumps(list(steps)), flush=True)
-    done = dict.fromkeys(steps, 0)
+    db = ringkeep.open(f"{PLAN['directory']}/member", listen=PLAN["seeds"][0], seeds=PLAN["seeds"])
+    client = redis.Redis(host="127.0.0.1", port=PLAN["redis_port"])
+    steps = ring_steps(db) | redis_steps(client) | embedded_steps()
+    whole = rounds(db, client)
+    done = dict.fromkeys(steps | whole, 0)
+    print(json.dumps(list(done)), flush=True)
     for name in map(str.strip, sys.stdin):
-        calls, seconds = repeat(steps[name], done[name])
+        calls, seconds = whole[name]() if name in whole else repeat(steps[name], done[name])
         done[name] += calls
         print(json.dumps([calls, seconds]), flush=True)
 

@@ -30,6 +30,7 @@ class Operation:
         self.name, self.about, self.returns = name, given.pop("about"), given.pop("returns", "")
         self.writes, self.by_hand = given.pop("writes", False), given.pop("by_hand", False)
         self.cpp_name = given.pop("cpp_name", name)
+        self.node_options = given.pop("node_options", [])
         self.arguments = []
         for argument, text in given.pop("arguments", {}).items():
             kind, _, default = text.partition(" = ")
@@ -51,7 +52,7 @@ class Operation:
         return fields + ([("options", getattr(self.options, part))] if self.options else [])
 
     def described(self) -> str:
-        return f"{self.about} Returns {self.returns}."
+        return f"{self.about} Returns {self.returns}." if self.returns else self.about
 
 
 @dataclass

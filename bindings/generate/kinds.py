@@ -92,7 +92,34 @@ ARGUMENTS = {
         cpp="std::chrono::milliseconds $",
         to_c="$.count()",
     ),
+    # A number of things, at least 0.
+    "count": Argument(
+        rust="u64",
+        python="int",
+        from_python='options::count("$", $)?',
+        typescript="number",
+        javascript="options.count('$', $)",
+        napi="f64",
+        from_napi='ringkeep_surface::options::count("$", $)?',
+        c="$: u64",
+        from_c="$",
+        cpp="std::uint64_t $",
+        to_c="$",
+    ),
+    "text": Argument(rust="String", napi="String", from_napi="$"),
 }
+
+
+def optional(kind: Argument) -> Argument:
+    """An argument that the caller may leave out. Only operations that are written by hand have one."""
+    if kind.from_napi.endswith("?"):
+        from_napi = f"$.map(|$| {kind.from_napi[:-1]}).transpose()?"
+    else:
+        from_napi = "$" if kind.from_napi == "$" else f"$.map(|$| {kind.from_napi})"
+    return Argument(rust=f"Option<{kind.rust}>", napi=f"Option<{kind.napi}>", from_napi=from_napi)
+
+
+ARGUMENTS |= {f"{name}?": optional(kind) for name, kind in ARGUMENTS.items()}
 
 
 @dataclass(frozen=True)
@@ -187,6 +214,7 @@ class Result:
 NUMBER = "The value of the entry is the result, as decimal text."
 ENTRY = ("*mut rk_entry", "rk_entry *")
 RESULTS = {
+    "nothing": Result("None", "void", "", "", "void"),
     # The siblings of the key. JavaScript needs the key for the error of a conflict.
     "entry": Result("Entry[T]", "Entry<V>", *ENTRY, "Entry", "(raw) => new Entry(raw, key, this.#view)", from_c="Entry(out)"),
     # A value or none, which the codec decodes. C gets an entry with one sibling or none.

@@ -3,7 +3,7 @@
 import re
 
 from description import BUCKET_SETTINGS, ERRORS, FIELDS, GROUPS, METHODS, ROOT, Error, Group, Operation, type_name
-from kinds import pascal
+from kinds import RESULTS, pascal
 from layout import Files, indent, lines, listed, rust_file, variant, wrap
 
 IMPORTS = """
@@ -138,7 +138,12 @@ def settings_class(group: Group) -> str:
 
 def record_class(operation: Operation) -> str:
     members = {name: (kind.python, "") for name, kind in operation.result.fields}
-    return typed_class(f"class {pascal(operation.name)}(NamedTuple):", f"The result of `{operation.name}`.", members)
+    about, (first, kind), truth = f"The result of `{operation.name}`: {operation.returns}.", operation.result.fields[0], ""
+    # A tuple is always true, so `if` would let every call pass.
+    if kind is RESULTS["flag"]:
+        about += f" It is true if `{first}` is."
+        truth = "\n\n" + indent(f"def __bool__(self) -> bool:\n    return self.{first}")
+    return typed_class(f"class {pascal(operation.name)}(NamedTuple):", about, members) + truth
 
 
 def bucket_classes() -> str:

@@ -11,6 +11,8 @@ IMPORTS = """
     use ringkeep_store::{ReadOptions, ScanOptions, WriteOptions};
 
     use crate::bucket::{BucketHandle, each, json, put_many};
+    use crate::feed::publish;
+    use crate::jobs;
     use crate::op::Op;
     use crate::reply::Reply;
     use crate::strong::LockOptions;

@@ -7,19 +7,40 @@ test clusters in one process, and `ringkeep.errors` lists all errors.
 
 from __future__ import annotations
 
-from collections.abc import Sequence
+from collections.abc import Mapping, Sequence
 from typing import TYPE_CHECKING, Any, Unpack
 
 from . import _ringkeep, errors
-from ._ringkeep import Bucket, Client, Context, Entry, Job, Lock, Node, Receipt, Scan, Store, Transaction
+from ._ringkeep import (
+    Bucket,
+    Claim,
+    Client,
+    Context,
+    Entry,
+    Feed,
+    Job,
+    Lock,
+    Mirror,
+    Node,
+    Queue,
+    Receipt,
+    Scan,
+    Store,
+    Transaction,
+)
 from ._types import (
     BucketKind,
+    Change,
     Config,
     ConnectOptions,
     Consistency,
+    DeadJob,
     Durability,
     Key,
+    Message,
     PathLike,
+    QueueStats,
+    RateLimit,
     ReadOptions,
     Resolver,
     Settings,
@@ -51,21 +72,30 @@ __all__ = [
     "BucketKind",
     "BucketMapping",
     "BucketSettings",
+    "Change",
+    "Claim",
     "Client",
     "ClusterAdmin",
     "ClusterEvent",
     "ConnectOptions",
     "Consistency",
     "Context",
+    "DeadJob",
     "Durability",
     "Entry",
     "Explanation",
+    "Feed",
     "HeldRecord",
     "Job",
     "Key",
     "Lock",
     "Member",
+    "Message",
+    "Mirror",
     "Node",
+    "Queue",
+    "QueueStats",
+    "RateLimit",
     "ReadAnswer",
     "ReadOptions",
     "Receipt",
@@ -87,6 +117,8 @@ __all__ = [
     "testing",
 ]
 __version__: str = _ringkeep.__version__
+
+Mapping.register(Mirror)
 
 
 def open(

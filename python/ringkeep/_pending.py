@@ -36,9 +36,9 @@ async def settled(outcome: T | Pending[T]) -> T:
 
 
 class Opening(Coroutine[Any, Any, S]):
-    """A store that is being opened, or a lock that is being taken.
+    """A store, a mirror or a feed that is being opened, or a lock that is being taken.
 
-    Await it, or use it with `async with`, which closes the store or releases the lock at the end.
+    Await it, or use it with `async with`, which closes or releases it at the end.
     """
 
     __slots__ = ("_coroutine", "_open", "_opened")

@@ -1,7 +1,7 @@
 # The native module. Use it through `ringkeep` and `ringkeep.aio`. The objects of a store that was opened with `is_async`
 # may return a `Pending` in place of a result. `ringkeep.aio` wraps them, and calls their private methods.
 from _asyncio import Future
-from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
+from collections.abc import Callable, ItemsView, Iterable, Iterator, KeysView, Mapping, Sequence, ValuesView
 from datetime import datetime, timedelta
 from types import GenericAlias, TracebackType
 from typing import Any, Generic, Literal, Self, TypeVar, Unpack, final, overload
@@ -10,7 +10,7 @@ from typing_extensions import Buffer, disjoint_base
 
 from . import _types
 from ._admin import ClusterAdmin, Explanation
-from ._types import Key, ReadOptions, Seconds, WriteOptions
+from ._types import Change, DeadJob, Key, Message, QueueStats, ReadOptions, Seconds, WriteOptions
 
 _T = TypeVar("_T")
 _S = TypeVar("_S")
@@ -24,6 +24,10 @@ __all__ = [
     "Entry",
     "Receipt",
     "Lock",
+    "Queue",
+    "Claim",
+    "Feed",
+    "Mirror",
     "Transaction",
     "Pending",
     "Scan",
@@ -146,6 +150,23 @@ class Bucket(Generic[_T]):
         """Gives a value a new time to live, without sending the value. With a `ttl` of 0, it never expires. The
         value gets a new version. Only in strong buckets. Returns whether the key exists.
         """
+    def rate_limit(
+        self,
+        key: Key,
+        /,
+        limit: int,
+        per: Seconds,
+        cost: int = 1,
+        *,
+        timeout: Seconds | None = None,
+        retry: str | None = None,
+    ) -> _types.RateLimit:
+        """Counts a call against a limit that all processes share: `limit` calls in the time `per`. A call counts
+        as `cost` calls, and a `cost` of 0 only looks. A refused call does not count. Only in strong buckets.
+        Returns whether the call is allowed, how many more would be, and how long to wait after a refusal.
+        """
+    def publish(self, channel: Key, value: _T | str, /, *, timeout: Seconds | None = None) -> None:
+        """Sends a message to all who subscribe to the channel now. Each gets it at most once. Nothing is stored."""
     def count(self, *, prefix: Key = b"") -> int:
         """Counts the keys that have a value. Returns their number."""
     def clear(self, *, prefix: Key = b"") -> int:
@@ -159,13 +180,26 @@ class Bucket(Generic[_T]):
     def transaction(self, fn: Callable[[Transaction[_T]], _R], /, *, timeout: Seconds | None = None, retry: None = None) -> _R: ...
     @overload
     def transaction(self, fn: Callable[[Transaction[_T]], _R], /, *, timeout: Seconds | None = None, retry: str | None) -> _R | None: ...
-    def lock(self, key: Key, /, *, ttl: Seconds = 10, wait: Seconds | None = None) -> Lock: ...
+    def lock(self, key: Key, /, *, ttl: Seconds = 10, wait: Seconds | None = None, permits: int = 1) -> Lock:
+        """Takes a lock that at most `permits` processes hold, in the order of arrival. Only in strong buckets."""
+    def get_or_set(self, key: Key, compute: Callable[[], _T | str], /, *, ttl: Seconds | None = None, wait: Seconds = 60) -> _T:
+        """Returns the value of a key. If it has none, one process computes and stores it, and the others wait."""
+    def queue(self, name: Key, /, *, max_attempts: int = 5) -> Queue[_T]:
+        """Returns the queue of jobs with this name. It needs no creation. Only in strong buckets."""
+    def watch(self, key: Key | None = None, /, *, prefix: Key | None = None, timeout: Seconds | None = None) -> Feed[Change[_T]]:
+        """Follows a key, or all keys with a prefix: yields the present values, and then the changes."""
+    def subscribe(self, channel: Key, /) -> Feed[Message[_T]]:
+        """Yields the messages that are published on a channel from now on."""
+    def mirror(self, *, prefix: Key = b"", max_age: Seconds | None = None, max_bytes: int | None = None, timeout: Seconds | None = None) -> Mirror[_T]:
+        """Returns a read-only mapping in memory with all keys of a prefix, which stays current."""
     def get_many(self, keys: Iterable[Key], /, **options: Unpack[ReadOptions]) -> dict[Key, _T]: ...
     def put_many(self, items: Mapping[Key, _T] | Iterable[tuple[Key, _T]], /, **options: Unpack[WriteOptions]) -> None: ...
     def scan(self, *, prefix: Key = b"", start: Key = b"", end: Key = b"", limit: int | None = None, **options: Unpack[ReadOptions]) -> Scan[_T]: ...
     def explain(self, key: Key, /) -> Explanation: ...
     def _read_to_merge(self, key: Key, /, **options: Unpack[WriteOptions]) -> Entry[_T]: ...
     def _write_merged(self, key: Key, entry: Entry[_T], value: _T | str | None, /, **options: Unpack[WriteOptions]) -> _T | None: ...
+    def _get_or_lock(self, key: Key, compute: Callable[[], object], ttl: Seconds | None, wait: Seconds, /) -> _T | Lock: ...
+    def _set(self, key: Key, value: _T | str, ttl: Seconds | None, /) -> _T: ...
     def _begin(self, timeout: Seconds | None, is_update: bool, /) -> Transaction[_T]: ...
     def _puts(self, **options: Unpack[WriteOptions]) -> Puts: ...
     def __getitem__(self, key: Key, /) -> _T: ...
@@ -187,6 +221,7 @@ class Transaction(Generic[_T]):
     def get(self, key: Key, default: _T | _S, /) -> _T | _S: ...
     def put(self, key: Key, value: _T | str, /, *, ttl: Seconds | None = None) -> None: ...
     def delete(self, key: Key, /) -> None: ...
+    def push(self, queue: Key, value: _T | str, /, *, delay: Seconds = 0) -> None: ...
     def _retry(self, request: str, /) -> bool: ...
     def _conflicted(self) -> bool: ...
     def _commit(self) -> bool: ...
@@ -208,6 +243,91 @@ class Lock:
     def release(self) -> None: ...
     def __enter__(self) -> Self: ...
     def __exit__(self, kind: type[BaseException] | None, error: BaseException | None, trace: TracebackType | None, /) -> None: ...
+
+@final
+class Queue(Generic[_T]):
+    """Jobs that workers claim, the oldest first. Each job is delivered at least once."""
+    def push(self, value: _T | str, /, *, delay: Seconds = 0, timeout: Seconds | None = None, retry: str | None = None) -> str:
+        """Adds a job, which can be claimed after `delay` seconds. Returns its id."""
+    def claim(self, *, lease: Seconds = 30, wait: Seconds = 0) -> Claim[_T] | None:
+        """Claims the oldest job, to be used in `with`. Returns None if there is none after `wait` seconds."""
+    def stats(self) -> QueueStats:
+        """Returns the numbers of waiting, claimed and dead jobs, and the age of the oldest one that is ready."""
+    def dead(self) -> Iterator[DeadJob[_T]]:
+        """Yields the jobs that have used up their attempts."""
+    def retry(self, id: str, /) -> bool:
+        """Puts a dead job back into the queue. Returns False if no dead job has this id."""
+    def discard(self, id: str, /) -> bool:
+        """Deletes a dead job. Returns False if no dead job has this id."""
+    def _dead(self, after: str | None, /) -> list[tuple[str, _T, int]]: ...
+    @classmethod
+    def __class_getitem__(cls, key: Any) -> GenericAlias: ...
+
+@final
+class Claim(Generic[_T]):
+    """A job that this process works on. At the end of `with` it is done; an exception gives it back."""
+    @property
+    def id(self) -> str: ...
+    @property
+    def value(self) -> _T: ...
+    @property
+    def attempts(self) -> int: ...
+    def check(self) -> None:
+        """Raises ConditionFailed if the lease is lost, so that another worker may have the job."""
+    def done(self) -> None:
+        """Removes the job from the queue. Raises ConditionFailed if the lease was lost."""
+    def release(self, delay: Seconds = 0) -> None:
+        """Gives the job back, to be claimed again after `delay` seconds. After its last attempt, it is dead."""
+    def __enter__(self) -> Self: ...
+    def __exit__(self, kind: type[BaseException] | None, error: BaseException | None, trace: TracebackType | None, /) -> None: ...
+    @classmethod
+    def __class_getitem__(cls, key: Any) -> GenericAlias: ...
+
+@final
+class Feed(Generic[_T]):
+    """The changes of a watch, or the messages of a subscription. A loop ends when this or its store is closed."""
+    def next(self, wait: Seconds | None = None) -> _T | None:
+        """Returns the next item, or None if there is none after `wait` seconds. Raises Closed after `close`."""
+    def close(self) -> None: ...
+    def _ready(self, wait: Seconds | None, spent: float, /) -> bool: ...
+    def _take(self) -> _T | None: ...
+    def _has_ended(self) -> bool: ...
+    def __iter__(self) -> Self: ...
+    def __next__(self) -> _T: ...
+    def __enter__(self) -> Self: ...
+    def __exit__(self, kind: type[BaseException] | None, error: BaseException | None, trace: TracebackType | None, /) -> None: ...
+    @classmethod
+    def __class_getitem__(cls, key: Any) -> GenericAlias: ...
+
+@final
+class Mirror(Mapping[bytes, _T]):
+    """A read-only mapping in memory that stays current. Reads never wait.
+
+    It takes keys as `str` or bytes. All readers get the same decoded objects, so do not change them.
+    """
+    @overload
+    def get(self, key: Key, default: None = None, /) -> _T | None: ...
+    @overload
+    def get(self, key: Key, default: _T | _S, /) -> _T | _S: ...
+    @property
+    def age(self) -> float:
+        """The seconds since the mirror was last known to be complete."""
+    def sync(self, timeout: Seconds | None = None) -> None:
+        """Waits until the mirror has every write that was confirmed before this call."""
+    def copy(self) -> dict[bytes, _T]:
+        """Returns the present contents as a dict, in key order."""
+    def keys(self) -> KeysView[bytes]: ...
+    def values(self) -> ValuesView[_T]: ...
+    def items(self) -> ItemsView[bytes, _T]: ...
+    def close(self) -> None: ...
+    def __getitem__(self, key: Key, /) -> _T: ...
+    def __contains__(self, key: object, /) -> bool: ...
+    def __len__(self) -> int: ...
+    def __iter__(self) -> Iterator[bytes]: ...
+    def __enter__(self) -> Self: ...
+    def __exit__(self, kind: type[BaseException] | None, error: BaseException | None, trace: TracebackType | None, /) -> None: ...
+    @classmethod
+    def __class_getitem__(cls, key: Any) -> GenericAlias: ...
 
 @final
 class Scan(Generic[_T]):

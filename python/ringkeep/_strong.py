@@ -22,7 +22,7 @@ R = TypeVar("R")
 class Transaction(Generic[T]):
     """Reads and writes that take effect together, or not at all. See `ringkeep.Transaction`.
 
-    `put` and `delete` only collect changes, so they are not coroutines.
+    `put`, `delete` and `push` only collect changes, so they are not coroutines.
     """
 
     __slots__ = ("_ended", "_native")
@@ -45,6 +45,11 @@ class Transaction(Generic[T]):
         """Deletes a key at the end of the transaction."""
         self._check()
         self._native.delete(key)
+
+    def push(self, queue: Key, value: T | str, /, *, delay: Seconds = 0) -> None:
+        """Adds a job to a queue at the end of the transaction. The name of the queue needs the same `{tag}`."""
+        self._check()
+        self._native.push(queue, value, delay=delay)
 
     def __setitem__(self, key: Key, value: T | str, /) -> None:
         self.put(key, value)

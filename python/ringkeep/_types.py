@@ -5,7 +5,7 @@ from __future__ import annotations
 import os
 from collections.abc import Mapping
 from datetime import timedelta
-from typing import TYPE_CHECKING, Any, Literal, NamedTuple, TypeAlias, TypedDict
+from typing import TYPE_CHECKING, Any, Generic, Literal, NamedTuple, TypeAlias, TypedDict, TypeVar
 
 if TYPE_CHECKING:
     from typing_extensions import Buffer
@@ -29,6 +29,44 @@ LogLevel: TypeAlias = Literal["error"] | Literal["warn"] | Literal["info"] | Lit
 Durability: TypeAlias = Literal["sync"] | Literal["interval"]
 PathLike: TypeAlias = str | os.PathLike[str]
 Seconds: TypeAlias = float | timedelta
+
+_T = TypeVar("_T")
+
+
+class Change(NamedTuple, Generic[_T]):
+    """The new state of a key.
+
+    The value is None after a delete or an expiry. Only a value in a strong bucket has a version.
+    """
+
+    key: bytes
+    value: _T | None
+    version: int | None
+
+
+class Message(NamedTuple, Generic[_T]):
+    """A message of a channel. If `missed` is true, messages before this one may have been lost."""
+
+    channel: bytes
+    value: _T
+    missed: bool
+
+
+class QueueStats(NamedTuple):
+    """The numbers of jobs in a queue, and for how many seconds the oldest ready job has waited."""
+
+    waiting: int
+    claimed: int
+    dead: int
+    age: float
+
+
+class DeadJob(NamedTuple, Generic[_T]):
+    """A job that has used up its attempts. Its value stays bytes if it does not fit the codec."""
+
+    id: str
+    value: _T
+    attempts: int
 
 
 class ReadOptions(TypedDict, total=False):
@@ -237,6 +275,19 @@ class Settings(TypedDict, total=False):
     limits: LimitSettings
     repair: RepairSettings
     storage: StorageSettings
+
+
+class RateLimit(NamedTuple):
+    """The result of `rate_limit`: whether the call is allowed, how many more would be, and how long to wait
+    after a refusal. It is true if `allowed` is.
+    """
+
+    allowed: bool
+    remaining: int
+    retry_after: float
+
+    def __bool__(self) -> bool:
+        return self.allowed
 # End of the generated types.
 
 

@@ -13,23 +13,27 @@ A coroutine copies its arguments in its first step. Do not change a `bytearray` 
 from __future__ import annotations
 
 from collections.abc import AsyncIterable, AsyncIterator, Awaitable, Callable, Iterable, Mapping, Sequence
+from contextlib import suppress
 from inspect import isawaitable
 from types import TracebackType
-from typing import Any, Generic, Literal, Self, TypeVar, Unpack, overload
+from typing import Any, Generic, Literal, Self, TypeVar, Unpack, cast, overload
 
 from . import _ringkeep, _types
 from ._admin import AioClusterAdmin as ClusterAdmin
 from ._admin import Explanation
 from ._callbacks import finished
 from ._pending import Opening, end, settled
+from ._queue import Claim, Queue
 from ._ringkeep import Context, Entry, Pending, Receipt, frozen_key
 from ._settings import client_options, environment, node_settings, uris
 from ._strong import Lock, Transaction, begin, commit, is_left, mark_repeated
 from ._types import (
+    Change,
     Config,
     ConnectOptions,
     Durability,
     Key,
+    Message,
     PathLike,
     ReadOptions,
     Seconds,
@@ -37,11 +41,12 @@ from ._types import (
     TlsConfig,
     WriteOptions,
 )
+from ._watch import Feed, Mirror, OpeningFeed
 from .errors import Error
 
 __all__ = [
-    "Bucket", "Client", "ClusterAdmin", "Job", "Lock", "Node", "Opening", "Scan", "Store", "Transaction",
-    "connect", "from_env", "open",
+    "Bucket", "Claim", "Client", "ClusterAdmin", "Feed", "Job", "Lock", "Mirror", "Node", "Opening", "OpeningFeed",
+    "Queue", "Scan", "Store", "Transaction", "connect", "from_env", "open",
 ]
 
 T = TypeVar("T")
@@ -162,6 +167,33 @@ class Bucket(Generic[T]):
             raise
         return await end(outcome) if isinstance(outcome, Pending) else outcome
 
+    async def rate_limit(
+        self,
+        key: Key,
+        /,
+        limit: int,
+        per: Seconds,
+        cost: int = 1,
+        *,
+        timeout: Seconds | None = None,
+        retry: str | None = None,
+    ) -> _types.RateLimit:
+        """Counts a call against a limit that all processes share: `limit` calls in the time `per`. A call counts
+        as `cost` calls, and a `cost` of 0 only looks. A refused call does not count. Only in strong buckets.
+        Returns whether the call is allowed, how many more would be, and how long to wait after a refusal.
+        """
+        try:
+            outcome = self._native.rate_limit(key, limit, per, cost, timeout=timeout, retry=retry)
+        except Error as error:
+            mark_repeated(error, retry)
+            raise
+        return await end(outcome) if isinstance(outcome, Pending) else outcome
+
+    async def publish(self, channel: Key, value: T | str, /, *, timeout: Seconds | None = None) -> None:
+        """Sends a message to all who subscribe to the channel now. Each gets it at most once. Nothing is stored."""
+        outcome = self._native.publish(channel, value, timeout=timeout)
+        return await end(outcome) if isinstance(outcome, Pending) else outcome
+
     async def count(self, *, prefix: Key = b"") -> int:
         """Counts the keys that have a value. Returns their number."""
         outcome = self._native.count(prefix=prefix)
@@ -258,14 +290,84 @@ class Bucket(Generic[T]):
         native = begin(self._native, timeout, retry, is_update=False)
         return await commit(native, fn) if await is_left(native, retry) else None
 
-    def lock(self, key: Key, /, *, ttl: Seconds = 10, wait: Seconds | None = None) -> Opening[Lock]:
+    def lock(self, key: Key, /, *, ttl: Seconds = 10, wait: Seconds | None = None, permits: int = 1) -> Opening[Lock]:
         """Takes a lock. Use it with `async with`, which releases it at the end. Only in strong buckets.
 
-        At most one process holds it, unless that process is paused for longer than `ttl` seconds; see `Lock`.
-        While another process holds the lock, this waits up to `wait` seconds, by default as long as the `ttl`,
-        and then raises ConditionFailed. `wait=0` does not wait.
+        At most `permits` processes hold it, unless one is paused for longer than `ttl` seconds; see `Lock`.
+        Others get it in the order of their arrival. This waits up to `wait` seconds, by default as long as the
+        `ttl`, and then raises ConditionFailed. `wait=0` does not wait.
         """
-        return Opening(Lock, lambda: self._native.lock(key, ttl=ttl, wait=wait))
+        return Opening(Lock, lambda: self._native.lock(key, ttl=ttl, wait=wait, permits=permits))
+
+    async def get_or_set(
+        self,
+        key: Key,
+        compute: Callable[[], T | str | Awaitable[T | str]],
+        /,
+        *,
+        ttl: Seconds | None = None,
+        wait: Seconds = 60,
+    ) -> T:
+        """Returns the value of a key. If it has none, stores and returns what `compute()` returns.
+
+        `compute` may be async. One process calls it. The others wait for it up to `wait` seconds, and then raise
+        Timeout. If `compute` raises or its process dies, the next one computes. Only in strong buckets.
+        """
+        key = frozen_key(key)
+        found = await settled(self._native._get_or_lock(key, compute, ttl, wait))
+        if not isinstance(found, _ringkeep.Lock):
+            return cast(T, found)
+        try:
+            value = compute()
+            if isawaitable(value):
+                value = await value
+            return await settled(self._native._set(key, finished(value), ttl))
+        finally:
+            # The lock only spares others the work, so its loss is no failure.
+            with suppress(Error):
+                await settled(found.release())
+
+    def queue(self, name: Key, /, *, max_attempts: int = 5) -> Queue[T]:
+        """Returns the queue of jobs with this name. It needs no creation. Only in strong buckets.
+
+        A job that was claimed `max_attempts` times and not done moves to the dead jobs.
+        """
+        return Queue(self._native.queue(name, max_attempts=max_attempts))
+
+    def watch(
+        self, key: Key | None = None, /, *, prefix: Key | None = None, timeout: Seconds | None = None
+    ) -> OpeningFeed[Change[T]]:
+        """Follows a key, or all keys with a prefix: yields the present values, and then the changes.
+
+        Use it with `async for` or `async with`, or await it. A key never goes back to an older state, but states
+        in between may be skipped. If the cluster is away for `timeout` seconds, a step raises a retryable error,
+        and the watch can go on.
+        """
+        return OpeningFeed(lambda: self._native.watch(key, prefix=prefix, timeout=timeout))
+
+    def subscribe(self, channel: Key, /) -> OpeningFeed[Message[T]]:
+        """Yields the messages of a channel, at most once, and in the order of each publisher.
+
+        Use it with `async for` or `async with`, or await it. Messages arrive from that moment on.
+        """
+        return OpeningFeed(lambda: self._native.subscribe(channel))
+
+    def mirror(
+        self,
+        *,
+        prefix: Key = b"",
+        max_age: Seconds | None = None,
+        max_bytes: int | None = None,
+        timeout: Seconds | None = None,
+    ) -> Opening[Mirror[T]]:
+        """Opens a read-only mapping in memory with all keys of a prefix, which stays current.
+
+        Await it, or use it with `async with`. While the cluster is away, it has old values; beyond `max_age`
+        seconds, reads raise QuorumUnavailable. It fails if it needs more than `max_bytes`, by default 64 MiB.
+        """
+        return Opening(
+            Mirror, lambda: self._native.mirror(prefix=prefix, max_age=max_age, max_bytes=max_bytes, timeout=timeout)
+        )
 
     async def get_many(self, keys: Iterable[Key], /, **options: Unpack[ReadOptions]) -> dict[Key, T]:
         """Returns the values of all keys that exist. Raises PartialFailure with the keys that failed."""

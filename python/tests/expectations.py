@@ -48,6 +48,8 @@ class Expectations:
     def shown(self, outcome: Any) -> tuple[Any] | None:
         if isinstance(outcome, ringkeep.Entry):
             return (outcome.value,) if outcome.siblings else None
+        if isinstance(outcome, dict):
+            return (outcome,)
         kind, value = outcome
         assert kind == "value"
         found: tuple[Any] | None = value
@@ -61,6 +63,12 @@ class Expectations:
 
     def expect_absent(self, step: dict[str, Any], outcome: Any, wanted: Any) -> None:
         assert (self.shown(outcome) is None) is wanted, f"{outcome!r}"
+
+    def expect_fields(self, step: dict[str, Any], outcome: Any, wanted: Any) -> None:
+        assert isinstance(outcome, dict), f"{outcome!r}"
+        assert {name: outcome[name] for name in wanted} == {
+            name: octets(field) if isinstance(field, str) else field for name, field in wanted.items()
+        }
 
     def expect_siblings(self, step: dict[str, Any], outcome: Any, wanted: Any) -> None:
         wanted = [self.value(step, sibling) for sibling in wanted]

@@ -15,6 +15,7 @@ from typing import Any
 
 from expectations import Expectations, bucket_settings, octets
 from flavours import UNTIL_SECONDS, Aio, Sync, plain, settled
+from waiting_steps import WaitingSteps, keywords
 
 import ringkeep
 from ringkeep import _ringkeep, errors
@@ -27,7 +28,7 @@ class Abort(Exception):
     """Raised by the `abort` merge."""
 
 
-class World(Expectations):
+class World(Expectations, WaitingSteps):
     def __init__(self, flavour: Sync | Aio, directory: Path) -> None:
         self.flavour = flavour
         self.variables = {"dir": str(directory), "pid": str(os.getpid())}
@@ -35,6 +36,7 @@ class World(Expectations):
         self.saved: dict[str, ringkeep.Context] = {}
         self.versions: dict[str, Any] = {}
         self.locks: dict[str, Any] = {}
+        self.handles = {}
         self.streams: dict[str, Any] = {}
         self.jobs: dict[str, Any] = {}
         self.cluster: Cluster | None = None
@@ -198,6 +200,8 @@ class World(Expectations):
                 transaction.put(octets(key), self.value(step, value))
             for key in step.get("delete", []):
                 transaction.delete(octets(key))
+            for queue, value in step.get("push", []):
+                transaction.push(queue, self.value(step, value))
             if "meanwhile" in step and len(runs) == 1:
                 key, value = step["meanwhile"]
                 await settled(bucket.put(octets(key), self.value(step, value)))
@@ -207,8 +211,7 @@ class World(Expectations):
         return ("runs", runs)
 
     def op_lock(self, step: dict[str, Any]) -> Any:
-        times = {name: step[f"{name}_ms"] / 1000 for name in ("ttl", "wait") if f"{name}_ms" in step}
-        lock = self.flavour.done(self.bucket(step).lock(octets(step["key"]), **times))
+        lock = self.flavour.done(self.bucket(step).lock(octets(step["key"]), **keywords(step, "ttl", "wait", "permits")))
         self.locks[step["as"]], self.versions[step["as"]] = lock, lock.fence
         return lock
 

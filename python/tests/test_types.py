@@ -28,6 +28,15 @@ with ringkeep.open("data", listen="127.0.0.1:0", create=True, n=1) as db:
     again: str | None = db.transaction(lambda transaction: "moved", retry="request")
     with db.lock("job", ttl=30) as lock:
         fence: int = lock.fence
+    names = db.bucket("names", codec="utf8")
+    for change in names.watch(prefix="a"):
+        changed: str | None = change.value
+    beta: str = names.mirror(prefix="flags:").get("flags:beta", "off")
+    if job := names.queue("mail").claim(lease=30, wait=20):
+        with job:
+            mail: str = job.value
+    pause: float = db.rate_limit("user:7", limit=100, per=60).retry_after
+    report: str = names.get_or_set("report", lambda: "text", ttl=60)
 
 ringkeep.open(tls={"cert": "member.pem", "key": "member.key.pem", "ca": "ca.pem", "tokens": "tokens.toml"})
 ringkeep.connect(tls={"ca": "ca.pem"}, token="a secret", location="cloud/eu/b")
@@ -47,6 +56,9 @@ async def main() -> None:
         changed: bytes | None = await db.update("k", lambda value: value)
         async with db.lock("job", wait=0) as lock:
             fence: int = lock.fence
+        async for message in db.subscribe("room:1"):
+            said: bytes = message.value
+        flag: bytes | None = (await db.mirror(prefix="flags:")).get("flags:beta")
 '''
 
 

@@ -9,10 +9,14 @@ use pyo3::types::PyTuple;
 use pyo3::{IntoPyObjectExt, PyTraverseError, PyVisit};
 use ringkeep_surface::{BucketHandle, Operation, Reply, Result, WriteOptions};
 
-use crate::buffers::{bytes_of, frozen_key};
-use crate::call::{Caller, callback, or_raise};
+use crate::buffers::{Codec, bytes_of, frozen_key};
+use crate::call::{Caller, callback, finished, or_raise};
 use crate::entry::Entry;
+use crate::errors::invalid;
+use crate::feed::Feed;
 use crate::many::{self, Keys, Puts};
+use crate::mirror::Mirror;
+use crate::queue::Queue;
 use crate::scan::{Scan, Yields};
 use crate::strong::{Lock, Transaction};
 use crate::view::View;
@@ -39,7 +43,7 @@ impl Bucket {
     }
 
     /// Like `run`, with another conversion.
-    fn run_then(
+    pub(crate) fn run_then(
         &self,
         py: Python<'_>,
         operation: Operation,
@@ -47,6 +51,26 @@ impl Bucket {
     ) -> PyResult<Py<PyAny>> {
         let view = self.view.share(py);
         self.caller.run(py, self.handle.run(operation), |py: Python<'_>, reply| finish(py, view, reply))
+    }
+
+    /// Runs an operation that replies with a handle, and wraps that in an object with this bucket's codec.
+    pub(crate) fn start<H, T>(
+        &self,
+        py: Python<'_>,
+        operation: Operation,
+        wrap: fn(H, Codec, Caller) -> T,
+    ) -> PyResult<Py<PyAny>>
+    where
+        H: TryFrom<Reply, Error = ringkeep_surface::Error> + 'static,
+        T: for<'py> IntoPyObject<'py> + 'static,
+    {
+        let caller = self.caller.clone();
+        self.run_then(py, operation, move |py, view, reply| match reply {
+            Ok(handle @ (Reply::Lock(_) | Reply::Claim(_) | Reply::Feed(_) | Reply::Mirror(_))) => {
+                wrap(view.content(py, Ok(handle))?, view.codec, caller).into_py_any(py)
+            }
+            other => view.object(py, other),
+        })
     }
 
     fn begin(
@@ -209,24 +233,141 @@ impl Bucket {
 
     /// Takes a lock, which is free again after `with`. Only in strong buckets.
     ///
-    /// At most one process holds it, unless that process is paused for longer than `ttl` seconds; see
-    /// `Lock`. While another process holds the lock, this waits up to `wait` seconds, by default as long as the
+    /// At most `permits` processes hold it, unless one is paused for longer than `ttl` seconds; see `Lock`.
+    /// Others get it in the order of their arrival. This waits up to `wait` seconds, by default as long as the
     /// `ttl`, and then raises ConditionFailed. `wait=0` does not wait.
     #[pyo3(
-        signature = (key, /, *, ttl=None, wait=None),
-        text_signature = "($self, key, /, *, ttl=10, wait=None)"
+        signature = (key, /, *, ttl=None, wait=None, permits=None),
+        text_signature = "($self, key, /, *, ttl=10, wait=None, permits=1)"
     )]
     fn lock(
         &self,
         key: &Object<'_>,
         ttl: Option<&Object<'_>>,
         wait: Option<&Object<'_>>,
+        permits: Option<&Object<'_>>,
     ) -> PyResult<Py<PyAny>> {
-        let operation = Operation::Lock { key: bytes_of(key, "key")?, options: options::lock(ttl, wait)? };
-        let caller = self.caller.clone();
-        self.run_then(key.py(), operation, |py, view, reply| {
-            Lock { handle: view.content(py, reply)?, caller }.into_py_any(py)
+        let operation = Operation::Lock { key: bytes_of(key, "key")?, options: options::lock(ttl, wait, permits)? };
+        self.start(key.py(), operation, |handle, _, caller| Lock { handle, caller })
+    }
+
+    /// Returns the value of a key. If it has none, stores and returns what `compute()` returns. Only in strong
+    /// buckets.
+    ///
+    /// One process computes. The others wait for it up to `wait` seconds, and then raise Timeout. If `compute`
+    /// raises an exception or its process dies, the next one computes.
+    #[pyo3(
+        signature = (key, compute, /, *, ttl=None, wait=None),
+        text_signature = "($self, key, compute, /, *, ttl=None, wait=60)"
+    )]
+    fn get_or_set(
+        &self,
+        key: &Object<'_>,
+        compute: &Object<'_>,
+        ttl: Option<&Object<'_>>,
+        wait: Option<&Object<'_>>,
+    ) -> PyResult<Py<PyAny>> {
+        let (py, key) = (key.py(), &frozen_key(key)?);
+        let found = self._get_or_lock(key, compute, ttl, wait)?;
+        let Ok(lock) = found.bind(py).cast::<Lock>() else { return Ok(found) };
+        let stored = compute.call0().and_then(|value| self._set(key, &finished(&value)?, ttl));
+        // The lock only spares others the work, so its loss is no failure.
+        match lock.get().release(py) {
+            Err(interrupt) if !interrupt.is_instance_of::<PyException>(py) => Err(interrupt),
+            _ => stored,
+        }
+    }
+
+    /// First half of `get_or_set`: checks all arguments, and returns the value or a `Lock`.
+    #[pyo3(signature = (key, compute, ttl, wait, /))]
+    fn _get_or_lock(
+        &self,
+        key: &Object<'_>,
+        compute: &Object<'_>,
+        ttl: Option<&Object<'_>>,
+        wait: Option<&Object<'_>>,
+    ) -> PyResult<Py<PyAny>> {
+        if !compute.is_callable() {
+            return Err(invalid(key.py(), "compute is not callable: pass a function that returns the value"));
+        }
+        ttl.map(options::ttl).transpose()?;
+        let operation = Operation::GetOrLock { key: bytes_of(key, "key")?, wait: options::time("wait", wait)? };
+        self.start(key.py(), operation, |handle, _, caller| Lock { handle, caller })
+    }
+
+    /// Second half of `get_or_set`: stores a value, and returns it as a read would.
+    #[pyo3(signature = (key, value, ttl, /))]
+    fn _set(&self, key: &Object<'_>, value: &Object<'_>, ttl: Option<&Object<'_>>) -> PyResult<Py<PyAny>> {
+        let (py, key, bytes) = (key.py(), bytes_of(key, "key")?, self.view.codec.encode(value)?);
+        let stored = self.view.codec.decode(py, &bytes)?;
+        let operation = Operation::Put { key, value: bytes, options: options::change(ttl, None, None)? };
+        self.run_then(py, operation, |py, view, reply| view.or_raise(py, reply).map(|_| stored))
+    }
+
+    /// Returns the queue of jobs with this name. It needs no creation. Only in strong buckets.
+    ///
+    /// A job that was claimed `max_attempts` times and not done moves to the dead jobs.
+    #[pyo3(signature = (name, /, *, max_attempts=None), text_signature = "($self, name, /, *, max_attempts=5)")]
+    fn queue(&self, name: &Object<'_>, max_attempts: Option<&Object<'_>>) -> PyResult<Queue> {
+        let view = View { codec: self.view.codec, resolve: None };
+        Ok(Queue {
+            bucket: Self { handle: self.handle.clone(), view, caller: self.caller.clone() },
+            name: bytes_of(name, "name")?,
+            max_attempts: max_attempts.map(|most| options::count("max_attempts", most)).transpose()?,
         })
+    }
+
+    /// Follows a key, or all keys with a prefix. Yields a `Change` for each present value, and then for each
+    /// change.
+    ///
+    /// A key never goes back to an older state, but states in between may be skipped. If the cluster is away for
+    /// `timeout` seconds, a step raises a retryable error, and the watch can go on.
+    #[pyo3(signature = (key=None, /, *, prefix=None, timeout=None))]
+    fn watch(
+        &self,
+        py: Python<'_>,
+        key: Option<&Object<'_>>,
+        prefix: Option<&Object<'_>>,
+        timeout: Option<&Object<'_>>,
+    ) -> PyResult<Py<PyAny>> {
+        let operation = Operation::Watch {
+            key: key.map(|key| bytes_of(key, "key")).transpose()?,
+            prefix: prefix.map(|prefix| bytes_of(prefix, "prefix")).transpose()?,
+            timeout: options::timeout(timeout)?,
+        };
+        self.start(py, operation, Feed::new)
+    }
+
+    /// Yields each `Message` that is published on a channel from now on, at most once, and in the order of each
+    /// publisher.
+    #[pyo3(signature = (channel, /))]
+    fn subscribe(&self, channel: &Object<'_>) -> PyResult<Py<PyAny>> {
+        self.start(channel.py(), Operation::Subscribe { channel: bytes_of(channel, "channel")? }, Feed::new)
+    }
+
+    /// Returns a read-only mapping in memory with all keys of a prefix, which stays current.
+    ///
+    /// While the cluster is away, it has old values; beyond `max_age` seconds, reads raise QuorumUnavailable.
+    /// It fails if it needs more than `max_bytes`, by default 64 MiB.
+    #[pyo3(
+        signature = (*, prefix=None, max_age=None, max_bytes=None, timeout=None),
+        text_signature = "($self, *, prefix=b'', max_age=None, max_bytes=None, timeout=None)"
+    )]
+    fn mirror(
+        &self,
+        py: Python<'_>,
+        prefix: Option<&Object<'_>>,
+        max_age: Option<&Object<'_>>,
+        max_bytes: Option<&Object<'_>>,
+        timeout: Option<&Object<'_>>,
+    ) -> PyResult<Py<PyAny>> {
+        let operation = Operation::Mirror {
+            prefix: prefix.map(|prefix| bytes_of(prefix, "prefix")).transpose()?.unwrap_or_default(),
+            max_age: options::time("max_age", max_age)?,
+            max_bytes: max_bytes.map(|most| options::count("max_bytes", most)).transpose()?,
+            timeout: options::timeout(timeout)?,
+        };
+        self.start(py, operation, Mirror::new)
     }
 
     /// Returns a dict of the keys that have a value. Raises PartialFailure with the keys that failed.

@@ -2,6 +2,7 @@
 
 use std::sync::Arc;
 
+use pyo3::exceptions::PyException;
 use pyo3::prelude::*;
 use pyo3::sync::PyOnceLock;
 use ringkeep_surface::{Error, ErrorKind, Op, Reply, Result};
@@ -101,9 +102,21 @@ pub(crate) fn callback<'py>(
     function: &Bound<'py, PyAny>,
     argument: impl IntoPyObject<'py>,
 ) -> PyResult<Bound<'py, PyAny>> {
+    finished(&function.call1((argument,))?)
+}
+
+/// Returns the result of a function of the application, unless it only stands for work that has not run yet.
+pub(crate) fn finished<'py>(result: &Bound<'py, PyAny>) -> PyResult<Bound<'py, PyAny>> {
     static FINISHED: PyOnceLock<Py<PyAny>> = PyOnceLock::new();
-    let result = function.call1((argument,))?;
-    FINISHED.import(function.py(), "ringkeep._callbacks", "finished")?.call1((result,))
+    FINISHED.import(result.py(), "ringkeep._callbacks", "finished")?.call1((result,))
+}
+
+/// Returns the outcome of the clean-up after a body. If the body has failed, its own exception says more.
+pub(crate) fn cleaned_up(py: Python<'_>, outcome: PyResult<Py<PyAny>>, body_failed: bool) -> PyResult<()> {
+    match outcome {
+        Err(error) if body_failed && error.is_instance_of::<PyException>(py) => Ok(()),
+        outcome => outcome.map(drop),
+    }
 }
 
 /// Waits for an operation. The first poll never blocks and keeps the GIL. Releasing it would cost more than a

@@ -15,16 +15,19 @@ mod call;
 mod entry;
 mod errors;
 mod exit;
+mod feed;
 mod fork;
 mod gevent;
 mod job;
 mod log;
 mod loops;
 mod many;
+mod mirror;
 #[rustfmt::skip]
 mod operations;
 mod options;
 mod program;
+mod queue;
 mod scan;
 mod store;
 mod strong;
@@ -52,6 +55,8 @@ mod _ringkeep {
     #[pymodule_export]
     use crate::errors::redact;
     #[pymodule_export]
+    use crate::feed::Feed;
+    #[pymodule_export]
     use crate::gevent::Completions;
     #[pymodule_export]
     use crate::job::Job;
@@ -62,7 +67,11 @@ mod _ringkeep {
     #[pymodule_export]
     use crate::many::Puts;
     #[pymodule_export]
+    use crate::mirror::Mirror;
+    #[pymodule_export]
     use crate::program::run_program;
+    #[pymodule_export]
+    use crate::queue::{Claim, Queue};
     #[pymodule_export]
     use crate::scan::Scan;
     #[pymodule_export]

@@ -120,6 +120,50 @@ impl Bucket {
         self.run(py, operation)
     }
 
+    /// Counts a call against a limit that all processes share: `limit` calls in the time `per`. A call counts
+    /// as `cost` calls, and a `cost` of 0 only looks. A refused call does not count. Only in strong buckets.
+    /// Returns whether the call is allowed, how many more would be, and how long to wait after a refusal.
+    #[pyo3(
+        signature = (key, /, limit, per, cost=None, *, timeout=None, retry=None),
+        text_signature = "($self, key, /, limit, per, cost=1, *, timeout=None, retry=None)",
+    )]
+    pub(crate) fn rate_limit(
+        &self,
+        py: Python<'_>,
+        key: &Object<'_>,
+        limit: &Object<'_>,
+        per: &Object<'_>,
+        cost: Option<&Object<'_>>,
+        timeout: Option<&Object<'_>>,
+        retry: Option<&Object<'_>>,
+    ) -> PyResult<Py<PyAny>> {
+        let operation = Operation::RateLimit {
+            key: bytes_of(key, "key")?,
+            limit: options::count("limit", limit)?,
+            per: options::duration("per", per)?,
+            cost: cost.map_or(Ok(1), |cost| options::count("cost", cost))?,
+            options: options::change(None, timeout, retry)?,
+        };
+        self.run(py, operation)
+    }
+
+    /// Sends a message to all who subscribe to the channel now. Each gets it at most once. Nothing is stored.
+    #[pyo3(signature = (channel, value, /, *, timeout=None))]
+    pub(crate) fn publish(
+        &self,
+        py: Python<'_>,
+        channel: &Object<'_>,
+        value: &Object<'_>,
+        timeout: Option<&Object<'_>>,
+    ) -> PyResult<Py<PyAny>> {
+        let operation = Operation::Publish {
+            channel: bytes_of(channel, "channel")?,
+            value: self.view.codec.encode(value)?,
+            options: options::change(None, timeout, None)?,
+        };
+        self.run(py, operation)
+    }
+
     /// Counts the keys that have a value. Returns their number.
     #[pyo3(signature = (*, prefix=None), text_signature = "($self, *, prefix=b'')")]
     pub(crate) fn count(&self, py: Python<'_>, prefix: Option<&Object<'_>>) -> PyResult<Py<PyAny>> {

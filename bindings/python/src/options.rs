@@ -87,10 +87,11 @@ pub(crate) fn change(
 }
 
 /// Converts the options of `lock`.
-pub(crate) fn lock(ttl: Option<&Object<'_>>, wait: Option<&Object<'_>>) -> PyResult<LockOptions> {
+pub(crate) fn lock(ttl: Option<&Object<'_>>, wait: Option<&Object<'_>>, permits: Option<&Object<'_>>) -> PyResult<LockOptions> {
     Ok(LockOptions {
         ttl_ms: ttl.map(|ttl| milliseconds("ttl", ttl)).transpose()?,
         wait_ms: wait.map(|wait| milliseconds("wait", wait)).transpose()?,
+        permits: permits.map(|permits| count("permits", permits)).transpose()?,
     })
 }
 
@@ -99,9 +100,15 @@ pub(crate) fn duration(name: &str, given: &Object<'_>) -> PyResult<Duration> {
     or_raise(given.py(), options::duration(name, milliseconds(name, given)?))
 }
 
-/// Converts the time limit of `close`, which may be 0.
-pub(crate) fn close_timeout(given: Option<&Object<'_>>) -> PyResult<Option<Duration>> {
-    given.map(|given| duration("timeout", given)).transpose()
+/// Converts an optional time, which may be 0.
+pub(crate) fn time(name: &str, given: Option<&Object<'_>>) -> PyResult<Option<Duration>> {
+    given.map(|given| duration(name, given)).transpose()
+}
+
+/// Converts a number of things.
+pub(crate) fn count(name: &str, given: &Object<'_>) -> PyResult<u64> {
+    let number = whole(name, given)?;
+    u64::try_from(number).map_err(|_| invalid(given.py(), format!("{name}={number} is negative: give a positive number")))
 }
 
 fn level(given: &Bound<'_, PyDict>) -> PyResult<Option<String>> {

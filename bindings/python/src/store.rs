@@ -15,7 +15,6 @@ use crate::call::{Caller, or_raise, plain};
 use crate::errors::invalid;
 use crate::exit::Registered;
 use crate::job::Job;
-use crate::options::close_timeout;
 use crate::view::View;
 
 /// A node or a client. It is also its default bucket.
@@ -103,7 +102,7 @@ impl Store {
     /// configured timeout.
     #[pyo3(signature = (timeout=None))]
     fn close(&self, py: Python<'_>, timeout: Option<&Object<'_>>) -> PyResult<Py<PyAny>> {
-        let timeout = close_timeout(timeout)?;
+        let timeout = crate::options::time("timeout", timeout)?;
         if let Caller::EventLoop(_) = self.caller {
             // `ringkeep.aio` calls `_release` after it has awaited this.
             return self.caller.run_elsewhere(py, self.handle.close(timeout), plain);

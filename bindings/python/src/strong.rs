@@ -2,13 +2,12 @@
 
 use std::sync::atomic::{AtomicBool, Ordering};
 
-use pyo3::exceptions::PyException;
 use pyo3::prelude::*;
 use ringkeep_surface::{LockHandle, Reply, Result, TransactionHandle};
 
 use crate::bucket::item;
 use crate::buffers::{Codec, bytes_of};
-use crate::call::{Caller, callback, or_raise};
+use crate::call::{Caller, callback, cleaned_up, or_raise};
 use crate::errors::invalid;
 use crate::view::View;
 use crate::{Object, options};
@@ -80,6 +79,13 @@ impl Transaction {
         or_raise(key.py(), self.handle(key.py())?.delete(bytes_of(key, "key")?))
     }
 
+    /// Adds a job to a queue at the end of the transaction. The name of the queue needs the same `{tag}`.
+    #[pyo3(signature = (queue, value, /, *, delay=None), text_signature = "($self, queue, value, /, *, delay=0)")]
+    fn push(&self, queue: &Object<'_>, value: &Object<'_>, delay: Option<&Object<'_>>) -> PyResult<()> {
+        let (py, delay) = (queue.py(), options::time("delay", delay)?.unwrap_or_default());
+        or_raise(py, self.handle(py)?.push(bytes_of(queue, "name")?, self.codec.encode(value)?, delay))
+    }
+
     /// Prepares to repeat the call whose error had this request. Returns False if that call has taken effect.
     #[pyo3(signature = (request, /))]
     fn _retry(&self, request: &Object<'_>) -> PyResult<Py<PyAny>> {
@@ -137,7 +143,7 @@ impl Lock {
     }
 
     /// Releases the lock, unless it was released before. Raises ConditionFailed if it was lost.
-    fn release(&self, py: Python<'_>) -> PyResult<Py<PyAny>> {
+    pub(crate) fn release(&self, py: Python<'_>) -> PyResult<Py<PyAny>> {
         self.caller.run_plain(py, self.handle.release())
     }
 
@@ -155,9 +161,6 @@ impl Lock {
         trace: &Object<'_>,
     ) -> PyResult<()> {
         let _unused = (error, trace);
-        match self.release(py) {
-            Err(failed) if !kind.is_none() && failed.is_instance_of::<PyException>(py) => Ok(()),
-            released => released.map(drop),
-        }
+        cleaned_up(py, self.release(py), !kind.is_none())
     }
 }

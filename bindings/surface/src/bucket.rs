@@ -7,12 +7,13 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use ringkeep_base::error::{Error, Result};
-use ringkeep_store::{Bucket, ReadOptions, ScanOptions, TimeLimit, WriteOptions};
+use ringkeep_store::{Bucket, Cached, ReadOptions, ScanOptions, TimeLimit, WriteOptions};
 use serde::Serialize;
 
 use crate::admin::text;
 use crate::op::{Kind, Op, repeated};
 use crate::operations::Operation;
+use crate::options::small;
 use crate::reply::Reply;
 use crate::scan::ScanHandle;
 use crate::store::{Inner, Shared};
@@ -20,7 +21,7 @@ use crate::strong::{LockHandle, LockOptions, TransactionHandle};
 
 /// A named keyspace of a store. Cheap to clone. It fails after the store is closed and in a forked child.
 #[derive(Clone, Debug)]
-pub struct BucketHandle(Arc<Shared<Bucket>>);
+pub struct BucketHandle(pub(crate) Arc<Shared<Bucket>>);
 
 impl BucketHandle {
     pub(crate) fn new(inner: &Arc<Inner>, bucket: Bucket) -> Self {
@@ -141,7 +142,25 @@ impl BucketHandle {
             if let Some(wait) = wait {
                 acquire = acquire.wait(wait);
             }
+            if let Some(permits) = options.permits {
+                acquire = acquire.permits(small("permits", permits).map_err(|error| error.during("lock"))?);
+            }
             Ok(LockHandle::new(&inner, acquire.await?))
+        }
+    }
+
+    pub(crate) fn get_or_lock(
+        &self,
+        bucket: &Bucket,
+        key: Bytes,
+        wait: Option<Duration>,
+    ) -> impl Future<Output = Result<Reply>> + use<> {
+        let (inner, bucket) = (Arc::clone(&self.0.inner), bucket.clone());
+        async move {
+            Ok(match bucket.get_or_lock(key, wait).await? {
+                Cached::Value(value) => Reply::Value(Some(value)),
+                Cached::Missing(lock) => Reply::Lock(LockHandle::new(&inner, lock)),
+            })
         }
     }
 }

@@ -15,11 +15,14 @@ mod connect;
 mod delivery;
 pub mod errors;
 pub mod exit;
+mod feed;
 pub mod fork;
 mod generations;
 mod in_flight;
 mod job;
+mod jobs;
 pub mod log;
+mod mirror;
 mod op;
 #[rustfmt::skip]
 mod operations;
@@ -38,7 +41,10 @@ mod tests;
 
 pub use bucket::BucketHandle;
 pub use cluster::ClusterHandle;
+pub use feed::{FeedHandle, Notice};
 pub use job::JobHandle;
+pub use jobs::ClaimHandle;
+pub use mirror::MirrorHandle;
 pub use op::{Op, Started, Ticket};
 pub use operations::Operation;
 pub use options::{CallOptions, ConnectOptions};

@@ -6,6 +6,8 @@ use bytes::Bytes;
 use ringkeep_store::{ReadOptions, ScanOptions, WriteOptions};
 
 use crate::bucket::{BucketHandle, each, json, put_many};
+use crate::feed::publish;
+use crate::jobs;
 use crate::op::Op;
 use crate::reply::Reply;
 use crate::strong::LockOptions;
@@ -33,6 +35,11 @@ pub enum Operation {
     /// Gives a value a new time to live, without sending the value. With a `ttl` of 0, it never expires. The
     /// value gets a new version. Only in strong buckets.
     Touch { key: Bytes, ttl: Duration, options: WriteOptions },
+    /// Counts a call against a limit that all processes share: `limit` calls in the time `per`. A call counts
+    /// as `cost` calls, and a `cost` of 0 only looks. A refused call does not count. Only in strong buckets.
+    RateLimit { key: Bytes, limit: u64, per: Duration, cost: u64, options: WriteOptions },
+    /// Sends a message to all who subscribe to the channel now. Each gets it at most once. Nothing is stored.
+    Publish { channel: Bytes, value: Bytes, options: WriteOptions },
     /// Counts the keys that have a value.
     Count { options: ScanOptions },
     /// Deletes all keys that a scan returns. After a failure, keys that were already deleted stay deleted.
@@ -47,6 +54,28 @@ pub enum Operation {
     PutMany { keys: Vec<Bytes>, values: Vec<Bytes>, options: WriteOptions },
     /// Takes a lock.
     Lock { key: Bytes, options: LockOptions },
+    /// Replies with the value of a key. If it has none, replies with the lock of the one caller who must
+    /// compute it.
+    GetOrLock { key: Bytes, wait: Option<Duration> },
+    /// Adds a job to a queue, and replies with its id.
+    Push { queue: Bytes, value: Bytes, delay: Option<Duration>, options: WriteOptions },
+    /// Claims the oldest job of a queue. Replies with nothing if there is none after `wait`.
+    Claim { queue: Bytes, lease: Option<Duration>, wait: Option<Duration>, max_attempts: Option<u64> },
+    /// Replies with the record `QueueStats`: waiting, claimed, dead and age.
+    QueueStats { queue: Bytes },
+    /// Replies with the next records `DeadJob` after an id: id, value and attempts. The list is empty at the
+    /// end.
+    DeadJobs { queue: Bytes, after: Option<String> },
+    /// Puts a dead job back into its queue. Replies whether it was there.
+    RetryJob { queue: Bytes, job: String },
+    /// Deletes a dead job. Replies whether it was there.
+    DiscardJob { queue: Bytes, job: String },
+    /// Replies with a feed of the changes of a key, or of the keys with a prefix.
+    Watch { key: Option<Bytes>, prefix: Option<Bytes>, timeout: Option<Duration> },
+    /// Replies with a feed of the messages of a channel.
+    Subscribe { channel: Bytes },
+    /// Replies with a mirror of the keys with a prefix, once it is complete.
+    Mirror { prefix: Bytes, max_age: Option<Duration>, max_bytes: Option<u64>, timeout: Option<Duration> },
     /// Describes the placement of a key and the state of its replicas, as JSON.
     Explain { key: Bytes },
 }
@@ -69,6 +98,16 @@ impl BucketHandle {
                 self.write(options.retry.clone(), |bucket| bucket.append(key, value).options(options)),
             Operation::Touch { key, ttl, options } =>
                 self.write(options.retry.clone(), |bucket| bucket.touch(key, ttl).options(options)),
+            Operation::RateLimit { key, limit, per, cost, options } =>
+                self.write(options.retry.clone(), |bucket| {
+                    let call = bucket.rate_limit(key, limit, per).cost(cost).options(options);
+                    async move {
+                        let result = call.await?;
+                        Ok(("RateLimit", vec![result.allowed.into(), result.remaining.into(), result.retry_after.into()]))
+                    }
+                }),
+            Operation::Publish { channel, value, options } =>
+                self.write(None, |bucket| publish(bucket, channel, value, &options)),
             Operation::Count { options } =>
                 self.read(|bucket| bucket.count(options)),
             Operation::Clear { options } =>
@@ -83,6 +122,26 @@ impl BucketHandle {
                 self.write(options.retry.clone(), |bucket| put_many(bucket, keys, values, options)),
             Operation::Lock { key, options } =>
                 self.write(None, |bucket| self.lock(bucket, key, options)),
+            Operation::GetOrLock { key, wait } =>
+                self.read(|bucket| self.get_or_lock(bucket, key, wait)),
+            Operation::Push { queue, value, delay, options } =>
+                self.write(options.retry.clone(), |bucket| bucket.queue(queue).push(value).delay(delay.unwrap_or_default()).options(options)),
+            Operation::Claim { queue, lease, wait, max_attempts } =>
+                self.write(None, |bucket| self.claim(bucket.queue(queue), lease, wait, max_attempts)),
+            Operation::QueueStats { queue } =>
+                self.read(|bucket| jobs::stats(bucket.queue(queue))),
+            Operation::DeadJobs { queue, after } =>
+                self.read(|bucket| jobs::dead(bucket.queue(queue), after)),
+            Operation::RetryJob { queue, job } =>
+                self.write(None, |bucket| jobs::retry(bucket.queue(queue), job)),
+            Operation::DiscardJob { queue, job } =>
+                self.write(None, |bucket| jobs::discard(bucket.queue(queue), job)),
+            Operation::Watch { key, prefix, timeout } =>
+                self.read(|bucket| self.watch(bucket, key, prefix, timeout)),
+            Operation::Subscribe { channel } =>
+                self.read(|bucket| self.subscribe(bucket, channel)),
+            Operation::Mirror { prefix, max_age, max_bytes, timeout } =>
+                self.read(|bucket| self.mirror(bucket, prefix, max_age, max_bytes, timeout)),
             Operation::Explain { key } =>
                 self.read(|bucket| json(bucket.explain(key))),
         }

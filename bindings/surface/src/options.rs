@@ -14,6 +14,8 @@ use serde::Deserialize;
 
 /// The longest time, about 3000 years. A longer one is most likely a mistake in the unit.
 const TIME_MS_MAX: f64 = 1e14;
+/// The largest whole number that no other one is rounded to.
+const COUNT_MAX: f64 = 9_007_199_254_740_991.0;
 
 /// Unchecked options of one call. Times are in milliseconds; `None` means not given.
 #[derive(Clone, Debug, Default)]
@@ -67,7 +69,7 @@ impl CallOptions<'_> {
         }
         Ok(ReadOptions {
             consistency: self.consistency.map(Consistency::from_str).transpose()?,
-            r: self.r.map(|r| count("r", r)).transpose()?,
+            r: self.r.map(|r| owners("r", r)).transpose()?,
             timeout: self.timeout_ms.map(timeout).transpose()?,
             sloppy: self.sloppy,
             event_loop: self.event_loop,
@@ -84,7 +86,7 @@ impl CallOptions<'_> {
         }
         Ok(WriteOptions {
             consistency: self.consistency.map(Consistency::from_str).transpose()?,
-            w: self.w.map(|w| count("w", w)).transpose()?,
+            w: self.w.map(|w| owners("w", w)).transpose()?,
             timeout: self.timeout_ms.map(timeout).transpose()?,
             sloppy: self.sloppy,
             ttl: self.ttl_ms.map(ttl).transpose()?,
@@ -239,7 +241,24 @@ pub fn context(token: Bytes) -> Option<Context> {
     (!token.is_empty()).then(|| Context::from_bytes(token))
 }
 
-fn count(name: &str, count: i64) -> Result<u32> {
+/// Converts a number of things.
+///
+/// # Errors
+/// `InvalidArgument` unless it is whole, at least 0, and exact as a float.
+#[expect(clippy::cast_possible_truncation, clippy::cast_sign_loss, reason = "checked before")]
+pub fn count(name: &str, number: f64) -> Result<u64> {
+    if !(0.0..=COUNT_MAX).contains(&number) || number.fract() != 0.0 {
+        return Err(Error::invalid(format!("{name}={number} is out of range: give a whole number from 0 to 2^53")));
+    }
+    Ok(number as u64)
+}
+
+/// Narrows a number of things whose range the core checks.
+pub(crate) fn small(name: &str, count: u64) -> Result<u32> {
+    u32::try_from(count).map_err(|_| Error::invalid(format!("{name}={count} is too large: give a smaller number")))
+}
+
+fn owners(name: &str, count: i64) -> Result<u32> {
     u32::try_from(count).map_err(|_| {
         Error::invalid(format!("{name}={count} is not a number of owners: give 1 to the bucket's n"))
     })

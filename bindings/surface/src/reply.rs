@@ -7,7 +7,10 @@ use bytes::Bytes;
 use ringkeep_base::error::{Error, ErrorKind, Result};
 use ringkeep_store::{Entry, Receipt, ScanItem};
 
-use crate::{ClusterHandle, JobHandle, LockHandle, StoreHandle, TransactionHandle};
+use crate::{
+    ClaimHandle, ClusterHandle, FeedHandle, JobHandle, LockHandle, MirrorHandle, StoreHandle,
+    TransactionHandle,
+};
 
 /// Defines `Reply`, and the conversions from and to the type of each variant.
 macro_rules! replies {
@@ -48,7 +51,7 @@ replies! {
     Count(u64),
     /// A length of time.
     Duration(Duration),
-    /// JSON.
+    /// JSON, or an id.
     Text(String),
     /// The value of a key, if it has one.
     Value(Option<Bytes>),
@@ -58,6 +61,8 @@ replies! {
     Receipt(Receipt),
     /// Several results: the name of their class, and its fields in the order of api.toml.
     Record((&'static str, Vec<Reply>)),
+    /// Several records.
+    List(Vec<Reply>),
     /// The values of several keys.
     Values(Vec<Result<Option<Bytes>>>),
     /// The siblings of several keys.
@@ -68,6 +73,12 @@ replies! {
     Page(Vec<ScanItem>),
     /// A lock that was taken.
     Lock(LockHandle),
+    /// A job of a queue that was claimed.
+    Claim(ClaimHandle),
+    /// A watch or a subscription that has begun.
+    Feed(FeedHandle),
+    /// A mirror that is complete.
+    Mirror(MirrorHandle),
     /// A transaction that has begun.
     Transaction(TransactionHandle),
     /// A job that was started.

@@ -106,6 +106,12 @@ impl<T> Shared<T> {
     pub(crate) fn object(&self) -> Result<&T> {
         self.object.as_ref().ok_or_else(|| Error::new(ErrorKind::Internal, "the object is gone"))
     }
+
+    /// Returns the object, unless the store is closed or this is a forked child.
+    pub(crate) fn open(&self) -> Result<&T> {
+        self.inner.scope.check()?;
+        self.object()
+    }
 }
 
 impl<T> Drop for Shared<T> {

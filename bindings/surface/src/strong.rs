@@ -76,6 +76,15 @@ impl TransactionHandle {
         Ok(())
     }
 
+    /// Adds a job to a queue when the transaction commits.
+    ///
+    /// # Errors
+    /// The same as for `put`.
+    pub fn push(&self, queue: Bytes, value: Bytes, delay: Duration) -> Result<()> {
+        self.open()?.push(queue, value, delay);
+        Ok(())
+    }
+
     fn open(&self) -> Result<&Transaction> {
         self.0.inner.scope.check()?;
         let transaction = self.0.object()?;
@@ -126,6 +135,8 @@ pub struct LockOptions {
     pub ttl_ms: Option<f64>,
     /// How long to wait for another holder. 0 fails immediately.
     pub wait_ms: Option<f64>,
+    /// How many may hold the lock at once.
+    pub permits: Option<u64>,
 }
 
 impl LockOptions {

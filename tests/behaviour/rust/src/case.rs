@@ -3,6 +3,7 @@
 
 use std::collections::BTreeMap;
 use std::path::Path;
+use std::time::Duration;
 
 use bytes::Bytes;
 use ringkeep_ring::BucketSettings;
@@ -102,6 +103,16 @@ impl Step {
     /// Returns an optional BYTES argument, empty by default.
     pub(crate) fn bytes_or_empty(&self, name: &str) -> Result<Bytes, String> {
         self.arguments.get(name).map_or(Ok(Bytes::new()), bytes)
+    }
+
+    /// Returns an optional number.
+    pub(crate) fn number<T: TryFrom<u64>>(&self, name: &str) -> Option<T> {
+        self.arguments.get(name)?.as_u64()?.try_into().ok()
+    }
+
+    /// Returns an optional time.
+    pub(crate) fn time(&self, name: &str) -> Option<Duration> {
+        self.number(name).map(Duration::from_millis)
     }
 
     /// Returns a required list argument.

@@ -30,6 +30,8 @@ pub(crate) enum Gave {
     Fence(Version),
     /// The settings of all buckets, as JSON.
     Buckets(Vec<Value>),
+    /// Named fields, as JSON.
+    Fields(Value),
     Progress(f64),
     Status(Status),
     Explanation(Explanation),
@@ -111,6 +113,10 @@ fn check_field(name: &str, expected: &Value, gave: &Gave, now: u64) -> Checked {
             hold(found.as_ref() == Some(&bytes(expected)?), name, expected, found)
         }
         ("absent", Gave::Value(found)) => hold(found.is_none(), name, expected, found),
+        ("fields", Gave::Fields(found)) => {
+            let mut wanted = expected.as_object().into_iter().flatten();
+            hold(wanted.all(|(field, value)| found.get(field) == Some(value)), name, expected, found)
+        }
         ("count", Gave::Count(found)) => hold(expected == found, name, expected, found),
         ("values", Gave::Transaction { values, .. }) => {
             let wanted = expected.as_array().ok_or("values is no list")?;

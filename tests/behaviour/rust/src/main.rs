@@ -10,6 +10,7 @@ mod case;
 mod expect;
 mod steps;
 mod strong;
+mod waiting;
 mod world;
 
 use std::path::Path;

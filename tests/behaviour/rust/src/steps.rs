@@ -16,7 +16,7 @@ use serde_json::{Value, json};
 use crate::case::{Step, bytes, bytes_list, pair};
 use crate::expect::{Gave, Outcome};
 use crate::world::{World, forged};
-use crate::{UNTIL, strong};
+use crate::{UNTIL, strong, waiting};
 
 /// Performs a step and saves its context and version if the step has a `save` field.
 pub(crate) async fn perform(world: &mut World, step: &Step) -> Result<Outcome, String> {
@@ -35,6 +35,7 @@ pub(crate) async fn perform(world: &mut World, step: &Step) -> Result<Outcome, S
         "kill" | "restart" | "settle" | "partition" | "heal" => about_the_cluster(world, step).await?,
         "watch" | "event" => about_events(world, step).await?,
         "lock" | "check_lock" | "release" => strong::about_locks(world, step).await?,
+        op if waiting::STEPS.contains(&op) => waiting::perform(world, step).await?,
         _ => match world.bucket(step) {
             Ok(bucket) => about_keys(world, &bucket, step).await?,
             Err(error) => Err(error),

@@ -50,16 +50,17 @@ pub(crate) async fn about_values(
 }
 
 async fn transaction(bucket: &Bucket, step: &Step, retry: Option<String>) -> Result<Outcome, String> {
-    step.only(&["get", "put", "delete", "meanwhile"])?;
+    step.only(&["get", "put", "delete", "push", "meanwhile"])?;
     if step.options.keys().any(|name| name != "retry") {
         return Err("a transaction takes only the option retry here".to_owned());
     }
     let keys = |name: &str| step.arguments.get(name).map_or(Ok(Vec::new()), bytes_list);
     let (read, deleted) = (keys("get")?, keys("delete")?);
-    let written: Vec<(Bytes, Bytes)> = match step.arguments.get("put") {
-        Some(_) => step.list("put")?.iter().map(pair).collect::<Result<_, _>>()?,
-        None => Vec::new(),
+    let pairs = |name: &str| match step.arguments.get(name) {
+        Some(_) => step.list(name)?.iter().map(pair).collect::<Result<Vec<(Bytes, Bytes)>, _>>(),
+        None => Ok(Vec::new()),
     };
+    let (written, pushed) = (pairs("put")?, pairs("push")?);
     let meanwhile = step.arguments.get("meanwhile").map(pair).transpose()?;
     let mut runs = 0_u64;
     let run = async |transaction: &mut Transaction| {
@@ -73,6 +74,9 @@ async fn transaction(bucket: &Bucket, step: &Step, retry: Option<String>) -> Res
         }
         for key in &deleted {
             transaction.delete(key.clone());
+        }
+        for (queue, value) in &pushed {
+            transaction.push(queue.clone(), value.clone(), Duration::ZERO);
         }
         if let (1, Some((key, value))) = (runs, &meanwhile) {
             bucket.put(key.clone(), value.clone()).await?;
@@ -100,17 +104,19 @@ pub(crate) async fn about_locks(world: &mut World, step: &Step) -> Result<Outcom
 }
 
 async fn take_lock(world: &mut World, step: &Step) -> Result<Outcome, String> {
-    step.only(&["as", "key", "ttl_ms", "wait_ms"])?;
+    step.only(&["as", "key", "ttl_ms", "wait_ms", "permits"])?;
     let name = step.text("as")?;
     let mut lock = match world.bucket(step) {
         Ok(bucket) => bucket.lock(step.bytes("key")?),
         Err(error) => return Ok(Err(error)),
     };
-    let time = |name: &str| step.arguments.get(name).and_then(Value::as_u64).map(Duration::from_millis);
-    if let Some(ttl) = time("ttl_ms") {
+    if let Some(permits) = step.number("permits") {
+        lock = lock.permits(permits);
+    }
+    if let Some(ttl) = step.time("ttl_ms") {
         lock = lock.ttl(ttl);
     }
-    if let Some(wait) = time("wait_ms") {
+    if let Some(wait) = step.time("wait_ms") {
         lock = lock.wait(wait);
     }
     Ok(lock.await.map(|lock| {
@@ -121,6 +127,6 @@ async fn take_lock(world: &mut World, step: &Step) -> Result<Outcome, String> {
     }))
 }
 
-fn no_options(step: &Step) -> Result<(), String> {
+pub(crate) fn no_options(step: &Step) -> Result<(), String> {
     if step.options.is_empty() { Ok(()) } else { Err(format!("{} takes no options here", step.op)) }
 }

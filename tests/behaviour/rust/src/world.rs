@@ -14,6 +14,7 @@ use serde_json::{Map, Value};
 
 use crate::UNTIL;
 use crate::case::{Kind, Setup, Step};
+use crate::waiting::Handles;
 
 /// An open node or client.
 pub(crate) enum Opened {
@@ -38,6 +39,7 @@ pub(crate) struct World {
     /// The version of each saved result that has one, and the fence of each lock.
     versions: BTreeMap<String, Version>,
     pub(crate) locks: BTreeMap<String, Lock>,
+    pub(crate) handles: Handles,
     pub(crate) streams: BTreeMap<String, ClusterEvents>,
     pub(crate) jobs: BTreeMap<String, Job>,
     pub(crate) cluster: Option<Cluster>,
@@ -57,6 +59,7 @@ impl World {
             contexts: BTreeMap::new(),
             versions: BTreeMap::new(),
             locks: BTreeMap::new(),
+            handles: Handles::default(),
             streams: BTreeMap::new(),
             jobs: BTreeMap::new(),
             cluster: None,

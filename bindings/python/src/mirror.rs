@@ -1,0 +1,163 @@
+//! Mirrors. A value is decoded at its first read, and the object is kept until the value changes.
+
+#![expect(clippy::disallowed_types, reason = "reads must be as fast as a dict's, and no order is visible")]
+
+use std::collections::HashMap;
+
+use bytes::Bytes;
+use parking_lot::Mutex;
+use pyo3::exceptions::PyKeyError;
+use pyo3::prelude::*;
+use pyo3::types::{PyBytes, PyDict, PyIterator, PyList};
+use ringkeep_surface::{MirrorHandle, Result};
+
+use crate::buffers::{Codec, with_bytes};
+use crate::call::{Caller, or_raise};
+use crate::{Object, options};
+
+/// A read-only mapping in memory that stays current. Reads never wait.
+///
+/// It takes keys as `str` or bytes, and yields them as bytes. All readers get the same decoded objects, so do
+/// not change them.
+#[pyclass(frozen, generic, mapping, module = "ringkeep")]
+pub(crate) struct Mirror {
+    handle: MirrorHandle,
+    codec: Codec,
+    caller: Caller,
+    // Never locked while Python code runs, which may switch to another reader.
+    decoded: Mutex<HashMap<Vec<u8>, Decoded>>,
+}
+
+struct Decoded {
+    /// The last generation of the mirror in which the key was known to have these bytes.
+    generation: u64,
+    bytes: Bytes,
+    object: Py<PyAny>,
+}
+
+impl Mirror {
+    pub(crate) fn new(handle: MirrorHandle, codec: Codec, caller: Caller) -> Self {
+        Self { handle, codec, caller, decoded: Mutex::default() }
+    }
+
+    fn generation(&self) -> Result<u64> {
+        self.handle.open()?.generation()
+    }
+
+    fn bytes(&self, key: &[u8]) -> Result<Option<Bytes>> {
+        self.handle.open()?.get(key)
+    }
+
+    fn value(&self, key: &Object<'_>) -> PyResult<Option<Py<PyAny>>> {
+        let py = key.py();
+        with_bytes(key, "key", |key| {
+            let generation = or_raise(py, self.generation())?;
+            if let Some(known) = self.decoded.lock().get(key).filter(|known| known.generation == generation) {
+                return Ok(Some(known.object.clone_ref(py)));
+            }
+            or_raise(py, self.bytes(key))?.map(|bytes| self.object(py, key, bytes, generation)).transpose()
+        })?
+    }
+
+    /// Returns the object for bytes that were read in this generation or a later one.
+    fn object(&self, py: Python<'_>, key: &[u8], bytes: Bytes, generation: u64) -> PyResult<Py<PyAny>> {
+        if let Some(known) = self.decoded.lock().get_mut(key).filter(|known| known.bytes == bytes) {
+            known.generation = generation;
+            return Ok(known.object.clone_ref(py));
+        }
+        let (object, keys) = (self.codec.decode(py, &bytes)?, self.__len__(py)?);
+        let mut decoded = self.decoded.lock();
+        let replaced = decoded.insert(key.to_vec(), Decoded { generation, bytes, object: object.clone_ref(py) });
+        // Forgets deleted keys once they are the majority.
+        let mut deleted = Vec::new();
+        if decoded.len() > 2 * keys {
+            deleted.extend(decoded.extract_if(|key, _| !matches!(self.bytes(key), Ok(Some(_)))));
+        }
+        drop(decoded);
+        drop((replaced, deleted));
+        Ok(object)
+    }
+}
+
+#[pymethods]
+impl Mirror {
+    /// Returns the value, or the default if the key is absent.
+    #[pyo3(signature = (key, default=None, /))]
+    fn get(&self, key: &Object<'_>, default: Option<Py<PyAny>>) -> PyResult<Option<Py<PyAny>>> {
+        Ok(self.value(key)?.or(default))
+    }
+
+    /// The seconds since the mirror was last known to be complete.
+    #[getter]
+    fn age(&self, py: Python<'_>) -> PyResult<f64> {
+        Ok(or_raise(py, self.handle.open())?.age().as_secs_f64())
+    }
+
+    /// Waits until the mirror has every write that was confirmed before this call.
+    #[pyo3(signature = (timeout=None))]
+    fn sync(&self, py: Python<'_>, timeout: Option<&Object<'_>>) -> PyResult<Py<PyAny>> {
+        self.caller.run_plain(py, self.handle.sync(options::timeout(timeout)?))
+    }
+
+    /// Returns the present contents as a dict, in key order.
+    fn copy<'py>(&self, py: Python<'py>) -> PyResult<Bound<'py, PyDict>> {
+        let (generation, copy) = (or_raise(py, self.generation())?, PyDict::new(py));
+        for (key, bytes) in or_raise(py, or_raise(py, self.handle.open())?.items())? {
+            copy.set_item(PyBytes::new(py, &key), self.object(py, &key, bytes, generation)?)?;
+        }
+        Ok(copy)
+    }
+
+    /// Returns the present keys. The result does not follow later changes.
+    fn keys<'py>(&self, py: Python<'py>) -> PyResult<Object<'py>> {
+        py.get_type::<PyDict>().call_method1("fromkeys", (self.__iter__(py)?,))?.call_method0("keys")
+    }
+
+    /// Returns the present values. The result does not follow later changes.
+    fn values<'py>(&self, py: Python<'py>) -> PyResult<Object<'py>> {
+        self.copy(py)?.call_method0("values")
+    }
+
+    /// Returns the present keys and values. The result does not follow later changes.
+    fn items<'py>(&self, py: Python<'py>) -> PyResult<Object<'py>> {
+        self.copy(py)?.call_method0("items")
+    }
+
+    /// Ends the mirror. Reads then raise Closed. Idempotent.
+    fn close(&self) {
+        self.handle.close();
+        let decoded = std::mem::take(&mut *self.decoded.lock());
+        drop(decoded);
+    }
+
+    fn __getitem__(&self, key: &Object<'_>) -> PyResult<Py<PyAny>> {
+        self.value(key)?.ok_or_else(|| PyKeyError::new_err(key.clone().unbind()))
+    }
+
+    fn __contains__(&self, key: &Object<'_>) -> PyResult<bool> {
+        Ok(or_raise(key.py(), with_bytes(key, "key", |key| self.bytes(key))?)?.is_some())
+    }
+
+    fn __len__(&self, py: Python<'_>) -> PyResult<usize> {
+        or_raise(py, or_raise(py, self.handle.open())?.len())
+    }
+
+    fn __iter__<'py>(&self, py: Python<'py>) -> PyResult<Bound<'py, PyIterator>> {
+        let keys = or_raise(py, or_raise(py, self.handle.open())?.keys())?;
+        PyList::new(py, keys.iter().map(|key| PyBytes::new(py, key)))?.try_iter()
+    }
+
+    fn __eq__(&self, other: &Object<'_>) -> PyResult<bool> {
+        self.copy(other.py())?.eq(other)
+    }
+
+    fn __enter__(slf: Py<Self>) -> Py<Self> {
+        slf
+    }
+
+    #[pyo3(signature = (kind, error, trace, /))]
+    fn __exit__(&self, kind: &Object<'_>, error: &Object<'_>, trace: &Object<'_>) {
+        let _unused = (kind, error, trace);
+        self.close();
+    }
+}

@@ -1,0 +1,130 @@
+"""Queues of jobs for the asyncio API, and the listing of dead jobs for both APIs."""
+
+# A native method that returns None by its stub may return a `Pending` here.
+# mypy: disable-error-code="func-returns-value"
+
+from __future__ import annotations
+
+from collections.abc import AsyncIterator, Iterator
+from types import TracebackType
+from typing import Generic, Self, TypeVar
+
+from . import _ringkeep
+from ._pending import settled
+from ._strong import mark_repeated
+from ._types import DeadJob, QueueStats, Seconds
+from .errors import Error
+
+T = TypeVar("T")
+
+
+def dead_jobs(queue: _ringkeep.Queue[T], /) -> Iterator[DeadJob[T]]:
+    """Reads the dead jobs page by page."""
+    after = None
+    while page := queue._dead(after):
+        after = page[-1][0]
+        yield from (DeadJob(*fields) for fields in page)
+
+
+class Queue(Generic[T]):
+    """Jobs that workers claim, the oldest first. Each job is delivered at least once."""
+
+    __slots__ = ("_native",)
+
+    def __init__(self, native: _ringkeep.Queue[T], /) -> None:
+        self._native = native
+
+    async def push(
+        self, value: T | str, /, *, delay: Seconds = 0, timeout: Seconds | None = None, retry: str | None = None
+    ) -> str:
+        """Adds a job, which can be claimed after `delay` seconds. Returns its id."""
+        try:
+            outcome = self._native.push(value, delay=delay, timeout=timeout, retry=retry)
+        except Error as error:
+            mark_repeated(error, retry)
+            raise
+        return await settled(outcome)
+
+    async def claim(self, *, lease: Seconds = 30, wait: Seconds = 0) -> Claim[T] | None:
+        """Claims the oldest job, to be used in `async with`. Returns None if there is none after `wait` seconds.
+
+        The claim is renewed in the background. If this process dies, another gets the job after `lease` seconds.
+        A job that arrives while this call is cancelled goes back to the queue.
+        """
+        native = await settled(self._native.claim(lease=lease, wait=wait))
+        return None if native is None else Claim(native)
+
+    async def stats(self) -> QueueStats:
+        """Returns the numbers of waiting, claimed and dead jobs, and the age of the oldest one that is ready."""
+        return await settled(self._native.stats())
+
+    async def dead(self) -> AsyncIterator[DeadJob[T]]:
+        """Yields the jobs that have used up their attempts."""
+        after = None
+        while page := await settled(self._native._dead(after)):
+            after = page[-1][0]
+            for fields in page:
+                yield DeadJob(*fields)
+
+    async def retry(self, id: str, /) -> bool:
+        """Puts a dead job back into the queue, with new attempts. Returns False if no dead job has this id."""
+        return await settled(self._native.retry(id))
+
+    async def discard(self, id: str, /) -> bool:
+        """Deletes a dead job. Returns False if no dead job has this id."""
+        return await settled(self._native.discard(id))
+
+
+class Claim(Generic[T]):
+    """A job that this process works on. At the end of `async with` it is done; an exception gives it back.
+
+    The lease is renewed in the background. Deleting this object before `done` gives the job back, too.
+    """
+
+    __slots__ = ("_native",)
+
+    def __init__(self, native: _ringkeep.Claim[T], /) -> None:
+        self._native = native
+
+    @property
+    def id(self) -> str:
+        """The id that `push` returned."""
+        return self._native.id
+
+    @property
+    def value(self) -> T:
+        """The value that was pushed."""
+        return self._native.value
+
+    @property
+    def attempts(self) -> int:
+        """How often the job was claimed. It is 1 the first time."""
+        return self._native.attempts
+
+    def check(self) -> None:
+        """Raises ConditionFailed if the lease is lost, so that another worker may have the job."""
+        self._native.check()
+
+    async def done(self) -> None:
+        """Removes the job from the queue. Raises ConditionFailed if the lease was lost.
+
+        Only the first call of `done` or `release` counts.
+        """
+        return await settled(self._native.done())
+
+    async def release(self, delay: Seconds = 0) -> None:
+        """Gives the job back, to be claimed again after `delay` seconds. After its last attempt, it is dead."""
+        return await settled(self._native.release(delay))
+
+    async def __aenter__(self) -> Self:
+        return self
+
+    async def __aexit__(
+        self, kind: type[BaseException] | None, error: BaseException | None, trace: TracebackType | None
+    ) -> None:
+        try:
+            await (self.done() if error is None else self.release())
+        except Error:
+            # If the body has failed, its own exception says more.
+            if error is None:
+                raise
