@@ -36,7 +36,7 @@ def test_a_job_is_done_at_the_end_of_with_and_an_exception_gives_it_back(db: rin
 def test_a_deleted_claim_gives_its_job_back(db: ringkeep.Node) -> None:
     queue = db.queue("q")
     queue.push("a")
-    queue.claim(lease=3600)
+    assert queue.claim(lease=3600).value == b"a"
     assert queue.claim(wait=TIMEOUT).attempts == 2
 
 
@@ -256,7 +256,7 @@ def test_tasks_that_are_cancelled_at_any_moment_lose_nothing() -> None:
                 assert (await cancelled(messages.next, after(node.publish, "c"), turns)).value == value
                 claim = lambda: queue.claim(lease=3600, wait=TIMEOUT)  # noqa: E731
                 async with await cancelled(claim, after(node.queue("q").push), turns) as job:
-                    assert job.value == value
+                    assert (job.value, job.attempts) == (value, 1)
 
     with ringkeep.open(listen="127.0.0.1:0", create=True) as node:
         node.ready(TIMEOUT)

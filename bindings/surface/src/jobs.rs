@@ -1,6 +1,7 @@
 //! Queues of jobs. A queue is only a name, so its calls are operations of the bucket; a claim has a handle.
 
 use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
 use bytes::Bytes;
@@ -18,25 +19,47 @@ const DEAD_PAGE: u32 = 256;
 
 /// A job that this process works on. Its lease is renewed until it is done, released or dropped.
 #[derive(Clone, Debug)]
-pub struct ClaimHandle(Arc<Shared<Claim>>);
+pub struct ClaimHandle(Arc<Shared<Claimed>>);
+
+#[derive(Debug)]
+struct Claimed {
+    claim: Claim,
+    /// Whether anybody has looked at the job. If not, its call was canceled, and that is no attempt.
+    seen: AtomicBool,
+}
+
+impl Claimed {
+    fn claim(&self) -> &Claim {
+        self.seen.store(true, Ordering::Relaxed);
+        &self.claim
+    }
+}
+
+impl Drop for Claimed {
+    fn drop(&mut self) {
+        if !*self.seen.get_mut() {
+            self.claim.unseen();
+        }
+    }
+}
 
 impl ClaimHandle {
     /// The id that the push returned.
     #[must_use]
     pub fn id(&self) -> &str {
-        self.0.object().map_or("", Claim::id)
+        self.0.object().map_or("", |held| held.claim().id())
     }
 
     /// The value that was pushed.
     #[must_use]
     pub fn value(&self) -> Bytes {
-        self.0.object().map(|claim| claim.value().clone()).unwrap_or_default()
+        self.0.object().map(|held| held.claim().value().clone()).unwrap_or_default()
     }
 
     /// How often the job was claimed, including this time.
     #[must_use]
     pub fn attempts(&self) -> u32 {
-        self.0.object().map_or(0, Claim::attempts)
+        self.0.object().map_or(0, |held| held.claim().attempts())
     }
 
     /// Checks that this process still holds the job.
@@ -44,19 +67,19 @@ impl ClaimHandle {
     /// # Errors
     /// `ConditionFailed` once the lease is lost or has ended, `Closed`, `Forked`.
     pub fn check(&self) -> Result<()> {
-        self.0.open()?.check()
+        self.0.open()?.claim().check()
     }
 
     /// Removes the job from its queue. Only the first of `done` and `release` counts.
     pub fn done(&self) -> Op<()> {
         let shared = Arc::clone(&self.0);
-        Op::new(&self.0.inner.scope, Kind::Write, async move { shared.object()?.done().await })
+        Op::new(&self.0.inner.scope, Kind::Write, async move { shared.object()?.claim().done().await })
     }
 
     /// Gives the job back, to be claimed again after the delay. After its last attempt, it is dead.
     pub fn release(&self, delay: Duration) -> Op<()> {
         let shared = Arc::clone(&self.0);
-        Op::new(&self.0.inner.scope, Kind::Write, async move { shared.object()?.release(delay).await })
+        Op::new(&self.0.inner.scope, Kind::Write, async move { shared.object()?.claim().release(delay).await })
     }
 }
 
@@ -77,7 +100,8 @@ impl BucketHandle {
             if let Some(lease) = lease {
                 claim = claim.lease(lease);
             }
-            Ok(claim.await?.map_or(Reply::Nothing(()), |claim| ClaimHandle(Shared::new(&inner, claim)).into()))
+            let Some(claim) = claim.await? else { return Ok(Reply::Nothing(())) };
+            Ok(ClaimHandle(Shared::new(&inner, Claimed { claim, seen: AtomicBool::new(false) })).into())
         }
     }
 }
