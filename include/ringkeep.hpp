@@ -6,12 +6,12 @@
 
 #include <ringkeep.h>
 #include <ringkeep_errors.hpp>
+#include <ringkeep_handles.hpp>
 
 #include <chrono>
 #include <cstring>
 #include <exception>
 #include <functional>
-#include <iterator>
 #include <memory>
 #include <new>
 #include <optional>
@@ -102,30 +102,7 @@ class Scan {
     std::string_view sibling(std::size_t i) const noexcept { return detail::view(rk_entry_value(entry, i)); }
     bool conflicted() const noexcept { return size() > 1; }
   };
-  class Iterator {
-   public:
-    using iterator_category = std::input_iterator_tag;
-    using value_type = Item;
-    using difference_type = std::ptrdiff_t;
-    using pointer = const Item *;
-    using reference = const Item &;
-    Iterator() = default;
-    explicit Iterator(Scan *scan) : scan_(scan) { ++*this; }
-    reference operator*() const noexcept { return item_; }
-    pointer operator->() const noexcept { return &item_; }
-    Iterator &operator++() {
-      std::optional<Item> item = scan_->next();
-      if (item) item_ = *item;
-      else scan_ = nullptr;
-      return *this;
-    }
-    bool operator==(const Iterator &other) const noexcept { return scan_ == other.scan_; }
-    bool operator!=(const Iterator &other) const noexcept { return scan_ != other.scan_; }
-
-   private:
-    Scan *scan_ = nullptr;
-    Item item_;
-  };
+  using Iterator = detail::Iterator<Scan, Item>;
   explicit Scan(rk_iter *iter) noexcept : iter_(iter) {}
   std::optional<Item> next() {
     rk_bytes key;
@@ -161,6 +138,12 @@ class Transaction {
   void erase(std::string_view key) {
     detail::check([&](rk_error *error) { return rk_transaction_delete(transaction_.get(), detail::bytes(key), error); });
   }
+  // Adds a job to a queue, whose name needs the {tag} of the transaction.
+  void push(std::string_view queue, std::string_view value, std::chrono::milliseconds delay = {}) {
+    detail::check([&](rk_error *error) {
+      return rk_transaction_push(transaction_.get(), detail::bytes(queue), detail::bytes(value), delay.count(), error);
+    });
+  }
 
  private:
   friend class Bucket;
@@ -176,39 +159,72 @@ class Transaction {
   bool conflicted_ = false;
 };
 
-// A lock in a strong bucket, which one holder has at a time. It is released at the end of its scope.
-// A process that is paused for longer than the ttl loses its lock without noticing. So a lock alone cannot protect
-// other systems. Pass them its fence, and let them refuse smaller fences than they have seen.
-class Lock {
+// A queue of jobs in a strong bucket. It delivers each job at least once, and the oldest first.
+class Queue {
  public:
-  // Greater for every later holder.
-  std::uint64_t fence() const noexcept { return rk_lock_fence(lock_.get()); }
-  // Throws ConditionFailed once the lock is lost: stop the work that it protects.
-  void check() const {
-    detail::check([&](rk_error *error) { return rk_lock_check(lock_.get(), error); });
+  struct DeadJob {
+    std::string id, value;
+    std::uint64_t attempts;
+  };
+  // Adds a job, which can be claimed after the delay. Returns its id. Takes the options timeout and retry.
+  std::string push(std::string_view value, std::chrono::milliseconds delay = {}, const Options &options = {}) {
+    rk_entry *id = nullptr;
+    rk_opts opts = options.raw();
+    call(rk_push, detail::bytes(value), delay.count(), &opts, &id);
+    return std::string(Entry(id)[0]);
   }
-  // Throws ConditionFailed if the lock was lost before.
-  void release() {
-    detail::check([&](rk_error *error) { return rk_lock_release(lock_.get(), error); });
+  // Claims the oldest job; none if there is no job after wait. lease: how long the job stays claimed after this process
+  // has died, 30 s unless given.
+  std::optional<Claim> claim(Time lease = std::nullopt, Time wait = std::nullopt) {
+    rk_claim_handle *raw = nullptr;
+    if (call(rk_claim, detail::ms(lease), detail::ms(wait), max_attempts_, &raw) == RK_NOT_FOUND) return std::nullopt;
+    return Claim(raw);
   }
+  rk_job_counts stats() const {
+    rk_job_counts counts{};
+    call(rk_count_jobs, &counts);
+    return counts;
+  }
+  // The oldest jobs that have used up their attempts, at most limit.
+  std::vector<DeadJob> dead(std::size_t limit = 1000) const {
+    struct Found { std::vector<DeadJob> jobs; std::size_t limit; bool exhausted; } found{{}, limit, false};
+    rk_dead_fn add = [](void *user, rk_bytes id, rk_bytes value, std::uint64_t attempts) noexcept -> rk_status {
+      auto *to = static_cast<Found *>(user);
+      if (to->jobs.size() == to->limit) return RK_END;
+      try {
+        to->jobs.push_back({std::string(detail::view(id)), std::string(detail::view(value)), attempts});
+      } catch (const std::bad_alloc &) {
+        to->exhausted = true;
+      }
+      return to->exhausted ? RK_END : RK_OK;
+    };
+    call(rk_dead_jobs, add, &found);
+    if (found.exhausted) throw std::bad_alloc();
+    return std::move(found.jobs);
+  }
+  // Puts a dead job back into the queue, or deletes it. Both return whether there was one with this id.
+  bool retry(std::string_view id) { return call(rk_retry_job, detail::bytes(id)) == RK_OK; }
+  bool discard(std::string_view id) { return call(rk_discard_job, detail::bytes(id)) == RK_OK; }
 
  private:
   friend class Bucket;
-  explicit Lock(rk_lock_handle *lock) noexcept : lock_(lock) {}
-  struct Release {
-    // The lock becomes free after its ttl if this fails.
-    void operator()(rk_lock_handle *lock) const noexcept {
-      rk_lock_release(lock, nullptr);
-      rk_lock_free(lock);
-    }
-  };
-  std::unique_ptr<rk_lock_handle, Release> lock_;
+  Queue(std::shared_ptr<rk_bucket> bucket, std::string_view name, std::int64_t max_attempts)
+      : bucket_(std::move(bucket)), name_(name), max_attempts_(max_attempts) {}
+  template <typename Function, typename... Arguments>
+  rk_status call(Function function, Arguments... arguments) const {
+    return detail::call(function, bucket_.get(), detail::bytes(name_), arguments...);
+  }
+  std::shared_ptr<rk_bucket> bucket_;
+  std::string name_;
+  std::int64_t max_attempts_;
 };
 
 // A named keyspace of a store.
 class Bucket {
  public:
-  explicit Bucket(rk_bucket *bucket) noexcept : bucket_(bucket) {}
+  explicit Bucket(rk_bucket *bucket) : bucket_(bucket, rk_bucket_free) {}
+  Bucket(Bucket &&) = default;
+  Bucket &operator=(Bucket &&) = default;
 
   // The value that the resolver picks, or none.
   std::optional<std::string> get(std::string_view key, const Options &options = {}) const {
@@ -281,6 +297,24 @@ class Bucket {
     });
     return out != 0;
   }
+  // Counts a call against a limit that all processes share: limit calls in the time per. A call counts as cost calls,
+  // and a cost of 0 only looks. A refused call does not count. Only in strong buckets. Returns whether the call is
+  // allowed, how many more would be, and how long to wait after a refusal.
+  rk_rate_limit_result rate_limit(std::string_view key, std::uint64_t limit, std::chrono::milliseconds per, std::uint64_t cost = 1, const Options &options = {}) {
+    rk_opts opts = options.raw();
+    rk_rate_limit_result out{};
+    detail::check([&](rk_error *error) {
+      return rk_rate_limit(bucket_.get(), detail::bytes(key), limit, per.count(), cost, &opts, &out, error);
+    });
+    return out;
+  }
+  // Sends a message to all who subscribe to the channel now. Each gets it at most once. Nothing is stored.
+  void publish(std::string_view channel, std::string_view value, const Options &options = {}) {
+    rk_opts opts = options.raw();
+    detail::check([&](rk_error *error) {
+      return rk_publish(bucket_.get(), detail::bytes(channel), detail::bytes(value), &opts, error);
+    });
+  }
   // Counts the keys that have a value. Returns their number.
   std::uint64_t count(const Range &range = {}, const Options &options = {}) const {
     rk_range keys = range.raw();
@@ -336,16 +370,39 @@ class Bucket {
       return std::move(*result);
     }
   }
-  // Takes a lock. ttl: how long it lives after its holder has died, 10 s unless given. wait: how long to wait for another
-  // holder, as long as the ttl unless given; then it throws ConditionFailed. Strong buckets only.
-  using Time = std::optional<std::chrono::milliseconds>;
-  Lock lock(std::string_view key, Time ttl = std::nullopt, Time wait = std::nullopt) {
+  // Takes a lock, in the order of arrival. ttl: how long it lives after its holder has died, 10 s unless given. wait: how
+  // long to wait for another holder, as long as the ttl unless given; then it throws ConditionFailed. permits: how many may
+  // hold it at once. Strong buckets only.
+  Lock lock(std::string_view key, Time ttl = std::nullopt, Time wait = std::nullopt, std::uint32_t permits = 1) {
     rk_lock_handle *raw = nullptr;
-    auto ms = [](Time time) { return time ? std::int64_t{time->count()} : std::int64_t{-1}; };
-    detail::check([&](rk_error *error) {
-      return rk_lock(bucket_.get(), detail::bytes(key), ms(ttl), ms(wait), &raw, error);
-    });
+    detail::call(rk_semaphore, get(), detail::bytes(key), permits, detail::ms(ttl), detail::ms(wait), &raw);
     return Lock(raw);
+  }
+  // Returns the value of a key. If there is none, one process calls compute and stores the result with the option ttl. The
+  // others wait for it, for 60 s unless wait is given. Strong buckets only.
+  std::string get_or_set(std::string_view key, const std::function<std::string()> &compute, const Options &options = {},
+                         Time wait = std::nullopt) {
+    auto computed = [&](const std::vector<std::string> &) { return compute(); };
+    return change(rk_get_or_set, key, computed, options, detail::ms(wait)).value();
+  }
+  // A queue of jobs, whose name is apart from the keys. A job that it claims is dead after max_attempts, 5 unless given.
+  Queue queue(std::string_view name, std::int64_t max_attempts = -1) { return Queue(bucket_, name, max_attempts); }
+  // Gives the present value of a key, and then its latest state after each change. If the cluster is away for the
+  // timeout, 30 s unless given, a step throws, and the watch continues.
+  Feed<Change> watch(std::string_view key, Time timeout = std::nullopt) const {
+    return feed<Change>(rk_watch, key, detail::ms(timeout));
+  }
+  Feed<Change> watch_prefix(std::string_view prefix, Time timeout = std::nullopt) const {
+    return feed<Change>(rk_watch_prefix, prefix, detail::ms(timeout));
+  }
+  // Gives the messages that are published from now on: each at most once, in the order of its publisher.
+  Feed<Message> subscribe(std::string_view channel) const { return feed<Message>(rk_subscribe, channel); }
+  // Copies the keys with a prefix into memory, and keeps them current. The limits are those of rk_mirror.
+  Mirror mirror(std::string_view prefix, Time max_age = std::nullopt, std::int64_t max_bytes = -1,
+                Time timeout = std::nullopt) const {
+    rk_mirror_handle *raw = nullptr;
+    detail::call(rk_mirror, get(), detail::bytes(prefix), detail::ms(max_age), max_bytes, detail::ms(timeout), &raw);
+    return Mirror(raw);
   }
   // Returns the values in the order of the keys. Throws PartialFailure if some failed, conflicts included.
   std::vector<std::optional<std::string>> get_many(const std::vector<std::string> &keys,
@@ -388,15 +445,22 @@ class Bucket {
   rk_bucket *get() const noexcept { return bucket_.get(); }
 
  private:
+  template <typename Item, typename Open, typename... More>
+  Feed<Item> feed(Open open, std::string_view name, More... more) const {
+    rk_feed *raw = nullptr;
+    detail::call(open, get(), detail::bytes(name), more..., &raw);
+    return Feed<Item>(raw);
+  }
   struct MergeCall { const Merge *merge; std::exception_ptr thrown; };
-  std::optional<std::string> change(decltype(&rk_merge) operation, std::string_view key, const Merge &merge,
-                                    const Options &options) {
+  template <typename Operation, typename... More>
+  std::optional<std::string> change(Operation operation, std::string_view key, const Merge &merge, const Options &options,
+                                    More... more) {
     MergeCall change{&merge, nullptr};
     rk_entry *raw = nullptr;
     rk_opts opts = options.raw();
     try {
       detail::check([&](rk_error *error) {
-        return operation(bucket_.get(), detail::bytes(key), change_in_c, &change, &opts, &raw, error);
+        return operation(bucket_.get(), detail::bytes(key), change_in_c, &change, more..., &opts, &raw, error);
       });
     } catch (const Error &) {
       if (change.thrown) std::rethrow_exception(change.thrown);
@@ -427,7 +491,7 @@ class Bucket {
     for (const std::string &text : texts) raws.push_back(detail::bytes(text));
     return raws;
   }
-  detail::Owned<rk_bucket, rk_bucket_free> bucket_;
+  std::shared_ptr<rk_bucket> bucket_;  // Its queues share it.
 };
 
 // A long operation. It continues without its handle.

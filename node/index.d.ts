@@ -3,10 +3,13 @@
 // Durations are in milliseconds. Values are Buffers unless a codec is set. Strings are stored as UTF-8.
 
 import type { ClusterAdmin } from './lib/admin.js'
+import type { Change, FeedOptions, FeedPromise, Message, Mirror, MirrorOptions, WatchOptions } from './lib/feed.js'
+import type { Queue, QueueOptions } from './lib/queue.js'
 import type { Settings, TlsConfig } from './lib/settings.js'
 import type {
   AtomicOptions,
   ChangeOptions,
+  GetOrSetOptions,
   Lock,
   LockOptions,
   RetryOptions,
@@ -165,6 +168,17 @@ export class Bucket<V = Buffer> {
    * new version. Only in strong buckets. Returns whether the key exists.
    */
   touch(key: Bytes, ttl: number, o?: Pick<ChangeOptions, 'timeout' | 'retry' | 'signal'>): Promise<boolean>
+  /**
+   * Counts a call against a limit that all processes share: `limit` calls in the time `per`. A call counts as `cost`
+   * calls, and a `cost` of 0 only looks. A refused call does not count. Only in strong buckets. Returns whether the
+   * call is allowed, how many more would be, and how long to wait after a refusal.
+   */
+  rateLimit(
+    key: Bytes,
+    o: { limit: number; per: number; cost?: number } & Pick<ChangeOptions, 'timeout' | 'retry' | 'signal'>
+  ): Promise<{ allowed: boolean; remaining: number; retryAfter: number }>
+  /** Sends a message to all who subscribe to the channel now. Each gets it at most once. Nothing is stored. */
+  publish(channel: Bytes, value: Input<V>, o?: Pick<ChangeOptions, 'timeout' | 'signal'>): Promise<void>
   /** Counts the keys that have a value. Returns their number. */
   count(o?: ScanOptions): Promise<number>
   /**
@@ -208,10 +222,28 @@ export class Bucket<V = Buffer> {
    * that pauses for longer than the ttl loses its lock without noticing. Pass `fence` to the system that the lock
    * protects, and let it refuse requests with a smaller fence than it has seen.
    *
-   * With `fn`, the lock is released when `fn` has ended, and the result is that of `fn`.
+   * Waiters get the lock in the order of their arrival. With `fn`, the lock is released when `fn` has ended, and the
+   * result is that of `fn`.
    */
   lock(key: Bytes, o?: LockOptions): Promise<Lock>
   lock<T>(key: Bytes, o: LockOptions | undefined, fn: (lock: Lock) => T | Promise<T>): Promise<T>
+  /**
+   * Returns the value of a key. If there is none, one process runs `compute` and stores the result, while the others
+   * wait for it. If `compute` throws, the next one tries. Only in strong buckets.
+   */
+  getOrSet(key: Bytes, compute: () => Input<V> | Promise<Input<V>>, o?: GetOrSetOptions): Promise<V>
+  /** Returns a queue of jobs. Its name is apart from the keys. Only in strong buckets. */
+  queue(name: Bytes, o?: QueueOptions): Queue<V>
+  /**
+   * Watches a key, the keys with a prefix, or all keys. Gives the present values, and then the latest state of each key
+   * that changes. A key never goes back to an older state, but states in between may be skipped.
+   */
+  watch(key: Bytes, o?: WatchOptions): FeedPromise<Change<V>>
+  watch(o?: WatchOptions & { prefix?: Bytes | undefined }): FeedPromise<Change<V>>
+  /** Copies keys into memory, and keeps them current. Resolves once the copy is complete. */
+  mirror(o?: MirrorOptions): Promise<Mirror<V>>
+  /** Receives the messages that are published after this has resolved: each at most once, in the order of its publisher. */
+  subscribe(channel: Bytes, o?: FeedOptions): FeedPromise<Message<V>>
   /** Returns the values in the order of the keys. Throws PartialFailureError if some fail. */
   getMany(keys: Iterable<Bytes>, o?: ReadOptions): Promise<(V | undefined)[]>
   /**
@@ -455,5 +487,7 @@ export class TestCluster implements AsyncDisposable {
 
 export * from './lib/admin.js'
 export * from './lib/errors.js'
+export * from './lib/feed.js'
+export * from './lib/queue.js'
 export * from './lib/settings.js'
 export * from './lib/strong.js'

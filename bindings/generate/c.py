@@ -13,7 +13,7 @@ IMPORTS = """
     use ringkeep_surface::{Operation, Reply, Result};
 
     use crate::asynchronous::{Completed, rk_done, rk_op, rk_queue, start};
-    use crate::bucket::{Output, read, rk_bucket, write};
+    use crate::bucket::{Output, fields, read, rk_bucket, write};
     use crate::entry::{rk_entry, rk_receipt};
     use crate::input;
     use crate::types::{rk_bytes, rk_error, rk_opts, rk_range, rk_status};
@@ -39,8 +39,7 @@ def record(operation: Operation) -> list[str]:
         listed(f"pub struct {result.c} {{ ", (f"pub {name}: {kind}" for name, kind in fields), " }"),
     )
     conversion = lines(
-        "let (_, fields): (&str, Vec<Reply>) = reply.try_into()?;",
-        f"let [{', '.join(names)}] = fields.try_into().map_err(|_| Reply::unexpected())?;",
+        f"let [{', '.join(names)}] = fields(reply)?;",
         listed("Ok(Self { ", (f"{name}: Output::of({name})?" for name in names), " })"),
     )
     none = listed("const NONE: Self = Self { ", (f"{name}: 0" for name in names), " };")
@@ -55,9 +54,11 @@ def functions(operation: Operation) -> str:
     declared += ["range: *const rk_range"] * operation.has_range + ["o: *const rk_opts"]
     given = ", ".join(text.split(":")[0] for text in declared)
     about = translated(operation.about, lambda word: spelled.get(word, word), lambda error: f"RK_{error.code}")
-    about += f" *out gets {operation.returns}.{' out may be NULL.' * operation.writes} {operation.options.about_c}"
-    call = f'{"write" if operation.writes else "read"}("{name}", b, out, err, || {name}_operation({given}, false))'
-    blocking = exported(about, f"rk_{name}", [*declared, f"out: *mut {result.c}", "err: *mut rk_error"], call)
+    about += f" *out gets {operation.returns}.{' out may be NULL.' * operation.writes}" * bool(result.c)
+    about += f" {operation.options.about_c}"
+    out, outs = ("out", [f"out: *mut {result.c}"]) if result.c else ("std::ptr::null_mut::<()>()", [])
+    call = f'{"write" if operation.writes else "read"}("{name}", b, {out}, err, || {name}_operation({given}, false))'
+    blocking = exported(about, f"rk_{name}", [*declared, *outs, "err: *mut rk_error"], call)
     twin = exported(
         f"Like rk_{name}, but returns at once: see rk_get_async. {result.about_async}",
         f"rk_{name}_async",
@@ -77,11 +78,11 @@ def method(operation: Operation) -> str:
     body = lines(
         "rk_range keys = range.raw();" * operation.has_range,
         "rk_opts opts = options.raw();",
-        f"{result.out}out{{}};",
+        f"{result.out}out{{}};" * bool(result.c),
         "detail::check([&](rk_error *error) {",
-        f"  return rk_{operation.name}({', '.join(given)}, &opts, &out, error);",
+        f"  return rk_{operation.name}({', '.join(given)}, &opts, {'&out, ' * bool(result.c)}error);",
         "});",
-        f"return {result.from_c or 'out'};",
+        f"return {result.from_c or 'out'};" * bool(result.c),
     )
     head = f"{result.cpp} {operation.cpp_name}({', '.join(declared)}){' const' * (not operation.writes)} {{"
     return lines(wrap(translated(operation.described(), str, lambda error: error.name), "// ", 118), head, indent(body, 2), "}")

@@ -57,9 +57,12 @@ def integers(operation: Operation) -> list[str]:
 
 
 def method(operation: Operation) -> str:
-    declared = [each.name + f" = {each.default}" * bool(each.default) for each in operation.arguments]
+    declared = {each.name: each.name + f" = {each.default}" * bool(each.default) for each in operation.arguments}
     given = ["this.#native", "id", *(each.code("javascript") for each in operation.arguments), *operation.options.javascript]
     finish, copy = operation.result.javascript, ""
+    if named := operation.node_options:
+        copy = f"const {{ {', '.join(map(declared.pop, named))} }} = options.checkObject(o)"
+        given[-1] = given[-1].replace("[", "[" + "".join(f"'{name}', " for name in named))
     if operation.result is RESULTS["integer"]:
         finish = "".join(f"typeof {name} === 'bigint' ? BigInt : " for name in integers(operation)) + "Number"
     if operation.result is RESULTS["entry"]:
@@ -70,18 +73,20 @@ def method(operation: Operation) -> str:
         f"return run(start, signalOf(o), this.#view.codec{f', {finish}' * bool(finish)})",
     )
     attempt = "attemptWrite(o, " if operation.repeats else "attempt("
-    head = f"{camel(operation.name)}({', '.join([*declared, 'o'])}) {{"
+    head = f"{camel(operation.name)}({', '.join([*declared.values(), 'o'])}) {{"
     return lines(head, f"  return {attempt}() => {{", indent(body, 4), "  })", "}")
 
 
 def declaration(operation: Operation) -> str:
     def signature(big: list[str]) -> str:
-        declared = [
-            f"{each.name}: bigint" if each.name in big else f"{each.name}{'?' * bool(each.default)}: {each.kind.typescript}"
+        declared = {
+            each.name: f"{each.name}: bigint" if each.name in big else f"{each.name}{'?' * bool(each.default)}: {each.kind.typescript}"
             for each in operation.arguments
-        ]
+        }
+        named = "; ".join(map(declared.pop, operation.node_options))
+        options = (f"o: {{ {named} }} & " if named else "o?: ") + operation.options.typescript
         result = "bigint" if big else operation.result.typescript
-        return f"{camel(operation.name)}({', '.join([*declared, f'o?: {operation.options.typescript}'])}): Promise<{result}>"
+        return listed(f"{camel(operation.name)}(", [*declared.values(), options], f"): Promise<{result}>", 2, 118)
 
     big = integers(operation)
     exact = " With a BigInt, the result is an exact BigInt; a number is exact up to 2^53." * bool(big)

@@ -4,9 +4,9 @@ use std::ffi::{c_int, c_void};
 use std::sync::Arc;
 
 use parking_lot::Mutex;
-use ringkeep_surface::{Error, Operation, Queue, Reply, Result, StoreHandle, Ticket, Wake, errors};
+use ringkeep_surface::{Error, Op, Operation, Queue, Reply, Result, StoreHandle, Ticket, Wake, errors};
 
-use crate::bucket::{get_operation, rk_bucket, shown};
+use crate::bucket::{get_operation, hand_over, rk_bucket, shown};
 use crate::entry::{rk_entry, rk_receipt};
 use crate::guard::{Out, error_struct, free, guard, guard_or, renamed};
 use crate::input;
@@ -159,7 +159,11 @@ pub(crate) struct Completed {
 
 impl Completed {
     fn got(reply: Result<Reply>) -> Self {
-        match reply.and_then(Reply::try_into).map_err(renamed("get")).and_then(|entry| shown(&entry)) {
+        Self::with(reply.and_then(Reply::try_into).map_err(renamed("get")).and_then(|entry| shown(&entry)))
+    }
+
+    pub(crate) fn with(outcome: Result<(rk_status, Option<rk_entry>)>) -> Self {
+        match outcome {
             Ok((status, entry)) => Self { status, entry, receipt: None, error: None },
             Err(error) => Self::failed(&error),
         }
@@ -168,6 +172,7 @@ impl Completed {
     pub(crate) fn of(reply: Result<Reply>) -> Self {
         let parts = reply.and_then(|reply| match reply {
             Reply::Receipt(receipt) => Ok((None, Some(rk_receipt::new(&receipt)))),
+            Reply::Nothing(()) => Ok((None, None)),
             reply => Ok((Some(rk_entry::from_reply(reply)?), None)),
         });
         match parts {
@@ -201,6 +206,18 @@ impl Completed {
     }
 }
 
+impl rk_bucket {
+    /// Prepares an asynchronous operation. Invalid arguments are reported to its callback.
+    fn prepare(&self, operation: Result<Operation>) -> Op<Reply> {
+        match operation {
+            Ok(operation) => self.handle.run(operation),
+            Err(error) => self.handle.refused(error),
+        }
+    }
+}
+
+/// Starts an operation of a bucket.
+///
 /// # Safety
 /// Pointers are NULL or valid, as the header requires.
 pub(crate) unsafe fn start(
@@ -213,29 +230,70 @@ pub(crate) unsafe fn start(
     completed: fn(Result<Reply>) -> Completed,
 ) -> rk_status {
     // SAFETY: guaranteed by this function's caller.
+    unsafe {
+        launch(q, cb, user, op, || {
+            let bucket = input::handle(b, "the bucket")?;
+            Ok((&bucket.store, bucket.prepare(operation()), completed))
+        })
+    }
+}
+
+/// Starts an operation whose result is a handle. Writes `object` of it to `out` before the callback runs.
+///
+/// # Safety
+/// Pointers are NULL or valid, as the header requires.
+pub(crate) unsafe fn acquire_async<H: TryFrom<Reply, Error = Error> + 'static, T: Send + 'static>(
+    b: *mut rk_bucket,
+    (out, object): (*mut *mut T, fn(H) -> T),
+    q: *mut rk_queue,
+    cb: rk_done,
+    user: *mut c_void,
+    op: *mut *mut rk_op,
+    operation: impl FnOnce() -> Result<Operation>,
+) -> rk_status {
+    // SAFETY: guaranteed by this function's caller.
+    unsafe {
+        let out = Out::clear(out);
+        launch(q, cb, user, op, || {
+            let (bucket, out) = (input::handle(b, "the bucket")?, out.required()?);
+            let completed = move |reply: Result<Reply>| {
+                Completed::with(reply.and_then(|reply| Ok((hand_over(reply, out, object)?, None))))
+            };
+            Ok((&bucket.store, bucket.prepare(operation()), completed))
+        })
+    }
+}
+
+/// Starts any operation. `prepare` returns its store, the operation, and the conversion of its result.
+///
+/// # Safety
+/// Pointers are NULL or valid, as the header requires.
+pub(crate) unsafe fn launch<'a, T: Send + 'static, C: FnOnce(Result<T>) -> Completed + Send + 'static>(
+    q: *mut rk_queue,
+    cb: rk_done,
+    user: *mut c_void,
+    op: *mut *mut rk_op,
+    prepare: impl FnOnce() -> Result<(&'a StoreHandle, Op<T>, C)>,
+) -> rk_status {
+    // SAFETY: guaranteed by this function's caller.
     let out = unsafe { Out::clear(op) };
     let body = || {
-        // SAFETY: guaranteed by this function's caller.
-        let bucket = unsafe { input::handle(b, "the bucket")? };
         if cb.is_none() {
             return Err(Error::invalid("cb is NULL: pass a function that receives the result"));
         }
+        let (store, operation, completed) = prepare()?;
         // SAFETY: guaranteed by this function's caller.
         let queue = match unsafe { q.as_ref() } {
-            Some(queue) if !queue.store.is(&bucket.store) => {
+            Some(queue) if !queue.store.is(store) => {
                 return Err(Error::invalid(
                     "the queue belongs to another store: open one for the store of this bucket",
                 ));
             }
             Some(queue) => {
-                bucket.store.check()?;
+                store.check()?;
                 Arc::clone(&queue.queue)
             }
-            None => bucket.store.delivery()?,
-        };
-        let operation = match operation() {
-            Ok(operation) => bucket.handle.run(operation),
-            Err(error) => bucket.handle.refused(error),
+            None => store.delivery()?,
         };
         let user = User::new(user);
         let started = Arc::new(Started::default());

@@ -5,7 +5,7 @@ use std::ffi::c_char;
 use ringkeep_surface::{BucketHandle, Entry, Error, Operation, Reply, Result, StoreHandle, errors};
 
 use crate::entry::{rk_entry, rk_receipt};
-use crate::guard::{OUT_IS_NULL, Out, free, guard, renamed};
+use crate::guard::{OUT_IS_NULL, Out, call, free, guard, renamed};
 use crate::input;
 use crate::store::{rk_store, wait};
 use crate::types::{rk_bytes, rk_error, rk_opts, rk_status};
@@ -110,6 +110,20 @@ pub(crate) trait Output: Sized {
     fn of(reply: Reply) -> Result<Self>;
 }
 
+/// Returns the fields of a record.
+pub(crate) fn fields<const N: usize>(record: Reply) -> Result<[Reply; N]> {
+    let (_, fields): (&str, Vec<Reply>) = record.try_into()?;
+    fields.try_into().map_err(|_| Reply::unexpected())
+}
+
+impl Output for () {
+    const NONE: Self = ();
+
+    fn of(reply: Reply) -> Result<Self> {
+        reply.try_into()
+    }
+}
+
 /// A number, or a time in milliseconds.
 impl Output for i64 {
     const NONE: Self = 0;
@@ -152,6 +166,42 @@ impl Output for *mut rk_receipt {
     fn of(reply: Reply) -> Result<Self> {
         Ok(Box::into_raw(Box::new(rk_receipt::new(&reply.try_into()?))))
     }
+}
+
+/// Runs an operation whose result is a handle, and gives `object` of it to the caller. `RK_NOT_FOUND` if the
+/// operation replies with nothing.
+///
+/// # Safety
+/// Pointers are NULL or valid, as the header requires.
+pub(crate) unsafe fn acquire<H: TryFrom<Reply, Error = Error>, T>(
+    name: &'static str,
+    b: *mut rk_bucket,
+    out: *mut *mut T,
+    err: *mut rk_error,
+    operation: impl FnOnce() -> Result<Operation>,
+    object: fn(H, &rk_bucket) -> T,
+) -> rk_status {
+    // SAFETY: guaranteed by this function's caller.
+    let out = unsafe { Out::clear(out) };
+    let body = |bucket: &rk_bucket| {
+        let out = out.required()?;
+        hand_over(wait(bucket.handle.run(operation()?))?, out, |handle| object(handle, bucket))
+    };
+    // SAFETY: guaranteed by this function's caller.
+    unsafe { call(b, "the bucket", err, |bucket| body(bucket).map_err(|error: Error| error.during(name))) }
+}
+
+/// Gives the handle in a reply to the caller, if there is one.
+pub(crate) fn hand_over<H: TryFrom<Reply, Error = Error>, T>(
+    reply: Reply,
+    out: Out<T>,
+    object: impl FnOnce(H) -> T,
+) -> Result<rk_status> {
+    if let Reply::Nothing(()) = reply {
+        return Ok(errors::NOT_FOUND);
+    }
+    out.give(object(reply.try_into()?));
+    Ok(errors::OK)
 }
 
 /// Runs an operation that changes nothing, so that its caller must take the result.

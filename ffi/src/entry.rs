@@ -3,7 +3,7 @@
 use std::sync::OnceLock;
 
 use bytes::Bytes;
-use ringkeep_surface::{Context, Detail, Entry, Error, Receipt, Reply, Result, Value, Version};
+use ringkeep_surface::{Context, Detail, Entry, Error, Notice, Receipt, Reply, Result, Value, Version};
 
 use crate::bucket::Output;
 use crate::guard::{free, guard_or};
@@ -14,6 +14,9 @@ pub struct rk_entry {
     siblings: Vec<Value>,
     context: Token,
     version: u64,
+    /// Only an entry of a feed has these two.
+    key: Bytes,
+    missed: bool,
 }
 
 /// Result of a write.
@@ -46,9 +49,9 @@ fn number(version: Option<Version>) -> u64 {
     version.map_or(0, Version::number)
 }
 
-const EMPTY: rk_bytes = rk_bytes { data: std::ptr::null(), len: 0 };
+pub(crate) const EMPTY: rk_bytes = rk_bytes { data: std::ptr::null(), len: 0 };
 
-pub(crate) fn borrowed(bytes: &Bytes) -> rk_bytes {
+pub(crate) fn borrowed(bytes: &[u8]) -> rk_bytes {
     rk_bytes { data: bytes.as_ptr().cast(), len: bytes.len() }
 }
 
@@ -64,14 +67,18 @@ impl rk_entry {
     }
 
     fn with(siblings: Vec<Value>, entry: &Entry) -> Self {
-        let context = Token::new(Some(entry.context().clone()));
-        Self { siblings, context, version: number(entry.version()) }
+        Self { siblings, version: number(entry.version()), ..Self::of(None, Some(entry.context().clone())) }
     }
 
-    /// Creates an entry with one value or none, and a context.
-    pub(crate) fn of(value: Option<Bytes>, context: Option<Context>) -> Self {
-        let siblings = value.map(|bytes| Value { bytes, expires: None }).into_iter().collect();
-        Self { siblings, context: Token::new(context), version: 0 }
+    /// Creates an entry with values that never expire, and a context.
+    pub(crate) fn of(values: impl IntoIterator<Item = Bytes>, context: Option<Context>) -> Self {
+        let siblings = values.into_iter().map(|bytes| Value { bytes, expires: None }).collect();
+        Self { siblings, context: Token::new(context), version: 0, key: Bytes::new(), missed: false }
+    }
+
+    /// Converts a change or a message.
+    pub(crate) fn notice(Notice { key, value, version, missed }: Notice) -> Self {
+        Self { version: number(version), key, missed, ..Self::of(value, None) }
     }
 
     /// Converts the result of an operation. A number becomes a value in decimal text, and a record one value
@@ -87,6 +94,7 @@ impl rk_entry {
             let text = match field {
                 Reply::Flag(flag) => u8::from(flag).to_string(),
                 Reply::Count(count) => count.to_string(),
+                Reply::Text(text) => text,
                 other => <i64 as Output>::of(other)?.to_string(),
             };
             Ok(Value { bytes: text.into(), expires: None })
@@ -154,6 +162,20 @@ pub unsafe extern "C" fn rk_entry_context(e: *const rk_entry) -> rk_bytes {
 pub unsafe extern "C" fn rk_entry_version(e: *const rk_entry) -> u64 {
     // SAFETY: guaranteed by this function's caller.
     unsafe { e.as_ref() }.map_or(0, |entry| entry.version)
+}
+
+/// The key of a change, or the channel of a message. Empty unless the entry comes from a feed.
+#[unsafe(no_mangle)]
+pub unsafe extern "C" fn rk_entry_key(e: *const rk_entry) -> rk_bytes {
+    // SAFETY: guaranteed by this function's caller.
+    unsafe { e.as_ref() }.map_or(EMPTY, |entry| borrowed(&entry.key))
+}
+
+/// 1 if a subscriber may have missed messages before this one, for example because it was too slow.
+#[unsafe(no_mangle)]
+pub unsafe extern "C" fn rk_entry_missed(e: *const rk_entry) -> i32 {
+    // SAFETY: guaranteed by this function's caller.
+    unsafe { e.as_ref() }.map_or(0, |entry| entry.missed.into())
 }
 
 /// Frees an entry.

@@ -19,9 +19,12 @@ use crate::asynchronous::{
 };
 use crate::bucket::{rk_bucket, rk_bucket_free, rk_bucket_open, rk_get};
 use crate::entry::{rk_entry, rk_entry_context, rk_entry_free, rk_receipt, rk_receipt_free};
+use crate::feed::{rk_feed, rk_feed_close, rk_feed_free, rk_feed_next, rk_feed_next_async, rk_subscribe, rk_watch};
 use crate::guard::{empty, size_of_u32};
 use crate::lock::{rk_lock, rk_lock_check, rk_lock_free, rk_lock_handle, rk_lock_release};
-use crate::operations::{rk_append, rk_count, rk_delete, rk_incr, rk_put, rk_put_async, rk_read};
+use crate::mirror::{rk_mirror, rk_mirror_free, rk_mirror_get, rk_mirror_handle, rk_mirror_keys};
+use crate::operations::{rk_append, rk_count, rk_delete, rk_incr, rk_publish, rk_put, rk_put_async, rk_rate_limit, rk_read};
+use crate::queue::{rk_claim, rk_claim_done, rk_claim_free, rk_claim_handle, rk_claim_release, rk_push, rk_retry_job};
 use crate::scan::{rk_iter, rk_iter_free, rk_iter_next, rk_scan};
 use crate::store::{rk_close, rk_open, rk_ready, rk_store, rk_store_free};
 use crate::transaction::{
@@ -29,7 +32,7 @@ use crate::transaction::{
     rk_transaction_get, rk_transaction_put,
 };
 use crate::types::{rk_bytes, rk_error, rk_opts, rk_status};
-use crate::update::{rk_merge, rk_update};
+use crate::update::{rk_get_or_set, rk_merge, rk_update};
 
 const CALLS: &[&str] = &[
     "put",
@@ -48,6 +51,22 @@ const CALLS: &[&str] = &[
     "lock",
     "check lock",
     "release lock",
+    "get_or_set",
+    "rate_limit",
+    "push",
+    "claim",
+    "done",
+    "release claim",
+    "retry job",
+    "watch",
+    "subscribe",
+    "publish",
+    "next of feed",
+    "next_async",
+    "close feed",
+    "mirror",
+    "get of mirror",
+    "keys of mirror",
     "count",
     "scan",
     "next",
@@ -66,6 +85,9 @@ const CALLS: &[&str] = &[
     "free iterator",
     "free transaction",
     "free lock",
+    "free claim",
+    "free feed",
+    "free mirror",
 ];
 
 /// Bytes and the length that is passed with them. Empty bytes are passed as NULL.
@@ -130,6 +152,9 @@ struct Held {
     entry: *mut rk_entry,
     transaction: *mut rk_transaction,
     lock: *mut rk_lock_handle,
+    claim: *mut rk_claim_handle,
+    feed: *mut rk_feed,
+    mirror: *mut rk_mirror_handle,
     started: usize,
     calls: Arc<AtomicUsize>,
 }
@@ -144,6 +169,9 @@ impl Held {
             entry: null_mut(),
             transaction: null_mut(),
             lock: null_mut(),
+            claim: null_mut(),
+            feed: null_mut(),
+            mirror: null_mut(),
             started: 0,
             calls: Arc::default(),
         }
@@ -253,6 +281,51 @@ impl Held {
                 }
                 "check lock" => rk_lock_check(self.lock, err),
                 "release lock" => rk_lock_release(self.lock, err),
+                _ => self.ask_waiting(call, entry, err),
+            }
+        }
+    }
+
+    /// Makes a call of a queue, a feed or a mirror. None of them waits.
+    fn ask_waiting(&mut self, call: &Call, entry: *mut *mut rk_entry, err: *mut rk_error) -> rk_status {
+        let (b, key, value, options) = (self.bucket, bytes(call.key), bytes(call.value), self.options(call));
+        let (o, [first, second, third, ..]) = (&raw const options, call.numbers.map(i64::from));
+        // SAFETY: as above.
+        unsafe {
+            match call.name {
+                "get_or_set" => rk_get_or_set(b, key, Some(nothing), null_mut(), 0, o, entry, err),
+                "rate_limit" => {
+                    let [limit, cost] = [first, second].map(i64::unsigned_abs);
+                    rk_rate_limit(b, key, limit, third.abs(), cost, o, null_mut(), err)
+                }
+                "push" => rk_push(b, key, value, first, o, entry, err),
+                "claim" => {
+                    rk_claim_free(self.claim);
+                    rk_claim(b, key, first, 0, second, &raw mut self.claim, err)
+                }
+                "done" => rk_claim_done(self.claim, err),
+                "release claim" => rk_claim_release(self.claim, first, err),
+                "retry job" => rk_retry_job(b, key, value, err),
+                "watch" => {
+                    rk_feed_free(self.feed);
+                    rk_watch(b, key, first, &raw mut self.feed, err)
+                }
+                "subscribe" => {
+                    rk_feed_free(self.feed);
+                    rk_subscribe(b, key, &raw mut self.feed, err)
+                }
+                "publish" => rk_publish(b, key, value, o, err),
+                "next of feed" => rk_feed_next(self.feed, 0, entry, err),
+                "close feed" => {
+                    rk_feed_close(self.feed);
+                    rk_feed_next(self.feed, -1, entry, err)
+                }
+                "mirror" => {
+                    rk_mirror_free(self.mirror);
+                    rk_mirror(b, key, first, second, third, &raw mut self.mirror, err)
+                }
+                "get of mirror" => rk_mirror_get(self.mirror, key, entry, err),
+                "keys of mirror" => rk_mirror_keys(self.mirror, entry, err),
                 other => unreachable!("{other}"),
             }
         }
@@ -267,6 +340,8 @@ impl Held {
         unsafe {
             let status = if call.name == "get_async" {
                 rk_get_async(self.bucket, key, o, self.queue, Some(called), user, &raw mut op)
+            } else if call.name == "next_async" {
+                rk_feed_next_async(self.feed, options.timeout_ms, self.queue, Some(called), user, &raw mut op)
             } else {
                 let value = bytes(call.value);
                 rk_put_async(self.bucket, key, value, o, self.queue, Some(called), user, &raw mut op)
@@ -293,6 +368,9 @@ impl Held {
                     rk_transaction_free(std::mem::replace(&mut self.transaction, null_mut()));
                 }
                 "free lock" => rk_lock_free(std::mem::replace(&mut self.lock, null_mut())),
+                "free claim" => rk_claim_free(std::mem::replace(&mut self.claim, null_mut())),
+                "free feed" => rk_feed_free(std::mem::replace(&mut self.feed, null_mut())),
+                "free mirror" => rk_mirror_free(std::mem::replace(&mut self.mirror, null_mut())),
                 "free entry" => rk_entry_free(std::mem::replace(&mut self.entry, null_mut())),
                 other => unreachable!("{other}"),
             }
@@ -301,7 +379,7 @@ impl Held {
 
     fn make(&mut self, call: &Call) -> rk_status {
         let status = match call.name {
-            "put_async" | "get_async" => self.start(call),
+            "put_async" | "get_async" | "next_async" => self.start(call),
             "drain" => {
                 // SAFETY: the queue is NULL or valid.
                 let ran = unsafe { rk_queue_drain(self.queue, 3) };
@@ -330,7 +408,7 @@ impl Held {
 
 proptest! {
     #[test]
-    fn calls_in_any_order_have_clear_outcomes(calls in vec(any_call(), 1..24)) {
+    fn calls_in_any_order_have_clear_outcomes(calls in vec(any_call(), 1..32)) {
         let mut held = Held::new();
         for name in ["open", "bucket", "queue"] {
             assert_eq!(held.make(&Call::sound(name)), errors::OK);
@@ -338,7 +416,7 @@ proptest! {
         for call in &calls {
             held.make(call);
         }
-        let objects = ["entry", "iterator", "transaction", "lock", "bucket", "queue", "store"];
+        let objects = ["entry", "iterator", "transaction", "lock", "claim", "feed", "mirror", "bucket", "queue", "store"];
         for name in objects {
             held.free(&format!("free {name}"));
         }

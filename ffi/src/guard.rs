@@ -8,6 +8,7 @@ use std::panic::{AssertUnwindSafe, catch_unwind};
 use ringkeep_surface::{Detail, Error, ErrorKind, Result, errors};
 
 use crate::entry::rk_entry;
+use crate::input;
 use crate::types::{rk_error, rk_status};
 
 pub(crate) const OUT_IS_NULL: &str = "out is NULL: pass a pointer that receives the result";
@@ -27,6 +28,20 @@ pub(crate) unsafe fn guard(err: *mut rk_error, body: impl FnOnce() -> Result<rk_
         Ok(status) => report.done(status),
         Err(error) => report.failed(&error),
     }
+}
+
+/// Like `guard`, for a function of a handle that must not be NULL.
+///
+/// # Safety
+/// The same as for `guard`, and `handle` is NULL or valid.
+pub(crate) unsafe fn call<H>(
+    handle: *const H,
+    what: &str,
+    err: *mut rk_error,
+    body: impl FnOnce(&H) -> Result<rk_status>,
+) -> rk_status {
+    // SAFETY: guaranteed by this function's caller.
+    unsafe { guard(err, || body(input::handle(handle, what)?)) }
 }
 
 /// Runs the body of an exported function that returns no status. Returns `nothing` if it panics.
@@ -174,6 +189,9 @@ impl Report {
 
 /// An out parameter. It is cleared when this is created.
 pub(crate) struct Out<T>(*mut *mut T);
+
+// SAFETY: the caller of an asynchronous function lends the place to the thread of its callback.
+unsafe impl<T: Send> Send for Out<T> {}
 
 impl<T> Out<T> {
     /// # Safety

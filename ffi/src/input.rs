@@ -1,6 +1,7 @@
 //! Checks and copies the caller's input: bytes, strings, options, ranges and handles.
 
 use std::ffi::{CStr, c_char};
+use std::time::Duration;
 
 use bytes::Bytes;
 use ringkeep_surface::{
@@ -252,6 +253,16 @@ fn number(name: &str, given: i32) -> Result<Option<i64>> {
         0.. => Ok(Some(given.into())),
         _ => Err(Error::invalid(format!("{name}={given} is negative; -1 means not given"))),
     }
+}
+
+/// Converts a number of things; -1 means not given.
+pub(crate) fn count(name: &str, given: i64) -> Result<Option<u64>> {
+    Ok(time(name, given)?.map(|_| given.unsigned_abs()))
+}
+
+/// Converts a length of time in milliseconds; -1 means not given.
+pub(crate) fn duration(name: &str, given: i64) -> Result<Option<Duration>> {
+    time(name, given)?.map(|ms| options::duration(name.trim_end_matches("_ms"), ms)).transpose()
 }
 
 /// Converts a time in milliseconds; -1 means not given.

@@ -14,6 +14,7 @@ pub mod asynchronous;
 pub mod bucket;
 pub mod cluster;
 pub mod entry;
+pub mod feed;
 #[cfg(test)]
 mod fuzz;
 pub mod guard;
@@ -23,9 +24,11 @@ pub mod lock;
 pub mod log;
 pub mod many;
 pub mod memory;
+pub mod mirror;
 #[rustfmt::skip]
 pub mod operations;
 pub mod program;
+pub mod queue;
 pub mod scan;
 pub mod status;
 pub mod store;

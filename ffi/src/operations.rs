@@ -3,10 +3,10 @@
 
 use std::ffi::c_void;
 
-use ringkeep_surface::{Operation, Result};
+use ringkeep_surface::{Operation, Reply, Result};
 
 use crate::asynchronous::{Completed, rk_done, rk_op, rk_queue, start};
-use crate::bucket::{read, rk_bucket, write};
+use crate::bucket::{Output, fields, read, rk_bucket, write};
 use crate::entry::{rk_entry, rk_receipt};
 use crate::input;
 use crate::types::{rk_bytes, rk_error, rk_opts, rk_range, rk_status};
@@ -265,6 +265,124 @@ unsafe fn touch_operation(
     Ok(unsafe { Operation::Touch {
         key: input::bytes(key, "the key")?,
         ttl: ringkeep_surface::options::duration("ttl", ttl_ms as f64)?,
+        options: input::unconditional_options(o, event_loop)?,
+    } })
+}
+
+/// The result of rk_rate_limit.
+#[repr(C)]
+#[expect(missing_docs, reason = "the function describes them")]
+pub struct rk_rate_limit_result { pub allowed: i32, pub remaining: u64, pub retry_after_ms: i64 }
+
+impl Output for rk_rate_limit_result {
+    const NONE: Self = Self { allowed: 0, remaining: 0, retry_after_ms: 0 };
+
+    fn of(reply: Reply) -> Result<Self> {
+        let [allowed, remaining, retry_after_ms] = fields(reply)?;
+        Ok(Self {
+            allowed: Output::of(allowed)?,
+            remaining: Output::of(remaining)?,
+            retry_after_ms: Output::of(retry_after_ms)?,
+        })
+    }
+}
+
+/// Counts a call against a limit that all processes share: limit calls in the time per_ms. A call counts
+/// as cost calls, and a cost of 0 only looks. A refused call does not count. Only in strong buckets. *out
+/// gets whether the call is allowed, how many more would be, and how long to wait after a refusal. out
+/// may be NULL. Options: timeout_ms, retry.
+#[unsafe(no_mangle)]
+pub unsafe extern "C" fn rk_rate_limit(
+    b: *mut rk_bucket,
+    key: rk_bytes,
+    limit: u64,
+    per_ms: i64,
+    cost: u64,
+    o: *const rk_opts,
+    out: *mut rk_rate_limit_result,
+    err: *mut rk_error,
+) -> rk_status {
+    // SAFETY: the caller passes NULL or valid pointers.
+    unsafe { write("rate_limit", b, out, err, || rate_limit_operation(key, limit, per_ms, cost, o, false)) }
+}
+
+/// Like rk_rate_limit, but returns at once: see rk_get_async. The entry has one value for each field, as
+/// decimal text.
+#[unsafe(no_mangle)]
+pub unsafe extern "C" fn rk_rate_limit_async(
+    b: *mut rk_bucket,
+    key: rk_bytes,
+    limit: u64,
+    per_ms: i64,
+    cost: u64,
+    o: *const rk_opts,
+    q: *mut rk_queue,
+    cb: rk_done,
+    user: *mut c_void,
+    op: *mut *mut rk_op,
+) -> rk_status {
+    // SAFETY: the caller passes NULL or valid pointers.
+    unsafe { start(b, q, cb, user, op, || rate_limit_operation(key, limit, per_ms, cost, o, true), Completed::of) }
+}
+
+unsafe fn rate_limit_operation(
+    key: rk_bytes,
+    limit: u64,
+    per_ms: i64,
+    cost: u64,
+    o: *const rk_opts,
+    event_loop: bool,
+) -> Result<Operation> {
+    // SAFETY: the caller passes NULL or valid pointers.
+    Ok(unsafe { Operation::RateLimit {
+        key: input::bytes(key, "the key")?,
+        limit,
+        per: ringkeep_surface::options::duration("per", per_ms as f64)?,
+        cost,
+        options: input::unconditional_options(o, event_loop)?,
+    } })
+}
+
+/// Sends a message to all who subscribe to the channel now. Each gets it at most once. Nothing is stored.
+/// Options: timeout_ms.
+#[unsafe(no_mangle)]
+pub unsafe extern "C" fn rk_publish(
+    b: *mut rk_bucket,
+    channel: rk_bytes,
+    value: rk_bytes,
+    o: *const rk_opts,
+    err: *mut rk_error,
+) -> rk_status {
+    // SAFETY: the caller passes NULL or valid pointers.
+    unsafe { write("publish", b, std::ptr::null_mut::<()>(), err, || publish_operation(channel, value, o, false)) }
+}
+
+/// Like rk_publish, but returns at once: see rk_get_async.
+#[unsafe(no_mangle)]
+pub unsafe extern "C" fn rk_publish_async(
+    b: *mut rk_bucket,
+    channel: rk_bytes,
+    value: rk_bytes,
+    o: *const rk_opts,
+    q: *mut rk_queue,
+    cb: rk_done,
+    user: *mut c_void,
+    op: *mut *mut rk_op,
+) -> rk_status {
+    // SAFETY: the caller passes NULL or valid pointers.
+    unsafe { start(b, q, cb, user, op, || publish_operation(channel, value, o, true), Completed::of) }
+}
+
+unsafe fn publish_operation(
+    channel: rk_bytes,
+    value: rk_bytes,
+    o: *const rk_opts,
+    event_loop: bool,
+) -> Result<Operation> {
+    // SAFETY: the caller passes NULL or valid pointers.
+    Ok(unsafe { Operation::Publish {
+        channel: input::bytes(channel, "the channel")?,
+        value: input::bytes(value, "the value")?,
         options: input::unconditional_options(o, event_loop)?,
     } })
 }

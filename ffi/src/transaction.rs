@@ -4,7 +4,7 @@ use ringkeep_surface::{Error, ErrorKind, TransactionHandle, errors};
 
 use crate::bucket::rk_bucket;
 use crate::entry::rk_entry;
-use crate::guard::{Out, free, guard};
+use crate::guard::{Out, call, free, guard};
 use crate::input;
 use crate::store::wait;
 use crate::types::{rk_bytes, rk_error, rk_opts, rk_status};
@@ -125,6 +125,26 @@ pub unsafe extern "C" fn rk_transaction_delete(
     };
     // SAFETY: as above.
     unsafe { guard(err, || body().map_err(named)) }
+}
+
+/// Adds a job to a queue when the transaction is committed, as rk_push does. The name of the queue needs the {tag}
+/// of the transaction.
+#[unsafe(no_mangle)]
+pub unsafe extern "C" fn rk_transaction_push(
+    t: *mut rk_transaction,
+    queue: rk_bytes,
+    value: rk_bytes,
+    delay_ms: i64,
+    err: *mut rk_error,
+) -> rk_status {
+    let push = |transaction: &rk_transaction| {
+        // SAFETY: the caller passes NULL or valid pointers.
+        let (queue, value) = unsafe { (input::bytes(queue, "the name of the queue")?, input::bytes(value, "the value")?) };
+        transaction.0.push(queue, value, input::duration("delay_ms", delay_ms)?.unwrap_or_default())?;
+        Ok(errors::OK)
+    };
+    // SAFETY: as above.
+    unsafe { call(t, "the transaction", err, |transaction| push(transaction).map_err(named)) }
 }
 
 /// Writes all changes at once. RK_CONFLICT: another writer changed a key that the transaction had read, so

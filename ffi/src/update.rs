@@ -1,10 +1,10 @@
-//! Operations that compute a new value from the present one: merges in eventual buckets, and updates in
-//! strong buckets.
+//! Operations that compute a new value from the present one: merges in eventual buckets, and updates and
+//! cached values in strong buckets.
 
 use std::ffi::c_void;
 
 use bytes::Bytes;
-use ringkeep_surface::{Entry, Error, ErrorKind, Operation, Receipt, Result, WriteOptions, errors};
+use ringkeep_surface::{Entry, Error, ErrorKind, LockHandle, Operation, Receipt, Reply, Result, WriteOptions, errors};
 
 use crate::bucket::rk_bucket;
 use crate::entry::rk_entry;
@@ -14,9 +14,9 @@ use crate::memory::rk_free;
 use crate::store::wait;
 use crate::types::{rk_bytes, rk_error, rk_opts, rk_status};
 
-/// Computes the new value of a key, for rk_merge and rk_update. now has the present siblings; none if the key
-/// is absent. Set *value to memory from rk_alloc; the library frees it. Return RK_OK to store the value and
-/// RK_NOT_FOUND to delete the key. Any other status ends the operation, which returns it.
+/// Computes the new value of a key, for rk_merge, rk_update and rk_get_or_set. now has the present siblings;
+/// none if the key is absent. Set *value to memory from rk_alloc; the library frees it. Return RK_OK to store the
+/// value and RK_NOT_FOUND to delete the key. Any other status ends the operation, which returns it.
 pub type rk_change_fn =
     Option<unsafe extern "C" fn(user: *mut c_void, now: *const rk_entry, value: *mut rk_bytes) -> rk_status>;
 
@@ -114,6 +114,56 @@ pub unsafe extern "C" fn rk_update(
     };
     // SAFETY: as above.
     unsafe { guard(err, || body().map_err(|error: Error| error.during("update"))) }
+}
+
+/// Reads a value in a strong bucket. If there is none, one process calls its fn and stores the result, while the
+/// others wait for it, for up to wait_ms; -1: 60 s. If fn returns another status than RK_OK, nothing is stored, and
+/// the next one tries. *out gets the value. out may be NULL. Options of the write: ttl_ms, timeout_ms.
+#[unsafe(no_mangle)]
+pub unsafe extern "C" fn rk_get_or_set(
+    b: *mut rk_bucket,
+    key: rk_bytes,
+    r#fn: rk_change_fn,
+    user: *mut c_void,
+    wait_ms: i64,
+    o: *const rk_opts,
+    out: *mut *mut rk_entry,
+    err: *mut rk_error,
+) -> rk_status {
+    // SAFETY: the caller passes NULL or valid pointers.
+    let out = unsafe { Out::clear(out) };
+    let body = || {
+        // SAFETY: as above.
+        let (bucket, key, options) = unsafe { changing(b, key, r#fn, o)? };
+        input::check_atomic(&options)?;
+        if options.retry.is_some() {
+            return Err(Error::invalid("this operation needs no retry: unset it, and call again"));
+        }
+        let get = Operation::GetOrLock { key: key.clone(), wait: input::duration("wait_ms", wait_ms)? };
+        let lock: LockHandle = match wait(bucket.handle.run(get))? {
+            Reply::Value(value) => {
+                out.give(rk_entry::of(value, None));
+                return Ok(errors::OK);
+            }
+            lock => lock.try_into()?,
+        };
+        // SAFETY: the caller's function, called as the header says.
+        let decision = unsafe { change(r#fn, user, &rk_entry::of(None, None)) };
+        let status = decision.and_then(|decision| match decision {
+            Decision::Store(value) => {
+                bucket.run::<Receipt>(Operation::Put { key, value: value.clone(), options })?;
+                out.give(rk_entry::of(Some(value), None));
+                Ok(errors::OK)
+            }
+            Decision::Delete => Ok(errors::NOT_FOUND),
+            Decision::Abort(status) => aborted(status),
+        });
+        // After a failure, the release is repeated in the background.
+        let _repeated = wait(lock.release());
+        status
+    };
+    // SAFETY: as above.
+    unsafe { guard(err, || body().map_err(|error: Error| error.during("get_or_set"))) }
 }
 
 /// Checks the arguments of an operation that calls `fn`.

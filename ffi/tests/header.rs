@@ -9,7 +9,7 @@ use std::path::Path;
 use ringkeep_surface::errors;
 
 /// The source files in the order of the header.
-const SOURCES: [&str; 18] = [
+const SOURCES: [&str; 21] = [
     "types",
     "status",
     "store",
@@ -18,6 +18,9 @@ const SOURCES: [&str; 18] = [
     "update",
     "transaction",
     "lock",
+    "queue",
+    "feed",
+    "mirror",
     "many",
     "scan",
     "entry",

@@ -3,14 +3,17 @@
 // returns, and each item of an iterator before it asks for the next one.
 
 const { isMap, isSet } = require('node:util').types
-const { checkBytes, encodeSuffix, finished, isPromise, owned, typeName } = require('./codec.js')
+const { checkBytes, checkFunction, encodeSuffix, finished, isPromise, owned, typeName } = require('./codec.js')
 const { Entry } = require('./entry.js')
 const { PartialFailureError, TimeoutError, afterRetry, invalid } = require('./errors.js')
+const { Feed, iterablePromise } = require('./feed.js')
 const { explanation } = require('./inquiry.js')
+const { Mirror } = require('./mirror.js')
 const { loop, native, rejected, run, signalOf } = require('./operations.js')
 const options = require('./options.js')
+const { Queue } = require('./queue.js')
 const { Scan } = require('./scan.js')
-const { Lock, Transaction, releaseAfter } = require('./strong.js')
+const { Lock, Transaction, holding } = require('./strong.js')
 
 /**
  * Most items of `putMany` in memory, and most of their bytes. Enough that each shard gets several items, which then
@@ -116,6 +119,35 @@ class Bucket {
     })
   }
 
+  rateLimit(key, o) {
+    return attemptWrite(o, () => {
+      const { limit, per, cost = 1 } = options.checkObject(o)
+      const start = (id) => native.bucketRateLimit(
+        this.#native,
+        id,
+        checkBytes('the key', key),
+        options.count('limit', limit),
+        options.duration('per', per),
+        options.count('cost', cost),
+        options.changeOptions(o, ['limit', 'per', 'cost', 'timeout', 'retry', 'signal'])
+      )
+      return run(start, signalOf(o), this.#view.codec, ({ values: [allowed, remaining, retryAfter] }) => ({ allowed, remaining, retryAfter }))
+    })
+  }
+
+  publish(channel, value, o) {
+    return attempt(() => {
+      const start = (id) => native.bucketPublish(
+        this.#native,
+        id,
+        checkBytes('the channel', channel),
+        this.#view.codec.encode(value),
+        options.changeOptions(o, ['timeout', 'signal'])
+      )
+      return run(start, signalOf(o), this.#view.codec)
+    })
+  }
+
   count(o) {
     return attempt(() => {
       const start = (id) => native.bucketCount(this.#native, id, ...options.scanOptions(o))
@@ -199,7 +231,72 @@ class Bucket {
     if (fn !== undefined) checkFunction('lock takes a function of the lock', fn)
     const start = (id) => native.bucketLock(this.#native, id, checkKey(key), options.lockOptions(o))
     const lock = await run(start, signalOf(o), undefined, (_, id) => new Lock(loop.takeLock(id)))
-    return fn === undefined ? lock : releaseAfter(lock, fn)
+    return fn === undefined ? lock : holding(lock, fn, () => lock.release())
+  }
+
+  async getOrSet(key, compute, o = {}) {
+    checkFunction('getOrSet takes a function that computes the value', compute)
+    options.checkNames(o, ['ttl', 'wait', 'signal'])
+    const [checked, signal, { codec }] = [ownKey(key), signalOf(o), this.#view]
+    const [ttl, wait] = [options.milliseconds('ttl', o.ttl), options.milliseconds('wait', o.wait)]
+    const start = (id) => native.bucketGetOrLock(this.#native, id, checked, wait)
+    const [found, lock] = await run(start, signal, codec, (value, id) => [value, loop.takeLock(id)])
+    if (lock === null) return found
+    try {
+      const result = compute()
+      // No needless `await`, as in `merge`.
+      const encoded = codec.encode(finished(isPromise(result) ? await result : result))
+      const stored = codec.stored(encoded)
+      await run((id) => native.bucketPut(this.#native, id, checked, encoded, options.writeOptions({ ttl })), signal, codec)
+      return stored
+    } finally {
+      // If this fails, the release is repeated in the background.
+      await new Lock(lock).release().catch(() => {})
+    }
+  }
+
+  queue(name, o = {}) {
+    return new Queue(this.#native, name, this.#view.codec, o)
+  }
+
+  watch(...given) {
+    const hasKey = given.length > 1 || (given.length === 1 && !isOptions(given[0]))
+    const [key, o = {}] = hasKey ? given : [undefined, ...given]
+    return this.#feed('watch', o, hasKey ? ['timeout'] : ['prefix', 'timeout'], (id) => {
+      this.#checkUnresolved('watch')
+      const keys = hasKey ? [checkKey(key), undefined] : [undefined, options.optional(checkBytes, 'prefix', o.prefix)]
+      return native.bucketWatch(this.#native, id, ...keys, options.milliseconds('timeout', o.timeout))
+    })
+  }
+
+  subscribe(channel, o = {}) {
+    return this.#feed('subscribe', o, [], (id) => native.bucketSubscribe(this.#native, id, checkBytes('the channel', channel)))
+  }
+
+  #feed(operation, o, names, start) {
+    const begin = () => {
+      options.checkNames(o, [...names, 'signal'])
+      const signal = signalOf(o)
+      return run(start, signal, undefined, (_, id) => new Feed(loop.takeFeed(id), operation, this.#view.codec, signal))
+    }
+    return iterablePromise(attempt(begin))
+  }
+
+  async mirror(o = {}) {
+    options.checkNames(o, ['prefix', 'maxAge', 'maxBytes', 'timeout', 'signal'])
+    this.#checkUnresolved('mirror')
+    const given = [
+      options.optional(checkBytes, 'prefix', o.prefix) ?? '',
+      options.milliseconds('maxAge', o.maxAge),
+      options.optional(options.count, 'maxBytes', o.maxBytes),
+      options.milliseconds('timeout', o.timeout)
+    ]
+    const take = (_, id) => new Mirror(loop.takeMirror(id), this.#view.codec)
+    return run((id) => native.bucketMirror(this.#native, id, ...given), signalOf(o), undefined, take)
+  }
+
+  #checkUnresolved(operation) {
+    if (this.#view.resolve !== undefined) throw invalid(`${operation} cannot use a resolve function: use a bucket handle without one`)
   }
 
   async getMany(keys, o) {
@@ -284,8 +381,9 @@ function ownKey(key) {
   return owned(checkKey(key))
 }
 
-function checkFunction(message, fn) {
-  if (typeof fn !== 'function') throw invalid(`${message}, not ${typeName(fn)}`)
+/** Whether an argument is an object of options, and not a key. */
+function isOptions(value) {
+  return typeof value === 'object' && !ArrayBuffer.isView(value)
 }
 
 function checkItem(item) {

@@ -32,6 +32,10 @@ function checkBytes(what, value) {
   throw invalid(`${what} must be a string or a Uint8Array, not ${typeName(value)}`)
 }
 
+function checkFunction(message, fn) {
+  if (typeof fn !== 'function') throw invalid(`${message}, not ${typeName(fn)}`)
+}
+
 /** Copies a string or bytes that a call uses after it has returned. The caller may then reuse its buffer. */
 function owned(value) {
   return typeof value === 'string' ? value : Buffer.from(value)
@@ -130,4 +134,4 @@ function decodedForError(codec, value) {
   }
 }
 
-module.exports = { codecNamed, bytes, checkBytes, decodedForError, encodeSuffix, finished, isPromise, owned, shown, typeName }
+module.exports = { codecNamed, bytes, checkBytes, checkFunction, decodedForError, encodeSuffix, finished, isPromise, owned, shown, typeName }

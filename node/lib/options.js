@@ -138,12 +138,17 @@ const bucketSettings = (options) => encode(options, BUCKET, []) ?? '{}'
 /** Converts the options of a change in a strong bucket, which takes only those in `names`. */
 function changeOptions(options, names) {
   if (options !== undefined) checkNames(options, names)
-  return encode(options, CHANGE, ['signal'])
+  return encode(options, CHANGE, names)
 }
 
 function lockOptions(options) {
-  checkNames(options, ['ttl', 'wait', 'signal'])
-  return JSON.stringify({ ttl_ms: milliseconds('ttl', options.ttl), wait_ms: milliseconds('wait', options.wait) })
+  checkNames(options, ['ttl', 'wait', 'permits', 'signal'])
+  const { ttl, wait, permits } = options
+  return JSON.stringify({
+    ttl_ms: milliseconds('ttl', ttl),
+    wait_ms: milliseconds('wait', wait),
+    permits: optional(count, 'permits', permits)
+  })
 }
 
 /** Returns the options of a merge's write. Without a ttl, the value keeps the latest expiry of its siblings. */
@@ -179,9 +184,20 @@ function duration(name, value) {
   throw invalid(`${name} must be a number of milliseconds, at least 0, not ${shown(value)}`)
 }
 
+/** Checks a number of things. */
+function count(name, value) {
+  if (Number.isSafeInteger(value) && value >= 0) return value
+  throw invalid(`${name} must be a whole number, at least 0, not ${shown(value)}`)
+}
+
+/** Checks a value that may be omitted. */
+function optional(check, name, value) {
+  return value === undefined ? undefined : check(name, value)
+}
+
 /** Checks a duration that may be omitted. */
 function milliseconds(name, value) {
-  return value === undefined ? undefined : duration(name, value)
+  return optional(duration, name, value)
 }
 
 /** Checks a whole number, and returns it as text for the native addon. */
@@ -204,6 +220,8 @@ module.exports = {
   contextOf,
   retryOf,
   duration,
+  count,
+  optional,
   milliseconds,
   integer,
   isUrl,

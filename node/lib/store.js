@@ -10,9 +10,9 @@ const { bytes, codecNamed, typeName } = require('./codec.js')
 const { IoError, invalid } = require('./errors.js')
 const { hold, loop, native: addon, now, release, run, signalOf } = require('./operations.js')
 const { checkNames, checkObject, connectOptions, isUrl, milliseconds, pathText, tlsFiles } = require('./options.js')
+const { asyncDispose } = require('./strong.js')
 
 const DEFAULT_BUCKET = 'default'
-const asyncDispose = Symbol.asyncDispose ?? Symbol.for('Symbol.asyncDispose')
 
 class Store extends Bucket {
   #native
@@ -162,4 +162,4 @@ function nodeOrClient(_, id) {
   return native.isClient ? new Client(INTERNAL, native) : new Node(INTERNAL, native)
 }
 
-module.exports = { Store, Node, Client, open, connect, fromEnv, client, asyncDispose }
+module.exports = { Store, Node, Client, open, connect, fromEnv, client }

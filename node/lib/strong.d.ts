@@ -32,12 +32,23 @@ export interface Transaction<V = Buffer> {
   /** Without `ttl`, a key that the transaction has read keeps its expiry. */
   put(key: Bytes, value: Input<V>, o?: { ttl?: number | undefined }): void
   delete(key: Bytes): void
+  /** Adds a job to a queue, whose name needs the `{tag}` of the transaction. */
+  push(queue: Bytes, value: Input<V>, o?: { delay?: number | undefined }): void
 }
 
 export interface LockOptions extends Abortable {
   /** How long the lock stays after its holder has died, at least 100 ms. The default is 10 s. */
   ttl?: number | undefined
   /** How long to wait for another holder or through an outage. 0 tries once. The default is the ttl. */
+  wait?: number | undefined
+  /** How many may hold the lock at once, from 1 to 1,024. The default is 1. */
+  permits?: number | undefined
+}
+
+export interface GetOrSetOptions extends Abortable {
+  /** Time to live of the computed value. */
+  ttl?: number | undefined
+  /** How long to wait for another process that computes the value. The default is 60 s. */
   wait?: number | undefined
 }
 
@@ -49,7 +60,7 @@ export interface LockOptions extends Abortable {
  * The lock is renewed in the background until it is released. Keep a reference to it: a lock that is garbage-collected
  * is released. It does not keep the process alive.
  */
-export interface Lock {
+export interface Lock extends AsyncDisposable {
   readonly fence: bigint
   /** Throws a ConditionFailedError once the lock is lost or released. Stop the work that it protects then. */
   check(): void

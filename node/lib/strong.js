@@ -6,6 +6,9 @@ const { invalid } = require('./errors.js')
 const { now, run } = require('./operations.js')
 const { checkNames, milliseconds } = require('./options.js')
 
+const dispose = Symbol.dispose ?? Symbol.for('Symbol.dispose')
+const asyncDispose = Symbol.asyncDispose ?? Symbol.for('Symbol.asyncDispose')
+
 /** One run of a transaction's function. Its operations may overlap. */
 class Transaction {
   #native
@@ -56,6 +59,14 @@ class Transaction {
     now(() => this.#native.delete(checked))
   }
 
+  push(queue, value, o = {}) {
+    this.#check()
+    checkNames(o, ['delay'])
+    const delay = milliseconds('delay', o.delay) ?? 0
+    const [checked, encoded] = [checkBytes('the name of a queue', queue), this.#codec.encode(value)]
+    now(() => this.#native.push(checked, encoded, delay))
+  }
+
   #check() {
     if (this.#ended) throw invalid('this run of the transaction has ended: its function must await everything that it starts')
   }
@@ -77,24 +88,28 @@ class Lock {
     return run((id) => this.#native.release(id))
   }
 
+  [asyncDispose]() {
+    return this.release()
+  }
+
   /** JSON has no BigInt. */
   toJSON() {
     return { fence: this.fence.toString() }
   }
 }
 
-/** Runs `fn` with a lock, then releases the lock. */
-async function releaseAfter(lock, fn) {
+/** Runs `fn` with a lock or a claim, and then `end`. Releases it if `fn` throws. */
+async function holding(held, fn, end) {
   let result
   try {
-    result = finished(await fn(lock))
+    result = finished(await fn(held))
   } catch (error) {
     // The error of `fn` says more than one of the release.
-    await lock.release().catch(() => {})
+    await held.release().catch(() => {})
     throw error
   }
-  await lock.release()
+  await end()
   return result
 }
 
-module.exports = { Transaction, Lock, releaseAfter }
+module.exports = { Transaction, Lock, holding, dispose, asyncDispose }

@@ -7,7 +7,8 @@ const { shown, typeName } = require('./codec.js')
 const { invalid } = require('./errors.js')
 const { loop, run } = require('./operations.js')
 const { checkNames, milliseconds, pathText } = require('./options.js')
-const { Node, asyncDispose, client } = require('./store.js')
+const { Node, client } = require('./store.js')
+const { asyncDispose } = require('./strong.js')
 
 class TestCluster {
   #native

@@ -10,12 +10,11 @@ const { after, test } = require('node:test')
 const { setTimeout: sleep } = require('node:timers/promises')
 const { Context, TestCluster, connect, open } = require('..')
 const { camelCased, bytes, checkExpectation, codeOf } = require('./behaviour/expectations.js')
+const { UNTIL_MS, WAITING } = require('./behaviour/waiting.js')
 
 const SUITE = path.join(__dirname, '..', '..', 'tests', 'behaviour')
 const ARGUMENTS = ['listen', 'advertise', 'seeds', 'create', 'replace', 'attach', 'location', 'admin', 'capacity', 'durability', 'partitions', 'tls', 'insecure']
 const ABORT = new Error('the merge function gave up')
-/** How long a step waits, at most. Far longer than necessary, because the machine may be slow. */
-const UNTIL_MS = 120_000
 
 const counts = { passed: 0, failed: 0, skipped: 0 }
 
@@ -29,6 +28,7 @@ class Case {
     this.locks = new Map()
     this.streams = new Map()
     this.jobs = new Map()
+    this.handles = new Map()
   }
 
   async setUp({ store, settings, buckets = [], size = 3, n = 3, ...rest }) {
@@ -188,6 +188,7 @@ async function items(scan) {
 }
 
 const OPERATIONS = {
+  ...WAITING,
   async open({ as, path: directory, settings }) {
     await this.open(as, directory, settings)
   },
@@ -252,13 +253,14 @@ const OPERATIONS = {
     return this.bucket(step).update(bytes(step.key), change, this.options(step.options))
   },
   async transaction(step) {
-    const { get = [], put = [], delete: deleted = [], meanwhile } = step
+    const { get = [], put = [], delete: deleted = [], push = [], meanwhile } = step
     const bucket = this.bucket(step)
     let runs = 0
     const steps = async (transaction) => {
       const values = await Promise.all(get.map((key) => transaction.get(bytes(key))))
       for (const [key, value] of put) transaction.put(bytes(key), bytes(value, step.codec))
       for (const key of deleted) transaction.delete(bytes(key))
+      for (const [queue, value] of push) transaction.push(queue, bytes(value, step.codec))
       if (++runs === 1 && meanwhile !== undefined) await bucket.put(bytes(meanwhile[0]), bytes(meanwhile[1], step.codec))
       return values
     }
@@ -266,7 +268,7 @@ const OPERATIONS = {
     return { values, runs }
   },
   async lock(step) {
-    const lock = await this.bucket(step).lock(bytes(step.key), { ttl: step.ttl_ms, wait: step.wait_ms })
+    const lock = await this.bucket(step).lock(bytes(step.key), { ttl: step.ttl_ms, wait: step.wait_ms, permits: step.permits })
     this.locks.set(step.as, lock)
     return lock
   },

@@ -57,6 +57,14 @@ describe('process lifetime', () => {
     assert.equal(await run(script), 'v')
   })
 
+  test('only_a_waiting_step_of_a_feed_keeps_the_process_alive', async () => {
+    const script = `const db = await open(); const messages = await db.subscribe('c'); await db.queue('q').push('v')
+      globalThis.idle = [messages, await db.mirror(), await db.watch('k'), await db.queue('q').claim()]
+      setTimeout(() => db.publish('c', 'late'), 50).unref()
+      console.log(String((await messages.next()).value.value))`
+    assert.equal(await run(script), 'late')
+  })
+
   test('a_listening_node_keeps_the_process_alive_until_it_is_closed', async () => {
     const listening = `const db = await open(undefined, { listen: '127.0.0.1:0', create: true })`
     await assert.rejects(

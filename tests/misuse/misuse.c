@@ -489,6 +489,11 @@ int main(void) {
     { "asynchronous_numbers_are_decimal_text", asynchronous_numbers_are_decimal_text },
     { "a_cancel_calls_back_once", a_cancel_calls_back_once },
     { "a_close_completes_pending_operations", a_close_completes_pending_operations },
+    { "nulls_in_queues_feeds_and_mirrors_are_refused", nulls_in_queues_feeds_and_mirrors_are_refused },
+    { "wrong_arguments_of_waits_change_nothing", wrong_arguments_of_waits_change_nothing },
+    { "a_canceled_wait_loses_nothing", a_canceled_wait_loses_nothing },
+    { "dead_jobs_are_listed_across_pages", dead_jobs_are_listed_across_pages },
+    { "a_close_ends_all_waits", a_close_ends_all_waits },
     { "any_thread_may_call", any_thread_may_call },
     { "a_close_waits_for_the_callbacks_of_accepted_operations", a_close_waits_for_the_callbacks_of_accepted_operations },
   };

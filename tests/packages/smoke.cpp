@@ -1,5 +1,5 @@
 // First steps with the installed C++ header: values, updates, merges, scans, exceptions, a test cluster, and what
-// strong buckets add: conditions, counters, transactions, locks and retries.
+// strong buckets add: conditions, counters, transactions, locks, retries and queues. Also feeds and mirrors.
 #include <ringkeep.hpp>
 #include <ringkeep_testing.hpp>
 
@@ -73,6 +73,53 @@ static bool locks(ringkeep::Bucket &db) {
   ringkeep::Lock later = db.lock("report", std::chrono::seconds(5));
   later.release();
   return later.fence() > fence && fails<ringkeep::ConditionFailed>([&] { later.check(); });
+}
+
+// Far longer than necessary, because the machine may be slow.
+static const std::chrono::minutes WAIT(2);
+
+static bool queues(ringkeep::Store &db) {
+  // The queue outlives its bucket.
+  ringkeep::Queue mail = db.bucket("default").queue("{m}mail", 2);
+  std::string id = mail.push("hello");
+  // The end of its scope gives a job back, and the second time it is dead.
+  for (std::uint64_t attempt = 1; attempt <= 2; ++attempt) {
+    auto job = mail.claim(std::nullopt, WAIT);
+    if (!job || job->id() != id || job->value() != "hello" || job->attempts() != attempt) return false;
+  }
+  auto dead = mail.dead();
+  if (mail.claim() || dead.size() != 1 || dead[0].id != id || !mail.dead(0).empty() || !mail.retry(id) || mail.discard(id)) return false;
+  mail.claim(std::nullopt, WAIT).value().done();
+  db.transaction([](ringkeep::Transaction &steps) { steps.push("{m}mail", "later", std::chrono::hours(1)); });
+  return !mail.claim() && mail.stats().waiting == 1 && mail.stats().claimed == 0;
+}
+
+static bool limits_and_caches(ringkeep::Bucket &db) {
+  using namespace std::chrono_literals;
+  auto first = db.lock("gpu", std::nullopt, WAIT, 2), second = db.lock("gpu", std::nullopt, WAIT, 2);
+  auto give_up = []() -> std::string { throw std::logic_error("enough"); };
+  return fails<ringkeep::ConditionFailed>([&] { db.lock("gpu", std::nullopt, 0ms, 2); }) && db.rate_limit("ada", 1, 1h).allowed &&
+         db.rate_limit("ada", 1, 1h).retry_after_ms > 0 && fails<std::logic_error>([&] { db.get_or_set("sum", give_up); }) &&
+         db.get_or_set("sum", [] { return "42"; }) == "42" && db.get_or_set("sum", give_up) == "42";
+}
+
+static bool feeds_and_mirrors(ringkeep::Bucket &db) {
+  std::uint64_t version = db.put("flags:beta", "on").version();
+  ringkeep::Mirror flags = db.mirror("flags:");
+  bool good = flags.get("flags:beta") == "on" && flags.keys() == std::vector<std::string>{"flags:beta"} &&
+              db.watch("flags:beta").next(WAIT).value().version == version;
+  std::string seen;
+  auto watch = db.watch_prefix("flags:");
+  for (const auto &change : watch) {
+    seen += change.key + "=" + change.value.value_or("none") + ";";
+    if (change.value) db.erase(change.key);
+    else watch.close();
+  }
+  flags.sync(WAIT);
+  auto room = db.subscribe("room");
+  db.publish("room", "hi");
+  return good && seen == "flags:beta=on;flags:beta=none;" && !flags.get("flags:beta") && flags.age() < WAIT &&
+         room.next(WAIT).value().value == "hi" && !room.next(std::chrono::milliseconds(1));
 }
 
 // Each kind of bucket refuses the options of the other.
@@ -157,7 +204,8 @@ int main() {
               from_env();
   db.close();
   auto strong = ringkeep::Store::memory();
-  if (!conditions_and_counters(strong) || !transactions(strong) || !locks(strong) || !kinds(strong)) {
+  if (!conditions_and_counters(strong) || !transactions(strong) || !locks(strong) || !kinds(strong) || !queues(strong) ||
+      !limits_and_caches(strong) || !feeds_and_mirrors(strong)) {
     std::cerr << "a strong bucket gave a wrong result\n";
     good = false;
   }

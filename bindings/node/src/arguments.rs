@@ -62,6 +62,7 @@ struct Call {
     timeout_ms: Option<f64>,
     ttl_ms: Option<f64>,
     wait_ms: Option<f64>,
+    permits: Option<u64>,
     /// The expiry that a merged value keeps, in Unix milliseconds.
     expires_ms: Option<u64>,
     #[serde(default)]
@@ -122,7 +123,7 @@ pub(crate) fn range(json: Option<String>, bounds: Vec<Octets>) -> Result<ScanOpt
 
 /// Parses the options of a lock.
 pub(crate) fn lock(json: Option<String>) -> Result<LockOptions> {
-    Call::parse(json).map(|call| LockOptions { ttl_ms: call.ttl_ms, wait_ms: call.wait_ms })
+    Call::parse(json).map(|call| LockOptions { ttl_ms: call.ttl_ms, wait_ms: call.wait_ms, permits: call.permits })
 }
 
 /// Parses the options of `connect`.

@@ -8,7 +8,7 @@ use std::rc::Rc;
 use std::sync::Arc;
 use std::time::Duration;
 
-use napi::bindgen_prelude::{Buffer, Env, Function};
+use napi::bindgen_prelude::{Buffer, Env, External, Function};
 use napi::threadsafe_function::ThreadsafeFunctionCallMode;
 use napi_derive::napi;
 use parking_lot::Mutex;
@@ -17,9 +17,12 @@ use ringkeep_surface::{
 };
 
 use crate::arguments;
+use crate::claim::Claim;
 use crate::cluster::Cluster;
+use crate::feed::Feed;
 use crate::guard::guard;
 use crate::job::Job;
+use crate::mirror::Mirror;
 use crate::reply;
 use crate::store::Store;
 use crate::strong::{Lock, Transaction};
@@ -271,6 +274,24 @@ impl EventLoop {
     #[napi]
     pub fn take_lock(&self, id: u32) -> Option<Lock> {
         Some(Lock::new(Rc::clone(&self.0), self.0.take(id)?))
+    }
+
+    /// Returns the job that an operation has claimed, if it has.
+    #[napi]
+    pub fn take_claim(&self, id: u32) -> Option<Claim> {
+        Some(Claim::new(Rc::clone(&self.0), self.0.take(id)?))
+    }
+
+    /// Returns the watch or the subscription that an operation has begun.
+    #[napi]
+    pub fn take_feed(&self, id: u32) -> Option<Feed> {
+        Some(Feed::new(Rc::clone(&self.0), self.0.take(id)?))
+    }
+
+    /// Returns the mirror that an operation has filled.
+    #[napi]
+    pub fn take_mirror(&self, id: u32) -> Option<External<Mirror>> {
+        Some(External::new(Mirror::new(Rc::clone(&self.0), self.0.take(id)?)))
     }
 
     /// Returns the cluster that an operation has started.

@@ -10,11 +10,14 @@
 
 mod arguments;
 mod bucket;
+mod claim;
 mod cluster;
 mod event_loop;
+mod feed;
 mod guard;
 mod job;
 mod log;
+mod mirror;
 #[rustfmt::skip]
 mod operations;
 mod program;

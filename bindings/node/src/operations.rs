@@ -91,6 +91,40 @@ pub(crate) fn bucket_touch(
 }
 
 #[napi]
+pub(crate) fn bucket_rate_limit(
+    bucket: &External<Bucket>,
+    id: u32,
+    key: Octets,
+    limit: f64,
+    per: f64,
+    cost: f64,
+    json: Option<String>,
+) -> i64 {
+    bucket.run(id, || Ok(Operation::RateLimit {
+        key: key.0,
+        limit: ringkeep_surface::options::count("limit", limit)?,
+        per: ringkeep_surface::options::duration("per", per)?,
+        cost: ringkeep_surface::options::count("cost", cost)?,
+        options: arguments::write(json, None)?,
+    }))
+}
+
+#[napi]
+pub(crate) fn bucket_publish(
+    bucket: &External<Bucket>,
+    id: u32,
+    channel: Octets,
+    value: Octets,
+    json: Option<String>,
+) -> i64 {
+    bucket.run(id, || Ok(Operation::Publish {
+        channel: channel.0,
+        value: value.0,
+        options: arguments::write(json, None)?,
+    }))
+}
+
+#[napi]
 pub(crate) fn bucket_count(
     bucket: &External<Bucket>,
     id: u32,
@@ -169,6 +203,115 @@ pub(crate) fn bucket_put_many(
 #[napi]
 pub(crate) fn bucket_lock(bucket: &External<Bucket>, id: u32, key: Octets, json: Option<String>) -> i64 {
     bucket.run(id, || Ok(Operation::Lock { key: key.0, options: arguments::lock(json)? }))
+}
+
+#[napi]
+pub(crate) fn bucket_get_or_lock(
+    bucket: &External<Bucket>,
+    id: u32,
+    key: Octets,
+    wait: Option<f64>,
+) -> i64 {
+    bucket.run(id, || Ok(Operation::GetOrLock {
+        key: key.0,
+        wait: wait.map(|wait| ringkeep_surface::options::duration("wait", wait)).transpose()?,
+    }))
+}
+
+#[napi]
+pub(crate) fn bucket_push(
+    bucket: &External<Bucket>,
+    id: u32,
+    queue: Octets,
+    value: Octets,
+    delay: Option<f64>,
+    json: Option<String>,
+) -> i64 {
+    bucket.run(id, || Ok(Operation::Push {
+        queue: queue.0,
+        value: value.0,
+        delay: delay.map(|delay| ringkeep_surface::options::duration("delay", delay)).transpose()?,
+        options: arguments::write(json, None)?,
+    }))
+}
+
+#[napi]
+pub(crate) fn bucket_claim(
+    bucket: &External<Bucket>,
+    id: u32,
+    queue: Octets,
+    lease: Option<f64>,
+    wait: Option<f64>,
+    max_attempts: Option<f64>,
+) -> i64 {
+    bucket.run(id, || Ok(Operation::Claim {
+        queue: queue.0,
+        lease: lease.map(|lease| ringkeep_surface::options::duration("lease", lease)).transpose()?,
+        wait: wait.map(|wait| ringkeep_surface::options::duration("wait", wait)).transpose()?,
+        max_attempts: max_attempts.map(|max_attempts| ringkeep_surface::options::count("max_attempts", max_attempts)).transpose()?,
+    }))
+}
+
+#[napi]
+pub(crate) fn bucket_queue_stats(bucket: &External<Bucket>, id: u32, queue: Octets) -> i64 {
+    bucket.run(id, || Ok(Operation::QueueStats { queue: queue.0 }))
+}
+
+#[napi]
+pub(crate) fn bucket_dead_jobs(
+    bucket: &External<Bucket>,
+    id: u32,
+    queue: Octets,
+    after: Option<String>,
+) -> i64 {
+    bucket.run(id, || Ok(Operation::DeadJobs { queue: queue.0, after }))
+}
+
+#[napi]
+pub(crate) fn bucket_retry_job(bucket: &External<Bucket>, id: u32, queue: Octets, job: String) -> i64 {
+    bucket.run(id, || Ok(Operation::RetryJob { queue: queue.0, job }))
+}
+
+#[napi]
+pub(crate) fn bucket_discard_job(bucket: &External<Bucket>, id: u32, queue: Octets, job: String) -> i64 {
+    bucket.run(id, || Ok(Operation::DiscardJob { queue: queue.0, job }))
+}
+
+#[napi]
+pub(crate) fn bucket_watch(
+    bucket: &External<Bucket>,
+    id: u32,
+    key: Option<Octets>,
+    prefix: Option<Octets>,
+    timeout: Option<f64>,
+) -> i64 {
+    bucket.run(id, || Ok(Operation::Watch {
+        key: key.map(|key| key.0),
+        prefix: prefix.map(|prefix| prefix.0),
+        timeout: timeout.map(|timeout| ringkeep_surface::options::duration("timeout", timeout)).transpose()?,
+    }))
+}
+
+#[napi]
+pub(crate) fn bucket_subscribe(bucket: &External<Bucket>, id: u32, channel: Octets) -> i64 {
+    bucket.run(id, || Ok(Operation::Subscribe { channel: channel.0 }))
+}
+
+#[napi]
+pub(crate) fn bucket_mirror(
+    bucket: &External<Bucket>,
+    id: u32,
+    prefix: Octets,
+    max_age: Option<f64>,
+    max_bytes: Option<f64>,
+    timeout: Option<f64>,
+) -> i64 {
+    bucket.run(id, || Ok(Operation::Mirror {
+        prefix: prefix.0,
+        max_age: max_age.map(|max_age| ringkeep_surface::options::duration("max_age", max_age)).transpose()?,
+        max_bytes: max_bytes.map(|max_bytes| ringkeep_surface::options::count("max_bytes", max_bytes)).transpose()?,
+        timeout: timeout.map(|timeout| ringkeep_surface::options::duration("timeout", timeout)).transpose()?,
+    }))
 }
 
 #[napi]

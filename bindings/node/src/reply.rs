@@ -69,12 +69,12 @@ fn encode(reply: Reply, out: &mut Vec<u8>) -> Option<Reply> {
             version(receipt.version().map(Version::number), out);
             out.extend_from_slice(&receipt.context().to_bytes());
         }
-        Reply::Record((_, fields)) => list(fields.into_iter().map(Ok).collect(), out),
+        Reply::Record((_, items)) | Reply::List(items) => list(items.into_iter().map(Ok).collect(), out),
         Reply::Values(values) => list(values, out),
         Reply::Entries(entries) => list(entries, out),
         Reply::Stored(stored) => list(stored, out),
         Reply::Page(items) => page(&items, out),
-        Reply::Lock(_) | Reply::Transaction(_) | Reply::Job(_) | Reply::Store(_) | Reply::Cluster(_) => {
+        Reply::Lock(_) | Reply::Claim(_) | Reply::Feed(_) | Reply::Mirror(_) | Reply::Transaction(_) | Reply::Job(_) | Reply::Store(_) | Reply::Cluster(_) => {
             out.push(NOTHING);
             return Some(reply);
         }

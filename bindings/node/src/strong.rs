@@ -3,7 +3,7 @@
 use std::rc::Rc;
 
 use napi_derive::napi;
-use ringkeep_surface::{LockHandle, TransactionHandle};
+use ringkeep_surface::{LockHandle, TransactionHandle, options};
 
 use crate::arguments::{self, Octets};
 use crate::event_loop::ThreadState;
@@ -52,6 +52,13 @@ impl Transaction {
     #[napi]
     pub fn delete(&self, key: Octets) -> i64 {
         self.thread.reply(0, guard(|| self.transaction.delete(key.0)))
+    }
+
+    /// Adds a job to a queue at the commit.
+    #[napi]
+    pub fn push(&self, queue: Octets, value: Octets, delay_ms: f64) -> i64 {
+        let push = || self.transaction.push(queue.0, value.0, options::duration("delay", delay_ms)?);
+        self.thread.reply(0, guard(push))
     }
 
     /// Carries out all changes. Replies true, or false after a conflict: the steps must run again.

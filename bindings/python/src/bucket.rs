@@ -247,7 +247,8 @@ impl Bucket {
         wait: Option<&Object<'_>>,
         permits: Option<&Object<'_>>,
     ) -> PyResult<Py<PyAny>> {
-        let operation = Operation::Lock { key: bytes_of(key, "key")?, options: options::lock(ttl, wait, permits)? };
+        let operation =
+            Operation::Lock { key: bytes_of(key, "key")?, options: options::lock(ttl, wait, permits)? };
         self.start(key.py(), operation, |handle, _, caller| Lock { handle, caller })
     }
 
@@ -291,7 +292,8 @@ impl Bucket {
             return Err(invalid(key.py(), "compute is not callable: pass a function that returns the value"));
         }
         ttl.map(options::ttl).transpose()?;
-        let operation = Operation::GetOrLock { key: bytes_of(key, "key")?, wait: options::time("wait", wait)? };
+        let operation =
+            Operation::GetOrLock { key: bytes_of(key, "key")?, wait: options::time("wait", wait)? };
         self.start(key.py(), operation, |handle, _, caller| Lock { handle, caller })
     }
 

@@ -66,7 +66,8 @@ impl Feed {
         let Some(Notice { key, value, version, missed }) = or_raise(py, self.handle.take())? else {
             return Ok(None);
         };
-        let (key, value) = (PyBytes::new(py, &key), value.map(|value| self.codec.decode(py, &value)).transpose()?);
+        let (key, value) =
+            (PyBytes::new(py, &key), value.map(|value| self.codec.decode(py, &value)).transpose()?);
         let item = if self.handle.is_watch() {
             CHANGE.import(py, "ringkeep._types", "Change")?.call1((key, value, version.map(Version::number)))
         } else {
@@ -92,7 +93,12 @@ impl Feed {
     fn __next__(&self, py: Python<'_>) -> PyResult<Option<Py<PyAny>>> {
         static CLOSED: PyOnceLock<Py<PyAny>> = PyOnceLock::new();
         match self.next(py, None) {
-            Err(error) if self._has_ended() && error.is_instance(py, CLOSED.import(py, "ringkeep.errors", "Closed")?) => Ok(None),
+            Err(error)
+                if self._has_ended()
+                    && error.is_instance(py, CLOSED.import(py, "ringkeep.errors", "Closed")?) =>
+            {
+                Ok(None)
+            }
             item => item,
         }
     }

@@ -67,7 +67,8 @@ impl Mirror {
         }
         let (object, keys) = (self.codec.decode(py, &bytes)?, self.__len__(py)?);
         let mut decoded = self.decoded.lock();
-        let replaced = decoded.insert(key.to_vec(), Decoded { generation, bytes, object: object.clone_ref(py) });
+        let replaced =
+            decoded.insert(key.to_vec(), Decoded { generation, bytes, object: object.clone_ref(py) });
         // Forgets deleted keys once they are the majority.
         let mut deleted = Vec::new();
         if decoded.len() > 2 * keys {

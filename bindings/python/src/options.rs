@@ -87,7 +87,11 @@ pub(crate) fn change(
 }
 
 /// Converts the options of `lock`.
-pub(crate) fn lock(ttl: Option<&Object<'_>>, wait: Option<&Object<'_>>, permits: Option<&Object<'_>>) -> PyResult<LockOptions> {
+pub(crate) fn lock(
+    ttl: Option<&Object<'_>>,
+    wait: Option<&Object<'_>>,
+    permits: Option<&Object<'_>>,
+) -> PyResult<LockOptions> {
     Ok(LockOptions {
         ttl_ms: ttl.map(|ttl| milliseconds("ttl", ttl)).transpose()?,
         wait_ms: wait.map(|wait| milliseconds("wait", wait)).transpose()?,
@@ -108,7 +112,8 @@ pub(crate) fn time(name: &str, given: Option<&Object<'_>>) -> PyResult<Option<Du
 /// Converts a number of things.
 pub(crate) fn count(name: &str, given: &Object<'_>) -> PyResult<u64> {
     let number = whole(name, given)?;
-    u64::try_from(number).map_err(|_| invalid(given.py(), format!("{name}={number} is negative: give a positive number")))
+    u64::try_from(number)
+        .map_err(|_| invalid(given.py(), format!("{name}={number} is negative: give a positive number")))
 }
 
 fn level(given: &Bound<'_, PyDict>) -> PyResult<Option<String>> {

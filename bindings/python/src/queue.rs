@@ -46,14 +46,24 @@ impl Queue {
     ///
     /// The claim is renewed in the background. If this process dies, another gets the job after `lease` seconds.
     #[pyo3(signature = (*, lease=None, wait=None), text_signature = "($self, *, lease=30, wait=0)")]
-    fn claim(&self, py: Python<'_>, lease: Option<&Object<'_>>, wait: Option<&Object<'_>>) -> PyResult<Py<PyAny>> {
+    fn claim(
+        &self,
+        py: Python<'_>,
+        lease: Option<&Object<'_>>,
+        wait: Option<&Object<'_>>,
+    ) -> PyResult<Py<PyAny>> {
         let operation = Operation::Claim {
             queue: self.name.clone(),
             lease: options::time("lease", lease)?,
             wait: options::time("wait", wait)?,
             max_attempts: self.max_attempts,
         };
-        self.bucket.start(py, operation, |handle, codec, caller| Claim { handle, codec, caller, value: PyOnceLock::new() })
+        self.bucket.start(py, operation, |handle, codec, caller| Claim {
+            handle,
+            codec,
+            caller,
+            value: PyOnceLock::new(),
+        })
     }
 
     /// Returns the numbers of waiting, claimed and dead jobs, and the age of the oldest one that is ready.
@@ -69,28 +79,34 @@ impl Queue {
     /// Returns the fields of the next dead jobs after an id.
     #[pyo3(signature = (after, /))]
     fn _dead(&self, py: Python<'_>, after: Option<String>) -> PyResult<Py<PyAny>> {
-        self.bucket.run_then(py, Operation::DeadJobs { queue: self.name.clone(), after }, |py, view, reply| {
-            let mut jobs = Vec::new();
-            for job in view.content::<Vec<Reply>>(py, reply)? {
-                let (id, value, attempts) = or_raise(py, dead_job(job))?;
-                // A job often dies because its value does not fit the codec.
-                let value = view.codec.decode(py, &value).or_else(|_| Codec::Bytes.decode(py, &value))?;
-                jobs.push((id, value, attempts));
-            }
-            jobs.into_py_any(py)
-        })
+        self.bucket.run_then(
+            py,
+            Operation::DeadJobs { queue: self.name.clone(), after },
+            |py, view, reply| {
+                let mut jobs = Vec::new();
+                for job in view.content::<Vec<Reply>>(py, reply)? {
+                    let (id, value, attempts) = or_raise(py, dead_job(job))?;
+                    // A job often dies because its value does not fit the codec.
+                    let value = view.codec.decode(py, &value).or_else(|_| Codec::Bytes.decode(py, &value))?;
+                    jobs.push((id, value, attempts));
+                }
+                jobs.into_py_any(py)
+            },
+        )
     }
 
     /// Puts a dead job back into the queue, with new attempts. Returns False if no dead job has this id.
     #[pyo3(signature = (id, /))]
     fn retry(&self, id: &Object<'_>) -> PyResult<Py<PyAny>> {
-        self.bucket.run(id.py(), Operation::RetryJob { queue: self.name.clone(), job: options::text("id", id)? })
+        self.bucket
+            .run(id.py(), Operation::RetryJob { queue: self.name.clone(), job: options::text("id", id)? })
     }
 
     /// Deletes a dead job. Returns False if no dead job has this id.
     #[pyo3(signature = (id, /))]
     fn discard(&self, id: &Object<'_>) -> PyResult<Py<PyAny>> {
-        self.bucket.run(id.py(), Operation::DiscardJob { queue: self.name.clone(), job: options::text("id", id)? })
+        self.bucket
+            .run(id.py(), Operation::DiscardJob { queue: self.name.clone(), job: options::text("id", id)? })
     }
 
     fn __repr__(&self) -> String {
@@ -100,7 +116,7 @@ impl Queue {
 
 fn dead_job(record: Reply) -> Result<(String, Bytes, u64)> {
     let (_, fields): (&str, Vec<Reply>) = record.try_into()?;
-    match fields.try_into() {
+    match <[Reply; 3]>::try_from(fields) {
         Ok([Reply::Text(id), Reply::Value(Some(value)), Reply::Count(attempts)]) => Ok((id, value, attempts)),
         _ => Err(Reply::unexpected()),
     }

@@ -115,12 +115,16 @@ impl Feed {
         }
         let wait = wait.map(|_| deadline.remaining());
         let notice = match &self.source {
-            Source::Watch(watch) => watch.next(wait).await?.map(|Change { key, value, version, .. }| {
-                Notice { key, value, version, missed: false }
-            }),
+            Source::Watch(watch) => watch
+                .next(wait)
+                .await?
+                .map(|Change { key, value, version, .. }| Notice { key, value, version, missed: false }),
             Source::Subscription(subscription) => {
-                subscription.next(wait).await?.map(|Message { channel, value, missed, .. }| {
-                    Notice { key: channel, value: Some(value), version: None, missed }
+                subscription.next(wait).await?.map(|Message { channel, value, missed, .. }| Notice {
+                    key: channel,
+                    value: Some(value),
+                    version: None,
+                    missed,
                 })
             }
         };
@@ -144,7 +148,8 @@ impl BucketHandle {
     ) -> impl Future<Output = Result<FeedHandle>> + use<> {
         let (inner, bucket) = (Arc::clone(&self.0.inner), bucket.clone());
         async move {
-            let watch = bucket.watch(WatchOptions { key, prefix: prefix.unwrap_or_default(), timeout }).await?;
+            let watch =
+                bucket.watch(WatchOptions { key, prefix: prefix.unwrap_or_default(), timeout }).await?;
             Ok(FeedHandle(Shared::new(&inner, Feed::new(&bucket, Source::Watch(watch)))))
         }
     }

@@ -79,7 +79,11 @@ impl ClaimHandle {
     /// Gives the job back, to be claimed again after the delay. After its last attempt, it is dead.
     pub fn release(&self, delay: Duration) -> Op<()> {
         let shared = Arc::clone(&self.0);
-        Op::new(&self.0.inner.scope, Kind::Write, async move { shared.object()?.claim().release(delay).await })
+        Op::new(
+            &self.0.inner.scope,
+            Kind::Write,
+            async move { shared.object()?.claim().release(delay).await },
+        )
     }
 }
 
@@ -94,7 +98,8 @@ impl BucketHandle {
         let inner = Arc::clone(&self.0.inner);
         async move {
             if let Some(most) = max_attempts {
-                queue = queue.max_attempts(small("max_attempts", most).map_err(|error| error.during("claim"))?);
+                queue =
+                    queue.max_attempts(small("max_attempts", most).map_err(|error| error.during("claim"))?);
             }
             let mut claim = queue.claim().wait(wait.unwrap_or_default());
             if let Some(lease) = lease {

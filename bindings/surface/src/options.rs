@@ -248,14 +248,17 @@ pub fn context(token: Bytes) -> Option<Context> {
 #[expect(clippy::cast_possible_truncation, clippy::cast_sign_loss, reason = "checked before")]
 pub fn count(name: &str, number: f64) -> Result<u64> {
     if !(0.0..=COUNT_MAX).contains(&number) || number.fract() != 0.0 {
-        return Err(Error::invalid(format!("{name}={number} is out of range: give a whole number from 0 to 2^53")));
+        return Err(Error::invalid(format!(
+            "{name}={number} is out of range: give a whole number from 0 to 2^53"
+        )));
     }
     Ok(number as u64)
 }
 
 /// Narrows a number of things whose range the core checks.
 pub(crate) fn small(name: &str, count: u64) -> Result<u32> {
-    u32::try_from(count).map_err(|_| Error::invalid(format!("{name}={count} is too large: give a smaller number")))
+    u32::try_from(count)
+        .map_err(|_| Error::invalid(format!("{name}={count} is too large: give a smaller number")))
 }
 
 fn owners(name: &str, count: i64) -> Result<u32> {

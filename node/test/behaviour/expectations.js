@@ -78,6 +78,10 @@ function allIn(parts, texts) {
 }
 
 const CHECKS = {
+  fields(form, result) {
+    const plain = (field) => (Buffer.isBuffer(field) ? String(field) : (field ?? null))
+    assert.deepEqual(Object.fromEntries(Object.keys(form).map((name) => [name, plain(result[name])])), form)
+  },
   value: (form, result, step) => same(valueOf(step, result), form, step.codec),
   absent: (form, result, step) => assert.equal(valueOf(step, result) === undefined, form),
   siblings: (forms, result, step) => inAnyOrder(result.siblings, forms, step.codec),

@@ -109,6 +109,34 @@ async function strong(db: Store): Promise<void> {
   same<typeof fence, bigint>(true)
 }
 
+async function waiting(db: Store, signal: AbortSignal): Promise<void> {
+  const numbers = db.bucket<number>('numbers', { codec: 'json' })
+  const verdict = await db.rateLimit('user:7', { limit: 100, per: 60_000, signal })
+  same<typeof verdict, { allowed: boolean; remaining: number; retryAfter: number }>(true)
+  // @ts-expect-error a limit needs its time
+  await db.rateLimit('user:7', { limit: 100 })
+  await using gpu = await db.lock('gpu', { permits: 3 })
+  const cached = await numbers.getOrSet('sum', async () => 7, { ttl: 1000 })
+  same<typeof cached, number>(true)
+  const queue = numbers.queue('sums', { maxAttempts: 3 })
+  await queue.retry(await queue.push(1, { delay: 1000 }))
+  await numbers.transaction((t) => t.push('{a}sums', 1))
+  await using job = await queue.claim({ lease: 1000, wait: 1000, signal })
+  await job?.done()
+  const doubled = await queue.claim({}, async ({ value }) => value * 2)
+  same<typeof doubled, number | undefined>(true)
+  for await (const { value } of queue.dead()) same<typeof value, number>(true)
+  for await (const { value } of numbers.watch({ prefix: 'a', signal })) same<typeof value, number | undefined>(true)
+  using messages = await numbers.subscribe('room')
+  await numbers.publish('room', 1)
+  const step = await messages.next({ wait: 1000 })
+  if (!step.done) same<typeof step.value.value, number>(true)
+  using flags = await numbers.mirror({ prefix: 'flags:', maxAge: 60_000 })
+  const flag = flags.get('flags:beta')
+  same<typeof flag, number | undefined>(true)
+  gpu.check()
+}
+
 async function stores(): Promise<void> {
   const node: Node = await open('data', { listen: '127.0.0.1:0', create: true, durability: 'sync', config: { n: 2, limits: { key_bytes: 64 } } })
   const address: string | undefined = node.address
@@ -151,4 +179,4 @@ function errors(error: unknown): string {
   return ''
 }
 
-void [plain, typed, strong, stores, errors]
+void [plain, typed, strong, waiting, stores, errors]

@@ -234,13 +234,18 @@ static int inquiry_meets(const char *name, json_t *expected, const given *g, cha
   return 1;
 }
 
-/* Checks fields of strong buckets: versions, and the reads of transactions. */
+/* Checks fields of strong buckets: versions, the reads of transactions, and results with fields. */
 static int strong_meets(world *w, const char *name, json_t *expected, const given *g, char *why, size_t room) {
   size_t index;
   json_t *one;
   if (strcmp(name, "after") == 0) {
     saved_context *before = context_named(w, json_string_value(expected), 0);
     if (before == NULL || g->version <= before->version) NOT("the version is %llu", (unsigned long long)g->version);
+  } else if (strcmp(name, "fields") == 0) {
+    const char *field;
+    json_object_foreach(expected, field, one) {
+      if (!json_equal(json_object_get(g->answer, field), one)) NOT("the field %s is another", field);
+    }
   } else if (strcmp(name, "runs") == 0) {
     if (g->runs != json_integer_value(expected)) NOT("the steps ran %d times", g->runs);
   } else if (strcmp(name, "values") == 0) {

@@ -399,8 +399,8 @@ int perform(world *w, json_t *step, given *g) {
   if (strcmp(op, "certificates") == 0) return certificates(w, step);
   if (strcmp(op, "forge") == 0 || strcmp(op, "round_trip") == 0) return change_context(w, step, op[0] == 'f');
   if (strcmp(op, "check_lock") == 0 || strcmp(op, "release") == 0) return held_lock(w, step, op, g);
-  int of_cluster = clustered(w, step, op, g);
-  if (of_cluster >= 0) return of_cluster;
+  int done = clustered(w, step, op, g);
+  if (done >= 0 || (done = of_handle(w, step, op, g)) >= 0) return done;
   if (strcmp(op, "event") == 0) return event(w, step, g);
   if (strcmp(op, "job") == 0 || strcmp(op, "start_job") == 0 || strcmp(op, "wait_job") == 0 ||
       strcmp(op, "cancel_job") == 0) {
@@ -439,9 +439,9 @@ int perform(world *w, json_t *step, given *g) {
   for (size_t i = 0; i < 5; i++) if (strcmp(op, keyed[i]) == 0) kind = 1;
   for (size_t i = 0; i < sizeof atomic / sizeof *atomic; i++) if (strcmp(op, atomic[i]) == 0) kind = 4;
   for (size_t i = 0; i < 3; i++) if (strcmp(op, listed[i]) == 0) kind = 2;
-  if (kind == 0) return fail(w, "unknown op %s", op);
   if (!options_of(w, step, &o)) return 0;
   if (open_bucket(w, step, &bucket, g) == RK_OK) {
+    if (kind == 0) good = waiting(w, step, op, bucket, &o, g);
     if (kind == 1) good = one_key(w, step, op, bucket, &o, g);
     if (kind == 2) good = many(w, step, op, bucket, &o, g);
     if (kind == 3) good = ranged(w, step, op, bucket, &o, g);

@@ -5,9 +5,9 @@
 #include <stdio.h>
 #include <string.h>
 
-static int64_t time_of(json_t *step, const char *name) {
-  json_t *ms = json_object_get(step, name);
-  return ms ? (int64_t)json_integer_value(ms) : -1;
+int64_t number_of(json_t *step, const char *name) {
+  json_t *number = json_object_get(step, name);
+  return number ? (int64_t)json_integer_value(number) : -1;
 }
 
 /* The function of an update: appends the text in `user` to the value, or deletes the key if there is no text. */
@@ -54,6 +54,13 @@ static int run(world *w, json_t *step, rk_transaction *t, given *g) {
     if (good) value = bytes_of(w, json_array_get(one, 1), &good);
     if (!good) return 0;
     g->status = rk_transaction_put(t, key, value, NULL, &g->error);
+    if (g->status < 0) return 1;
+  }
+  json_array_foreach(json_object_get(step, "push"), index, one) {
+    rk_bytes queue = bytes_of(w, json_array_get(one, 0), &good), value = { NULL, 0 };
+    if (good) value = bytes_of(w, json_array_get(one, 1), &good);
+    if (!good) return 0;
+    g->status = rk_transaction_push(t, queue, value, 0, &g->error);
     if (g->status < 0) return 1;
   }
   json_array_foreach(json_object_get(step, "delete"), index, one) {
@@ -104,7 +111,9 @@ static int lock(world *w, json_t *step, rk_bucket *b, rk_bytes key, given *g) {
   named_lock *place = lock_named(w, json_string_value(json_object_get(step, "as")), 1);
   if (place == NULL) return 0;
   rk_lock_free(place->lock);
-  g->status = rk_lock(b, key, time_of(step, "ttl_ms"), time_of(step, "wait_ms"), &place->lock, &g->error);
+  int64_t permits = number_of(step, "permits"), ttl_ms = number_of(step, "ttl_ms"), wait_ms = number_of(step, "wait_ms");
+  if (permits == -1) g->status = rk_lock(b, key, ttl_ms, wait_ms, &place->lock, &g->error);
+  else g->status = rk_semaphore(b, key, (uint32_t)permits, ttl_ms, wait_ms, &place->lock, &g->error);
   g->version = rk_lock_fence(place->lock);
   return 1;
 }
@@ -129,7 +138,7 @@ int strong(world *w, json_t *step, const char *op, rk_bucket *b, const rk_opts *
   if (strcmp(op, "append") == 0) g->status = rk_append(b, key, value, o, &g->count, &g->error);
   else if (strcmp(op, "touch") == 0) {
     int32_t exists = -1;
-    g->status = rk_touch(b, key, time_of(step, "ttl_ms"), o, &exists, &g->error);
+    g->status = rk_touch(b, key, number_of(step, "ttl_ms"), o, &exists, &g->error);
     g->count = (uint64_t)exists;
   } else {
     int64_t sum = 0;

@@ -55,6 +55,11 @@ static int remove_one(const char *path, const struct stat *about, int kind, stru
 
 void world_end(world *w) {
   for (size_t i = 0; i < LOCKS_MAX; i++) rk_lock_free(w->locks[i].lock);
+  for (size_t i = 0; i < HANDLES_MAX; i++) {
+    rk_claim_free(w->handles[i].claim);
+    rk_feed_free(w->handles[i].feed);
+    rk_mirror_free(w->handles[i].mirror);
+  }
   /* Reverse order, so that clients are closed before their nodes. */
   for (int i = STORES_MAX - 1; i >= 0; i--) rk_store_free(w->stores[i].store);
   rk_cluster_free(w->cluster);

@@ -10,6 +10,7 @@
 #define SAVED_MAX 32
 #define JOBS_MAX 8
 #define LOCKS_MAX 8
+#define HANDLES_MAX 8
 #define TEXT_MAX 4096
 /* How long a step waits, at most. Far longer than necessary, because the machine may be slow. */
 #define UNTIL_MS 120000
@@ -18,6 +19,7 @@ typedef struct { char name[64]; rk_store *store; } named_store;
 typedef struct { char name[64]; rk_bytes bytes; uint64_t version; } saved_context;
 typedef struct { char name[64]; rk_job *job; } named_job;
 typedef struct { char name[64]; rk_lock_handle *lock; } named_lock;
+typedef struct { char name[64]; rk_claim_handle *claim; rk_feed *feed; rk_mirror_handle *mirror; } named_handle;
 
 typedef struct {
   char dir[TEXT_MAX];
@@ -25,6 +27,7 @@ typedef struct {
   saved_context contexts[SAVED_MAX];
   named_job jobs[JOBS_MAX];
   named_lock locks[LOCKS_MAX];
+  named_handle handles[HANDLES_MAX];
   rk_cluster *cluster;
   size_t nodes; /* number of nodes in the cluster */
   json_t *streams; /* by name: the store, and the position of the reader */
@@ -82,6 +85,11 @@ int perform(world *w, json_t *step, given *g);
 /* Operations on strong buckets, and on locks that the case holds. */
 int strong(world *w, json_t *step, const char *op, rk_bucket *b, const rk_opts *o, given *g);
 int held_lock(world *w, json_t *step, const char *op, given *g);
+/* Queues, rate limits, feeds and mirrors. of_handle has the steps that need no bucket, and returns -1 for others. */
+int waiting(world *w, json_t *step, const char *op, rk_bucket *b, const rk_opts *o, given *g);
+int of_handle(world *w, json_t *step, const char *op, given *g);
+/* Returns a number of a step, or -1 if it is not given. */
+int64_t number_of(json_t *step, const char *name);
 /* Copies the value from the entry in the result. */
 void see_value(given *g);
 void given_end(given *g);

@@ -64,8 +64,10 @@ async fn about_the_bucket(handles: &mut Handles, bucket: &Bucket, step: &Step) -
         }
         "rate_limit" => {
             step.only(&["key", "limit", "per_ms", "cost"])?;
-            let (limit, per) = step.number("limit").zip(step.time("per_ms")).ok_or("limit or per_ms is missing")?;
-            let call = bucket.rate_limit(step.bytes("key")?, limit, per).cost(step.number("cost").unwrap_or(1));
+            let (limit, per) =
+                step.number("limit").zip(step.time("per_ms")).ok_or("limit or per_ms is missing")?;
+            let call =
+                bucket.rate_limit(step.bytes("key")?, limit, per).cost(step.number("cost").unwrap_or(1));
             call.await.map(|found| {
                 let waits = !found.retry_after.is_zero();
                 Gave::Fields(json!({"allowed": found.allowed, "remaining": found.remaining, "waits": waits}))
@@ -73,13 +75,18 @@ async fn about_the_bucket(handles: &mut Handles, bucket: &Bucket, step: &Step) -
         }
         "watch_keys" => {
             step.only(&["as", "key", "prefix"])?;
-            let (key, prefix) = (step.arguments.get("key").map(bytes).transpose()?, step.bytes_or_empty("prefix")?);
+            let (key, prefix) =
+                (step.arguments.get("key").map(bytes).transpose()?, step.bytes_or_empty("prefix")?);
             let watch = bucket.watch(WatchOptions { key, prefix, ..WatchOptions::default() }).await;
             keep(&mut handles.feeds, name?, watch.map(Feed::Watch))
         }
         "subscribe" => {
             step.only(&["as", "channel"])?;
-            keep(&mut handles.feeds, name?, bucket.subscribe(step.bytes("channel")?).await.map(Feed::Subscription))
+            keep(
+                &mut handles.feeds,
+                name?,
+                bucket.subscribe(step.bytes("channel")?).await.map(Feed::Subscription),
+            )
         }
         "publish" => {
             step.only(&["channel", "value"])?;
@@ -101,7 +108,8 @@ async fn about_queues(handles: &mut Handles, bucket: &Bucket, step: &Step) -> Re
     if let Some(most) = step.number("max_attempts") {
         queue = queue.max_attempts(most);
     }
-    let job = |value: &Bytes, attempts: u32| Gave::Fields(json!({"value": text(value), "attempts": attempts}));
+    let job =
+        |value: &Bytes, attempts: u32| Gave::Fields(json!({"value": text(value), "attempts": attempts}));
     let counted = |found: bool| Gave::Count(u64::from(found).into());
     Ok(match step.op.as_str() {
         "push" => {
@@ -109,7 +117,8 @@ async fn about_queues(handles: &mut Handles, bucket: &Bucket, step: &Step) -> Re
             push.await.map(|_| Gave::Nothing)
         }
         "claim" => {
-            let (name, mut claim) = (step.text("as")?, queue.claim().wait(step.time("wait_ms").unwrap_or_default()));
+            let (name, mut claim) =
+                (step.text("as")?, queue.claim().wait(step.time("wait_ms").unwrap_or_default()));
             if let Some(lease) = step.time("lease_ms") {
                 claim = claim.lease(lease);
             }
@@ -141,7 +150,9 @@ async fn about_handles(handles: &Handles, step: &Step) -> Result<Outcome, String
     Ok(match step.op.as_str() {
         "check_claim" => claim?.check().map(|()| Gave::Nothing),
         "done" => claim?.done().await.map(|()| Gave::Nothing),
-        "give_back" => claim?.release(step.time("delay_ms").unwrap_or_default()).await.map(|()| Gave::Nothing),
+        "give_back" => {
+            claim?.release(step.time("delay_ms").unwrap_or_default()).await.map(|()| Gave::Nothing)
+        }
         "next" => match feed? {
             Feed::Watch(watch) => watch.next(wait).await.map(|change| {
                 let Some(change) = change else { return ABSENT };

@@ -1,0 +1,75 @@
+// Types of queues of jobs.
+
+import type { Abortable, Input } from '../index.js'
+import type { RetryOptions } from './strong.js'
+
+export interface QueueOptions {
+  /** After this many attempts, a job that this handle has claimed moves to the dead jobs. The default is 5. */
+  maxAttempts?: number | undefined
+}
+
+export interface PushOptions extends RetryOptions {
+  /** How long it takes until the job can be claimed. */
+  delay?: number | undefined
+}
+
+export interface ClaimOptions extends Abortable {
+  /** How long the job stays claimed after its worker has died. The default is 30 s. */
+  lease?: number | undefined
+  /** How long to wait for a job. The default is 0. */
+  wait?: number | undefined
+}
+
+export interface QueueStats {
+  waiting: number
+  claimed: number
+  dead: number
+  /** How long the oldest ready job has waited. */
+  age: number
+}
+
+export interface DeadJob<V = Buffer> {
+  id: string
+  /** It stays a Buffer if it does not fit the codec. */
+  value: V
+  attempts: number
+}
+
+/** A queue in a strong bucket. It delivers each job at least once, and the oldest first. */
+export interface Queue<V = Buffer> {
+  /** Adds a job. Returns its id. */
+  push(value: Input<V>, o?: PushOptions): Promise<string>
+  /**
+   * Claims the oldest job. Returns `undefined` if there is none after `wait`.
+   *
+   * With `fn`, the job is done when `fn` has ended, and the result is that of `fn`. If `fn` throws, the job is given
+   * back.
+   */
+  claim(o?: ClaimOptions): Promise<Claim<V> | undefined>
+  claim<T>(o: ClaimOptions | undefined, fn: (job: Claim<V>) => T | Promise<T>): Promise<T | undefined>
+  stats(o?: Abortable): Promise<QueueStats>
+  /** Lists the jobs that have used up their attempts. */
+  dead(o?: Abortable): AsyncIterableIterator<DeadJob<V>>
+  /** Puts a dead job back into the queue. Returns whether there was one with this id. */
+  retry(id: string, o?: Abortable): Promise<boolean>
+  /** Deletes a dead job. Returns whether there was one with this id. */
+  discard(id: string, o?: Abortable): Promise<boolean>
+}
+
+/**
+ * A job that this process works on. Its lease is renewed in the background. Only the first of `done` and `release`
+ * counts. Without `done`, the job is given back: at the end of `await using`, or when it is garbage-collected.
+ */
+export interface Claim<V = Buffer> extends AsyncDisposable {
+  readonly id: string
+  /** Throws if the value does not fit the codec. */
+  readonly value: V
+  /** How often the job was claimed, including this time. */
+  readonly attempts: number
+  /** Throws a ConditionFailedError once the lease is lost or has ended. */
+  check(): void
+  /** Removes the job from its queue. Rejects with a ConditionFailedError if the lease was lost. */
+  done(): Promise<void>
+  /** Gives the job back, to be claimed again after `delay`. After its last attempt, it is dead. */
+  release(o?: { delay?: number | undefined }): Promise<void>
+}
