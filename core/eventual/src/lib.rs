@@ -11,7 +11,7 @@ pub mod repair;
 pub mod replica;
 pub mod service;
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
 use bytes::Bytes;
@@ -172,6 +172,18 @@ impl Eventual {
     #[must_use]
     pub fn pending_for(&self, member: NodeNumber) -> u64 {
         self.context.hints.pending_for(member) + self.replica.fallbacks().pending_for(member)
+    }
+
+    /// The members of this data centre that have missed writes, with the number of hints and fallback copies for
+    /// each. Other data centres are left out, because hints are the usual way in which they get writes.
+    #[must_use]
+    pub fn behind(&self, topology: &Topology) -> BTreeMap<NodeNumber, u64> {
+        let here = topology.data_centre_of(self.replica.number());
+        let is_near =
+            |node: &NodeNumber| !topology.is_removed(*node) && topology.data_centre_of(*node) == here;
+        let missed =
+            |node| (node, self.context.hints.missed_by(node) + self.replica.fallbacks().pending_for(node));
+        topology.members.keys().copied().filter(is_near).map(missed).filter(|(_, count)| *count > 0).collect()
     }
 }
 

@@ -11,9 +11,9 @@ use tokio::time::Instant;
 use super::NodeClock;
 use crate::lifecycle::{NodeContext, Serving};
 use crate::topology::NodeTopology;
-use ringkeep_base::PartitionId;
 use ringkeep_base::env::Env;
 use ringkeep_base::events::{EventKind, Events};
+use ringkeep_base::ids::{NodeNumber, PartitionId};
 use ringkeep_peers::{Peers, TopologySource};
 use ringkeep_ring::Topology;
 use ringkeep_storage::Engine;
@@ -54,7 +54,7 @@ pub(crate) enum ProblemKind {
     ClockWrong,
     /// Some partitions have fewer complete copies than their buckets require.
     ReplicasMissing,
-    /// Replicas of strong buckets lack writes: this node's own, or those of shards that it leads.
+    /// Replicas lack writes: this node's own, those of shards that it leads, or those for which it holds hints.
     ReplicasBehind,
     /// Some partitions lost all replicas when members were removed.
     DataLost,
@@ -180,8 +180,10 @@ impl ProblemMonitor {
         if let Some(topology) = self.topology.current() {
             self.add_common(&topology, &mut found);
             let lag = self.serving.get().map(|serving| serving.strong.maintenance.lag()).unwrap_or_default();
+            let hints =
+                self.serving.get().map(|serving| serving.eventual.behind(&topology)).unwrap_or_default();
             found.extend(
-                lag_text(&lag, self.time_left(lag.bytes), &topology)
+                lag_text(&lag, &hints, self.time_left(lag.bytes), &topology)
                     .map(|text| (ProblemKind::ReplicasBehind, text)),
             );
         }
@@ -292,13 +294,20 @@ pub(crate) fn shared_problems(mut problems: Problems) -> Vec<String> {
 }
 
 /// Describes the replicas that are behind, if there are any.
-fn lag_text(lag: &Lag, time_left: Option<Duration>, topology: &Topology) -> Option<String> {
+fn lag_text(
+    lag: &Lag,
+    hints: &BTreeMap<NodeNumber, u64>,
+    time_left: Option<Duration>,
+    topology: &Topology,
+) -> Option<String> {
     let own = (lag.own > 0).then(|| format!("{} on this node", lag.own));
-    let others = lag.followers.iter().map(|(number, count)| {
+    let name = |number| {
         let id = topology.members.get(number).map_or("", |member| member.id.as_str());
-        format!("{count} on {id} (n{number})")
-    });
-    let places: Vec<_> = own.into_iter().chain(others).collect();
+        format!("{id} (n{number})")
+    };
+    let others = lag.followers.iter().map(|(number, count)| format!("{count} on {}", name(number)));
+    let hints = hints.iter().map(|(number, count)| format!("{count} hints for {}", name(number)));
+    let places: Vec<_> = own.into_iter().chain(others).chain(hints).collect();
     let left = match (lag.bytes / 1_000_000, time_left) {
         (0, _) => String::new(),
         (megabytes, None) => format!("; about {megabytes} MB are left to copy"),

@@ -336,6 +336,33 @@ fn hints_alone_deliver_all_missed_writes() {
 }
 
 #[test]
+fn a_holder_of_hints_is_not_healthy_until_they_are_delivered() {
+    World::run(plan(Durability::Interval), async |world| {
+        miss(&world).await;
+        // The owner is up again, but its hints are slow to arrive.
+        world.cluster.apply(&Fault::Heal);
+        world.cluster.network().set_link(
+            "m0",
+            "m2",
+            ringkeep_wire::LinkQuality { delay_per_mb: Duration::from_secs(200), ..Default::default() },
+        );
+        let (holder, mut all_were_up) = (world.cluster.node(0), false);
+        while metric(&world, 0, "hints_pending") > 0.0 {
+            let status = holder.status().await.unwrap();
+            assert!(
+                status.health != "healthy" && status.notes.concat().contains(" hints for "),
+                "{status:?}"
+            );
+            all_were_up |= status.members.iter().all(|member| member.state == "up");
+            world.env.sleep(Duration::from_millis(10)).await;
+        }
+        assert!(all_were_up);
+        until(&world, "the cluster settles", || world.cluster.settled()).await;
+        assert_eq!(holder.status().await.unwrap().health, "healthy");
+    });
+}
+
+#[test]
 fn a_holder_killed_in_the_middle_of_delivery_loses_nothing() {
     World::run(plan(Durability::Interval), async |world| {
         miss(&world).await;

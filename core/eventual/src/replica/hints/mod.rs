@@ -278,6 +278,14 @@ impl Hints {
         self.state.lock().ledger.pending_for(owner)
     }
 
+    /// Like `pending_for`, without the comparisons that every start schedules: the owner is known to lack these.
+    pub(crate) fn missed_by(&self, owner: NodeNumber) -> u64 {
+        let ledger = &self.state.lock().ledger;
+        let partitions = ledger.pending_comparisons(owner).into_iter();
+        let collapsed = partitions.filter(|partition| ledger.is_lasting(owner, *partition));
+        ledger.pending_hint_count(owner) + collapsed.count() as u64
+    }
+
     /// Number of all pending keys and whole partitions.
     #[must_use]
     pub fn len(&self) -> u64 {
