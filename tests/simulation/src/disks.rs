@@ -64,6 +64,11 @@ impl Cluster {
         }
     }
 
+    /// Lets the fsyncs of a machine take this many milliseconds longer for each megabyte.
+    pub fn slow_disk(&self, number: u32, ms_per_mb: u64) {
+        self.machine(number).disks.lock().faults.sync_ms_per_mb.store(ms_per_mb, Ordering::Relaxed);
+    }
+
     /// Returns the number of running nodes that have found damage on their disk.
     pub(crate) fn found_damaged(&self) -> usize {
         let nodes = self.numbers().filter_map(|number| self.live(number));

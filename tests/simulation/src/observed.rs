@@ -2,6 +2,7 @@
 //! listener which records are garbage-collected, so that checkers do not expect them in reads, and which
 //! topologies are confirmed.
 
+use std::collections::BTreeMap;
 use std::fmt;
 use std::path::Path;
 use std::sync::Arc;
@@ -9,6 +10,7 @@ use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::time::Duration;
 
 use bytes::Bytes;
+use parking_lot::Mutex;
 use ringkeep::Result;
 use ringkeep_base::env::BoxFuture;
 use ringkeep_base::error::{Error, ErrorKind};
@@ -43,6 +45,8 @@ pub trait Listener: Send + Sync + fmt::Debug {
 pub struct DiskFaults {
     /// Duration of an fsync in milliseconds.
     pub sync_ms: AtomicU64,
+    /// Further milliseconds of an fsync for each megabyte that it writes.
+    pub sync_ms_per_mb: AtomicU64,
     /// Whether no fsync ends.
     pub hangs: AtomicBool,
     /// How many times the disk will refuse to store the end of a copy's recovery.
@@ -50,11 +54,12 @@ pub struct DiskFaults {
 }
 
 impl DiskFaults {
-    /// The duration of an fsync.
-    fn sync_takes(&self) -> Duration {
+    /// The duration of an fsync that writes this many bytes.
+    fn sync_takes(&self, bytes: u64) -> Duration {
+        let writing = Duration::from_nanos(bytes * self.sync_ms_per_mb.load(Ordering::Relaxed));
         match self.hangs.load(Ordering::Relaxed) {
             true => Duration::MAX,
-            false => Duration::from_millis(self.sync_ms.load(Ordering::Relaxed)),
+            false => Duration::from_millis(self.sync_ms.load(Ordering::Relaxed)) + writing,
         }
     }
 
@@ -78,6 +83,8 @@ pub struct Observed {
     faults: Arc<DiskFaults>,
     /// Whether an fsync has been running for `HANG_TIMEOUT`.
     hangs: AtomicBool,
+    /// The sizes of the batches that may not be synced yet.
+    unsynced: Mutex<BTreeMap<Lsn, u64>>,
     listener: Option<Arc<dyn Listener>>,
 }
 
@@ -90,7 +97,14 @@ impl Observed {
         faults: Arc<DiskFaults>,
         listener: Option<Arc<dyn Listener>>,
     ) -> Self {
-        Self { inner, damage, faults, hangs: AtomicBool::new(false), listener }
+        Self { inner, damage, faults, hangs: AtomicBool::new(false), unsynced: Mutex::default(), listener }
+    }
+
+    /// The bytes that a sync up to this batch has to write.
+    fn unsynced_bytes(&self, lsn: Lsn) -> u64 {
+        let (mut unsynced, synced) = (self.unsynced.lock(), self.inner.stats().synced);
+        unsynced.retain(|batch, _| *batch > synced);
+        unsynced.range(..=lsn).map(|(_, bytes)| bytes).sum()
     }
 
     /// Reports the clock entries that a batch removes, and the topology that it confirms.
@@ -135,7 +149,11 @@ impl Engine for Observed {
         }
         self.look_at(&batch);
         self.damage.written(&batch);
-        self.inner.apply(batch)
+        let size = |one: &Operation| (one.key.len() + one.value.as_ref().map_or(0, Bytes::len)) as u64;
+        let bytes = batch.operations().iter().map(size).sum();
+        let lsn = self.inner.apply(batch)?;
+        self.unsynced.lock().insert(lsn, bytes);
+        Ok(lsn)
     }
 
     fn write_buffered(&self) -> Result<()> {
@@ -143,13 +161,15 @@ impl Engine for Observed {
     }
 
     fn synced(&self, lsn: Lsn) -> BoxFuture<'_, Result<()>> {
-        if self.faults.sync_takes().is_zero() || self.inner.stats().synced >= lsn {
+        let bytes = self.unsynced_bytes(lsn);
+        if self.faults.sync_takes(bytes).is_zero() || self.inner.stats().synced >= lsn {
             return self.inner.synced(lsn);
         }
         Box::pin(async move {
             let mut passed = Duration::ZERO;
             // The duration may change meanwhile: a disk that hangs can answer again.
-            while let Some(left) = self.faults.sync_takes().checked_sub(passed).filter(|left| !left.is_zero())
+            while let Some(left) =
+                self.faults.sync_takes(bytes).checked_sub(passed).filter(|left| !left.is_zero())
             {
                 let step = left.min(STEP);
                 #[expect(clippy::disallowed_methods, reason = "the runtime of a run has simulated time")]
@@ -164,7 +184,7 @@ impl Engine for Observed {
 
     fn is_hanging(&self) -> bool {
         // The callers that noticed it may have given up before the disk answered again.
-        self.hangs.load(Ordering::Relaxed) && self.faults.sync_takes() >= HANG_TIMEOUT
+        self.hangs.load(Ordering::Relaxed) && self.faults.sync_takes(0) >= HANG_TIMEOUT
     }
 
     fn durability(&self) -> Durability {

@@ -194,6 +194,24 @@ fn no_request_fails_while_new_owners_copy() {
 }
 
 #[test]
+fn a_copy_to_slow_disks_ends_and_no_request_fails() {
+    with_shard(1, async |world, owners| {
+        world.cluster.network().set_usual(LinkQuality::default());
+        (0..3).for_each(|machine| world.cluster.slow_disk(machine, 4_000));
+        let (counter, began_ms) = (Counter::start(world).await, world.stopwatch.elapsed_ms());
+        grow(world, owners[0]).await;
+        while world.cluster.node(owners[0]).moving().unwrap() > 0 {
+            world.env.sleep(Duration::from_secs(1)).await;
+            assert!(world.stopwatch.elapsed_ms() < began_ms + 300_000, "the move does not end");
+        }
+        assert!(world.stopwatch.elapsed_ms() > began_ms + 30_000, "the disks are not slow");
+        counter.stop();
+        converge(world).await;
+        assert!(received(world).iter().all(|bytes| *bytes < SHARD_BYTES * 12 / 10));
+    });
+}
+
+#[test]
 fn a_copy_continues_after_restarts() {
     with_shard(1, async |world, owners| {
         grow(world, owners[0]).await;
