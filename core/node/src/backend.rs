@@ -19,7 +19,7 @@ use ringkeep_commands::FoundValue;
 use ringkeep_commands::{Outcome, Reply};
 use ringkeep_peers::{
     AdminOperation, Caller, EventsPage, EventsRequest, ExplainRequest, Explanation, JobId, JobWatch,
-    ReadRequest, ScanRequest, ScannedPage, TopologySource, TransactRequest, TransactResults, WriteRequest,
+    ReadRequest, ScanRequest, Scanned, TopologySource, TransactRequest, TransactResults, WriteRequest,
     Written, cancel_job, find_job,
 };
 use ringkeep_ring::{BucketSettings, Topology};
@@ -145,7 +145,7 @@ impl Backend for NodeCore {
         })
     }
 
-    fn scan(self: Arc<Self>, request: ScanRequest) -> BoxFuture<'static, Result<ScannedPage>> {
+    fn scan(self: Arc<Self>, request: ScanRequest) -> BoxFuture<'static, Result<Scanned>> {
         Box::pin(async move {
             let _guard = self.gate.enter()?;
             let mut scanned = match self.topology.is_outdated() {
@@ -258,7 +258,7 @@ fn keep_outcome(outcome: &mut Outcome) {
 }
 
 /// Charges a page until its last key is dropped, if the caller serves a client.
-fn keep_page(page: &mut ScannedPage) {
+fn keep_page(page: &mut Scanned) {
     if Scope::current().is_none() {
         return;
     }
@@ -270,17 +270,29 @@ fn keep_page(page: &mut ScannedPage) {
             *part = Bytes::copy_from_slice(part);
         }
     };
-    for (key, record) in &mut page.items {
-        detach(key);
-        for sibling in record.siblings.iter_mut() {
-            if let Payload::Value(value) = &mut sibling.payload {
-                detach(value);
+    let last_key = match page {
+        Scanned::Strong(page) => {
+            for (key, found) in &mut page.items {
+                detach(key);
+                detach(&mut found.value);
             }
+            page.items.last_mut().map(|(key, _)| key)
         }
-    }
-    // The position outlives the page, and would keep a part of it in memory.
-    page.last = Bytes::copy_from_slice(&page.last);
-    if let Some((key, _)) = page.items.last_mut() {
+        Scanned::Eventual(page) => {
+            for (key, record) in &mut page.items {
+                detach(key);
+                for sibling in record.siblings.iter_mut() {
+                    if let Payload::Value(value) = &mut sibling.payload {
+                        detach(value);
+                    }
+                }
+            }
+            // The position outlives the page, and would keep a part of it in memory.
+            page.last = Bytes::copy_from_slice(&page.last);
+            page.items.last_mut().map(|(key, _)| key)
+        }
+    };
+    if let Some(key) = last_key {
         account::keep(bytes, key);
     }
 }

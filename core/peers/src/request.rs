@@ -8,6 +8,7 @@ use ringkeep_base::error::Result;
 use ringkeep_base::ids::{BucketId, Dot, Time, TraceId};
 use ringkeep_causality::{CausalContext, Clock, Payload, Record};
 use ringkeep_ring::{Level, RequestedLevel};
+use ringkeep_wire::listing::Listed;
 use ringkeep_wire::{Expiry, Request, Response, Route};
 
 /// A request on one key, which a member coordinates.
@@ -197,6 +198,15 @@ pub struct ScanRequest {
     pub caller: Caller,
     /// Trace id, passed to every node that takes part.
     pub trace: TraceId,
+}
+
+/// One page of a scan.
+#[derive(Clone, Debug)]
+pub enum Scanned {
+    /// The values of a strong bucket. The last one has the version 0 if it was deleted meanwhile.
+    Strong(Listed),
+    /// The records of an eventual bucket.
+    Eventual(ScannedPage),
 }
 
 /// One page of records in key order.

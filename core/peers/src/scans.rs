@@ -1,7 +1,7 @@
 //! Scans. Any member can coordinate one, because it covers all partitions.
 
 use super::failures::Failures;
-use super::request::{ScanRequest, ScannedPage};
+use super::request::{ScanRequest, Scanned, ScannedPage};
 use super::router::{REFUSALS_MAX, RetryBackoff, Router, Tried, timeout_ms, unexpected};
 use super::source::current;
 use ringkeep_base::env::Deadline;
@@ -15,7 +15,7 @@ impl Router {
     ///
     /// # Errors
     /// The error of the member that coordinated the scan, or the reasons why no member could.
-    pub async fn scan(&self, request: &ScanRequest) -> Result<ScannedPage> {
+    pub async fn scan(&self, request: &ScanRequest) -> Result<Scanned> {
         let (mut failures, mut backoff) = (Failures::default(), RetryBackoff::default());
         while backoff.rounds > 0 {
             let topology = current(self.source.as_ref())?;
@@ -25,8 +25,9 @@ impl Router {
                 let message = scan_of(request, topology.epoch, deadline);
                 match self.tried(node, self.peers.call(node, message, deadline).await, true) {
                     Tried::Answer(Response::Page { items, more, now, .. }) => {
-                        return decode_page(items, more, now);
+                        return decode_page(items, more, now).map(Scanned::Eventual);
                     }
+                    Tried::Answer(Response::Listed(listed)) => return Ok(Scanned::Strong(listed)),
                     Tried::Answer(other) => failures.leaves(node, unexpected(&other), None),
                     Tried::Failed(error) => return Err(error),
                     Tried::Again { node, error, newer } => {

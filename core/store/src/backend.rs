@@ -14,7 +14,7 @@ use ringkeep_base::settings::Settings;
 use ringkeep_commands::FoundValue;
 use ringkeep_peers::{
     AdminOperation, Caller, EventsPage, EventsRequest, ExplainRequest, Explanation, JobId, JobWatch,
-    ReadRequest, ScanRequest, ScannedPage, TransactRequest, TransactResults, WriteRequest, Written,
+    ReadRequest, ScanRequest, Scanned, TransactRequest, TransactResults, WriteRequest, Written,
 };
 use ringkeep_ring::{BucketSettings, Topology};
 use ringkeep_wire::feed::{FeedPage, FeedRequest};
@@ -53,7 +53,7 @@ pub trait Backend: Send + Sync + Debug + 'static {
     /// Runs transactions on a strong bucket.
     fn transact(self: Arc<Self>, request: TransactRequest) -> BoxFuture<'static, Result<TransactResults>>;
     /// Reads one page of a scan.
-    fn scan(self: Arc<Self>, request: ScanRequest) -> BoxFuture<'static, Result<ScannedPage>>;
+    fn scan(self: Arc<Self>, request: ScanRequest) -> BoxFuture<'static, Result<Scanned>>;
     /// Starts an admin operation and follows its reports.
     fn start_job(
         self: Arc<Self>,

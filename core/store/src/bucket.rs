@@ -12,7 +12,6 @@ use super::handle::StoreInner;
 use super::operations::{Delete, Get, GetMany, Merge, Put, PutMany, Read, ReadMany};
 use super::options::{ReadOptions, ScanOptions, TimeLimit, WriteOptions, check_timeout, level};
 use super::scan::Scan;
-use super::version::Version;
 use ringkeep_base::env::{Deadline, Env};
 use ringkeep_base::error::{Error, ErrorKind, Result};
 use ringkeep_base::ids::{BucketId, PartitionId};
@@ -332,10 +331,7 @@ impl Resolved {
         let deleted = record.is_some_and(|record| record.siblings.iter().any(is_delete));
         let seen = record.map(|record| record.clock.clone()).unwrap_or_default();
         let context = Context::seen(self.scope, key.clone(), seen.into());
-        // Pages of scans carry the version of a strong value in its record.
-        let newest = record.and_then(|record| record.siblings.last()).filter(|_| self.kind == Kind::Strong);
-        let version = newest.map(|sibling| Version::from_number(sibling.dot.time.0));
-        Entry { key, siblings, shown, deleted, resolver: self.resolver, context, version }
+        Entry { key, siblings, shown, deleted, resolver: self.resolver, context, version: None }
     }
 
     /// Whether a record has a value. In `lww` buckets, the newest sibling may be a tombstone that hides the others.

@@ -3,6 +3,7 @@
 
 use std::fmt;
 use std::sync::Arc;
+use std::vec::IntoIter;
 
 use bytes::Bytes;
 use tokio::sync::oneshot;
@@ -17,10 +18,13 @@ use super::strong;
 use ringkeep_base::account::Scope;
 use ringkeep_base::env::Deadline;
 use ringkeep_base::error::{Error, ErrorKind, Result};
+use ringkeep_base::ids::Time;
 use ringkeep_causality::Record;
-use ringkeep_peers::{Caller, ScanRequest, ScannedPage};
+use ringkeep_commands::FoundValue;
+use ringkeep_peers::{Caller, ScanRequest, Scanned, ScannedPage};
 use ringkeep_ring::Kind;
 use ringkeep_wire::KEY_BYTES_MAX;
+use ringkeep_wire::listing::Listed;
 
 /// Items of the first page. Later pages grow up to `PAGE_ITEMS_MAX`, so that short scans stay cheap.
 const PAGE_ITEMS_FIRST: u32 = 64;
@@ -40,12 +44,39 @@ pub struct ScanItem {
     pub entry: Entry,
 }
 
-/// A page of records. Each becomes an entry only when the caller takes it, which saves memory.
+/// The rest of a page. Each item becomes an entry only when the caller takes it, which saves memory.
+enum Items {
+    /// The leaders have already removed expired values.
+    Strong(IntoIter<(Bytes, FoundValue)>),
+    /// Values that expire before `now`, in Unix milliseconds, are hidden.
+    Eventual { records: IntoIter<(Bytes, Record)>, now: u64 },
+}
+
+impl Items {
+    fn len(&self) -> usize {
+        match self {
+            Self::Strong(values) => values.len(),
+            Self::Eventual { records, .. } => records.len(),
+        }
+    }
+
+    fn next(&mut self, resolved: &Resolved) -> Option<ScanItem> {
+        Some(match self {
+            Self::Strong(values) => {
+                let (key, found) = values.next()?;
+                ScanItem { entry: strong::entry(resolved, key.clone(), Some(found)), key }
+            }
+            Self::Eventual { records, now } => {
+                let (key, record) = records.next()?;
+                ScanItem { entry: resolved.entry(key.clone(), Some(&record), *now), key }
+            }
+        })
+    }
+}
+
 struct Page {
-    items: std::vec::IntoIter<(Bytes, Record)>,
+    items: Items,
     resolved: Resolved,
-    /// Values that expire before this time are hidden. Unix milliseconds.
-    now: u64,
     more: bool,
     last: Bytes,
     /// Whether the page had deleted or expired keys, which are not in `items`.
@@ -99,9 +130,9 @@ impl Scan {
             return None;
         }
         let page = self.page.as_mut()?;
-        let (key, record) = page.items.next()?;
+        let item = page.items.next(&page.resolved)?;
         self.given += 1;
-        Some(ScanItem { entry: page.resolved.entry(key.clone(), Some(&record), page.now), key })
+        Some(item)
     }
 
     /// Returns the next key that has a value, or `None` at the end. The timeout applies to each call, even if
@@ -244,18 +275,19 @@ async fn fetch(bucket: &Bucket, resolved: &Resolved, request: ScanRequest) -> Re
     let span = tracing::debug_span!("scan", trace = %request.trace, bucket = bucket.name());
     let measured = (request.trace, request.deadline);
     let scanning = Arc::clone(&bucket.store.backend).scan(request).instrument(span);
-    let page = timed(bucket, "scan", measured, scanning).await?;
-    // In strong buckets the leaders have already removed expired values.
-    let now = if resolved.kind == Kind::Strong { 0 } else { page.now.unix_ms() };
-    let ScannedPage { mut items, more, last, .. } = page;
-    let listed = items.len();
-    items.retain(|(_, record)| resolved.has_value(record, now));
-    Ok(Page {
-        sparse: items.len() < listed,
-        items: items.into_iter(),
-        resolved: resolved.clone(),
-        now,
-        more,
-        last,
-    })
+    let (listed, items, more, last) = match timed(bucket, "scan", measured, scanning).await? {
+        Scanned::Strong(Listed { mut items, more, .. }) => {
+            // The position outlives the page, and a slice would keep it in memory.
+            let last = items.last().map(|(key, _)| Bytes::copy_from_slice(key)).unwrap_or_default();
+            let listed = items.len();
+            items.retain(|(_, found)| found.version > Time(0));
+            (listed, Items::Strong(items.into_iter()), more, last)
+        }
+        Scanned::Eventual(ScannedPage { mut items, more, last, now }) => {
+            let (listed, now) = (items.len(), now.unix_ms());
+            items.retain(|(_, record)| resolved.has_value(record, now));
+            (listed, Items::Eventual { records: items.into_iter(), now }, more, last)
+        }
+    };
+    Ok(Page { sparse: items.len() < listed, items, resolved: resolved.clone(), more, last })
 }

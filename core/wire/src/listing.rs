@@ -93,6 +93,20 @@ impl Listed {
         self
     }
 
+    /// Ends the list before its items exceed this size. The first one stays in any case.
+    #[must_use]
+    pub fn truncated(mut self, bytes_max: usize) -> Self {
+        let mut bytes = 0;
+        let fitting = self.items.iter().take_while(|(key, found)| {
+            bytes += key.len() + found.value.len();
+            bytes <= bytes_max
+        });
+        let kept = fitting.count().max(1);
+        self.more |= kept < self.items.len();
+        self.items.truncate(kept);
+        self
+    }
+
     /// Encodes the list as a page of a snapshot.
     #[must_use]
     pub fn encode(&self) -> Bytes {

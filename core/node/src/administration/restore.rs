@@ -143,11 +143,19 @@ async fn check_empty(core: &Arc<NodeCore>, here: &Topology) -> Result<()> {
             caller: Caller::Thread,
             trace: core.env.trace(),
         };
-        let page = match bucket_settings.kind {
-            Kind::Strong => core.scan_strong(&request).await?,
-            Kind::Eventual => core.serving()?.eventual.coordinator.scan(&request).await?,
+        let first = match bucket_settings.kind {
+            Kind::Strong => core.scan_strong(&request).await?.items.first().map(|(key, _)| key.clone()),
+            Kind::Eventual => core
+                .serving()?
+                .eventual
+                .coordinator
+                .scan(&request)
+                .await?
+                .items
+                .first()
+                .map(|(key, _)| key.clone()),
         };
-        if let Some((key, _)) = page.items.first() {
+        if let Some(key) = first {
             let remedy = match here.restoring {
                 Some(_) => "Repeat the unfinished restore with the same backups",
                 None => "Use import to add data to this one",

@@ -15,7 +15,7 @@ use ringkeep_base::settings::Settings;
 use ringkeep_commands::FoundValue;
 use ringkeep_peers::{
     AdminOperation, Caller, EventsPage, EventsRequest, ExplainRequest, Explanation, JobId, JobWatch,
-    ReadRequest, ScanRequest, ScannedPage, TransactRequest, TransactResults, WriteRequest, Written,
+    ReadRequest, ScanRequest, Scanned, TransactRequest, TransactResults, WriteRequest, Written,
 };
 use ringkeep_ring::{BucketSettings, Topology};
 use ringkeep_store::{Backend, Status};
@@ -83,7 +83,7 @@ impl Backend for AttachedCore {
         })
     }
 
-    fn scan(self: Arc<Self>, request: ScanRequest) -> BoxFuture<'static, Result<ScannedPage>> {
+    fn scan(self: Arc<Self>, request: ScanRequest) -> BoxFuture<'static, Result<Scanned>> {
         Box::pin(async move {
             self.carry_out(request.deadline, REPEATABLE, |backend| backend.scan(request.clone())).await
         })

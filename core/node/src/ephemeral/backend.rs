@@ -15,7 +15,7 @@ use ringkeep_base::settings::Settings;
 use ringkeep_commands::FoundValue;
 use ringkeep_peers::{
     AdminOperation, Caller, EventsPage, EventsRequest, ExplainRequest, Explanation, JobId, JobWatch,
-    ReadRequest, ScanRequest, ScannedPage, TransactRequest, TransactResults, WriteRequest, Written,
+    ReadRequest, ScanRequest, Scanned, TransactRequest, TransactResults, WriteRequest, Written,
 };
 use ringkeep_ring::{BucketSettings, Topology};
 use ringkeep_store::{Backend, Status};
@@ -90,7 +90,7 @@ impl Backend for Incarnations {
         self.forward(Some(request.deadline), ONCE, move |core| core.transact(request.clone()))
     }
 
-    fn scan(self: Arc<Self>, request: ScanRequest) -> BoxFuture<'static, Result<ScannedPage>> {
+    fn scan(self: Arc<Self>, request: ScanRequest) -> BoxFuture<'static, Result<Scanned>> {
         self.forward(Some(request.deadline), REPEATABLE, move |core| core.scan(request.clone()))
     }
 

@@ -13,7 +13,7 @@ use ringkeep_base::account;
 use ringkeep_base::env::{BoxFuture, Deadline};
 use ringkeep_base::error::{Error, ErrorKind, Result};
 use ringkeep_base::ids::{BucketId, NodeNumber, Time};
-use ringkeep_causality::{CausalContext, Record, encoding};
+use ringkeep_causality::{CausalContext, encoding};
 use ringkeep_commands::Call;
 use ringkeep_engines::bucket_for;
 use ringkeep_eventual::Eventual;
@@ -21,7 +21,7 @@ use ringkeep_eventual::replica::CopyRole;
 use ringkeep_eventual::service::PAGE_ITEMS_MAX;
 use ringkeep_membership::chain::TopologyChange;
 use ringkeep_peers::{
-    Caller, ReadRequest, ScanRequest, ScannedPage, TopologySource, TransactRequest, WriteRequest, Written,
+    Caller, ReadRequest, ScanRequest, Scanned, TopologySource, TransactRequest, WriteRequest, Written,
 };
 use ringkeep_ring::Kind;
 use ringkeep_ring::level_of;
@@ -308,29 +308,29 @@ impl NodeCore {
     }
 
     /// Coordinates one page of a scan, in a bucket of either kind.
-    pub(crate) async fn scan_here(self: &Arc<Self>, request: &ScanRequest) -> Result<ScannedPage> {
-        let mut page = match self.topology.is_strong(request.bucket) {
-            true => self.scan_strong(request).await?,
-            false => self.serving()?.eventual.coordinator.scan(request).await?,
-        };
+    pub(crate) async fn scan_here(self: &Arc<Self>, request: &ScanRequest) -> Result<Scanned> {
+        // Lists leave out a large value, with which the page then ends. It may have been deleted meanwhile.
+        let ScanRequest { bucket, level, need, sloppy, deadline, caller, trace, .. } = *request;
+        if self.topology.is_strong(bucket) {
+            let mut page = self.scan_strong(request).await?;
+            if let Some((key, found)) = page.items.last_mut().filter(|(_, found)| found.version == Time(0)) {
+                let topology = ringkeep_peers::current(self.topology.as_ref())?;
+                let get =
+                    TransactRequest::on_keys(&topology, bucket, [Call::get(key.clone())], deadline, trace);
+                if let Some(read) = Box::pin(self.transact_anywhere(&get)).await?.only()?.outcome.into_found()
+                {
+                    *found = read;
+                }
+            }
+            return Ok(Scanned::Strong(page));
+        }
+        let mut page = self.serving()?.eventual.coordinator.scan(request).await?;
         if let Some((key, record)) = page.items.last_mut().filter(|(_, record)| record.clock.is_empty()) {
-            *record = Box::pin(self.read_left_out(request, key.clone())).await?;
+            let read = ReadRequest { bucket, key: key.clone(), level, need, sloppy, deadline, caller, trace };
+            let (read, _) = Box::pin(self.read_anywhere(&read, false)).await?;
+            *record = read.as_ref().map(encoding::decode).transpose()?.unwrap_or_default();
         }
-        Ok(page)
-    }
-
-    /// Reads the large record that the lists for a page have left out. It is empty if it was deleted meanwhile.
-    async fn read_left_out(self: &Arc<Self>, scan: &ScanRequest, key: Bytes) -> Result<Record> {
-        let ScanRequest { bucket, level, need, sloppy, deadline, caller, trace, .. } = *scan;
-        if !self.topology.is_strong(bucket) {
-            let read = ReadRequest { bucket, key, level, need, sloppy, deadline, caller, trace };
-            let (record, _) = self.read_anywhere(&read, false).await?;
-            return Ok(record.as_ref().map(encoding::decode).transpose()?.unwrap_or_default());
-        }
-        let topology = ringkeep_peers::current(self.topology.as_ref())?;
-        let get = TransactRequest::on_keys(&topology, bucket, [Call::get(key)], deadline, trace);
-        let found = self.transact_anywhere(&get).await?.only()?.outcome.into_found();
-        Ok(found.map(super::strong::record_of).unwrap_or_default())
+        Ok(Scanned::Eventual(page))
     }
 }
 

@@ -12,6 +12,7 @@ use ringkeep_base::error::{Error, ErrorKind, Result};
 use ringkeep_base::ids::{BucketId, TraceId};
 use ringkeep_causality::encoding;
 use ringkeep_eventual::service::{PAGE_BYTES_MAX, ReplicaService};
+use ringkeep_peers::Scanned;
 use ringkeep_peers::TopologySource;
 use ringkeep_ring::Topology;
 use ringkeep_wire::{Connection, Grant, Handler, Hello, PageItem, Request, Response, Role, Token};
@@ -203,11 +204,11 @@ impl NodeCore {
 }
 
 /// Builds the response to a scan. Items that do not fit into a frame follow on the next page.
-pub(super) fn scan_response(
-    topology: &Topology,
-    bucket: BucketId,
-    page: ringkeep_peers::ScannedPage,
-) -> Result<Response> {
+pub(super) fn scan_response(topology: &Topology, bucket: BucketId, page: Scanned) -> Result<Response> {
+    let page = match page {
+        Scanned::Eventual(page) => page,
+        Scanned::Strong(listed) => return Ok(Response::Listed(listed.truncated(PAGE_BYTES_MAX as usize))),
+    };
     let (mut bytes, mut more) = (0, page.more);
     let mut items = Vec::with_capacity(page.items.len());
     for (key, record) in page.items {

@@ -14,16 +14,14 @@ use crate::lifecycle::Serving;
 use ringkeep_base::account::{self, Scope};
 use ringkeep_base::env::{BoxFuture, Deadline};
 use ringkeep_base::error::{Error, ErrorKind, Result};
-use ringkeep_base::ids::{Actor, Dot, Epoch, NodeNumber, PartitionId, Time};
+use ringkeep_base::ids::{Epoch, NodeNumber, PartitionId, Time};
 use ringkeep_base::settings::Durability;
-use ringkeep_causality::{Payload, Record, Sibling};
 use ringkeep_commands::{Call, Command, FoundValue, Outcome, Replies};
 use ringkeep_engines::{bucket_for, check_kind};
 use ringkeep_eventual::coordinator::tally::Coverage;
 use ringkeep_membership::chain::TopologyChange;
 use ringkeep_peers::{
-    Caller, LocalReplica, ScanRequest, ScannedPage, TopologySource, TransactRequest, TransactResults,
-    no_cluster,
+    Caller, LocalReplica, ScanRequest, TopologySource, TransactRequest, TransactResults, no_cluster,
 };
 use ringkeep_ring::shard::{Position, ShardId};
 use ringkeep_ring::{BucketSettings, Kind, Topology, majority};
@@ -336,19 +334,13 @@ pub(crate) fn operation<'a>(calls: impl Iterator<Item = &'a Call>) -> Operation 
     operation
 }
 
-/// Converts a value to the record in which a page of a scan carries it.
-pub(super) fn record_of(FoundValue { version, expires, value }: FoundValue) -> Record {
-    let dot = Dot { time: version, actor: Actor::default() };
-    Record::first(Sibling { dot, payload: Payload::Value(value), expires })
-}
-
 /// Maximum size of one member's page, in bytes.
 const PAGE_BYTES_MAX: u32 = 4 << 20;
 
 impl NodeCore {
     /// Lists a page of a strong bucket. Every member lists the shards that it leads, and this node
     /// merges the lists.
-    pub(crate) async fn scan_strong(self: &Arc<Self>, request: &ScanRequest) -> Result<ScannedPage> {
+    pub(crate) async fn scan_strong(self: &Arc<Self>, request: &ScanRequest) -> Result<Listed> {
         if request.caller == Caller::EventLoop {
             // A scan reads the disk, which must not block an event loop's thread.
             tokio::task::yield_now().await;
@@ -445,7 +437,7 @@ fn unlisted(lists: &[Listed], request: &ScanRequest, topology: &Topology) -> Vec
 
 /// Merges lists. The page ends at the smallest last key of the unfinished lists, so that no key is
 /// skipped.
-fn merged(lists: Vec<Listed>, items_max: usize) -> ScannedPage {
+fn merged(lists: Vec<Listed>, items_max: usize) -> Listed {
     let last = |list: &Listed| list.items.last().map(|(key, _)| key.clone()).unwrap_or_default();
     let bound = lists.iter().filter(|list| list.more).map(last).min();
     let now = lists.iter().map(|list| list.now).max().unwrap_or_default();
@@ -466,11 +458,7 @@ fn merged(lists: Vec<Listed>, items_max: usize) -> ScannedPage {
     }
     let more = bound.is_some() || items.len() > items_max;
     items.truncate(items_max);
-    let end = items.last().map(|(key, _)| key.clone()).unwrap_or_default();
-    let record =
-        |found: FoundValue| if found.version == Time(0) { Record::default() } else { record_of(found) };
-    let items = items.into_iter().map(|(key, found)| (key, record(found))).collect();
-    ScannedPage { items, more, last: end, now }
+    Listed { items, more, now, ..Listed::default() }
 }
 
 #[cfg(test)]

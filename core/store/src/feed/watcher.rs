@@ -28,7 +28,7 @@ use ringkeep_base::ids::{Actor, Dot, Time};
 use ringkeep_base::planted;
 use ringkeep_causality::{Record, encoding};
 use ringkeep_commands::{Command, FoundValue};
-use ringkeep_peers::{Caller, ReadRequest, ScanRequest, gone};
+use ringkeep_peers::{Caller, ReadRequest, ScanRequest, Scanned, gone};
 use ringkeep_ring::{Consistency, Kind, Level, Resolver, need_of};
 use ringkeep_wire::feed::Topic;
 
@@ -474,13 +474,8 @@ async fn read(
         planted!(WatchersReadLocally => let command = Command::Get);
         let calls: Vec<_> = keys.iter().map(|key| command.call([key.clone()])).collect();
         let many = Many { limit: TimeLimit(Some(deadline)), caller: Caller::Thread, stale: false };
-        let found = |FoundValue { version, expires, value }| Found {
-            dot: Dot { time: version, actor: Actor::default() },
-            expires,
-            value,
-        };
         let replies = bucket.run_each(resolved, &calls, many).await.into_iter();
-        return replies.map(|replied| Ok(replied?.0.into_found().map(found))).collect();
+        return replies.map(|replied| Ok(replied?.0.into_found().map(strong_value))).collect();
     }
     let one = |key: &Bytes| {
         let reading = Arc::clone(&bucket.store.backend).read(ReadRequest {
@@ -527,11 +522,24 @@ async fn page(
         caller: Caller::Thread,
         trace: bucket.env().trace(),
     });
-    let page = deadline.limit(scanning).await??;
-    // In strong buckets the leaders have already removed expired values.
-    let now = if resolved.kind == Kind::Strong { Time(0) } else { page.now };
-    let found = page.items.into_iter().map(|(key, record)| (key, shown(resolved, &record, now)));
-    Ok((found.collect(), page.more.then_some(page.last)))
+    Ok(match deadline.limit(scanning).await?? {
+        Scanned::Strong(page) => {
+            let last = page.items.last().map(|(key, _)| Bytes::copy_from_slice(key)).unwrap_or_default();
+            let value = |found: FoundValue| (found.version > Time(0)).then(|| strong_value(found));
+            (
+                page.items.into_iter().map(|(key, found)| (key, value(found))).collect(),
+                page.more.then_some(last),
+            )
+        }
+        Scanned::Eventual(page) => {
+            let found = page.items.into_iter().map(|(key, record)| (key, shown(resolved, &record, page.now)));
+            (found.collect(), page.more.then_some(page.last))
+        }
+    })
+}
+
+fn strong_value(FoundValue { version, expires, value }: FoundValue) -> Found {
+    Found { dot: Dot { time: version, actor: Actor::default() }, expires, value }
 }
 
 /// The value of a record. Of several siblings, it is the newest.

@@ -20,8 +20,8 @@ use ringkeep_base::ids::{Epoch, NodeNumber, Time};
 use ringkeep_base::settings::Settings;
 use ringkeep_peers::{
     AdminOperation, EventsPage, EventsRequest, ExplainRequest, Explanation, Introduce, JobId, JobWatch,
-    Peers, Pool, ReadRequest, Router, ScanRequest, ScannedPage, TopologySource, TransactRequest,
-    TransactResults, WriteRequest, Written, cancel_job, find_job, follow,
+    Peers, Pool, ReadRequest, Router, ScanRequest, Scanned, TopologySource, TransactRequest, TransactResults,
+    WriteRequest, Written, cancel_job, find_job, follow,
 };
 use ringkeep_ring::bucket::BUCKET_DEFAULT;
 use ringkeep_ring::{Kind, Location, Topology};
@@ -290,7 +290,7 @@ impl Backend for ClientCore {
         })
     }
 
-    fn scan(self: Arc<Self>, request: ScanRequest) -> BoxFuture<'static, Result<ScannedPage>> {
+    fn scan(self: Arc<Self>, request: ScanRequest) -> BoxFuture<'static, Result<Scanned>> {
         Box::pin(async move {
             self.open()?;
             self.router.scan(&request).await
