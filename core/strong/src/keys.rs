@@ -221,26 +221,12 @@ pub(crate) fn new_generation(engine: &dyn Engine) -> u64 {
     engine.stats().applied.0 + 1
 }
 
-/// The first generation of a shard that has data. Without hard state, this is the one in use.
-///
-/// # Errors
-/// Errors from the storage engine.
-pub(crate) fn first_generation(id: ShardId, engine: &dyn Engine) -> Result<Option<u64>> {
-    let bounds = shard(id);
-    let page = engine.scan(&bounds.from, &bounds.to, 1, 1)?;
-    let generation = page.items.first().and_then(|(key, _)| key.get(SHARD_BYTES..)?.first_chunk());
-    Ok(generation.map(|bytes| u64::from_be_bytes(*bytes)))
-}
-
 /// Deletes all generations of a shard before `end`.
 ///
 /// # Errors
 /// Errors from the storage engine.
 pub(crate) fn drop_generations(id: ShardId, end: u64, engine: &dyn Engine) -> Result<()> {
-    let (from, to) = (shard(id).from, generation(id, end).from);
-    // Each dropped range costs a little until its space has been reclaimed.
-    let is_empty = engine.scan(&from, &to, 1, 1).is_ok_and(|page| page.items.is_empty());
-    if is_empty { Ok(()) } else { engine.drop_range(&from, &to) }
+    engine.drop_range(&shard(id).from, &generation(id, end).from)
 }
 
 const HARD_STATE: &str = "strong/";
@@ -289,7 +275,10 @@ const VERSION: u8 = 1;
 const HARD_STATE_BYTES: usize = 1 + 1 + 8 + 4 + 8 + 4 + 4;
 
 impl HardState {
-    /// Loads the hard state of a shard. A replica without hard state is normally one that was never written.
+    /// Loads the hard state of a shard. A replica without one is empty, because it is stored before any data.
+    ///
+    /// Do not search the range of the shard here. It may hold a deleted replica that no compaction has removed yet, and a
+    /// scan would read all of that while requests wait.
     ///
     /// # Errors
     /// `Corruption`, and errors from the storage engine.
@@ -297,7 +286,7 @@ impl HardState {
         if let Some(bytes) = engine.get(&hard_state(id))? {
             return Self::decode(&bytes);
         }
-        let generation = first_generation(id, engine)?.unwrap_or_else(|| new_generation(engine));
+        let generation = new_generation(engine);
         Ok(Self { current_term: Term::default(), generation, replica_state: ReplicaState::Whole })
     }
 

@@ -146,6 +146,23 @@ fn a_replica_on_disk_can_be_deleted_again_and_again() {
 }
 
 #[test]
+fn a_new_replica_does_not_read_what_an_earlier_one_has_left() {
+    let disk = MemoryDisk::new();
+    let engine = MemoryEngine::open(&disk, Durability::Sync).unwrap();
+    let id = ShardId { partition: PartitionId(1), bucket: BucketId(1) };
+    // A value stands for the tombstones, which an engine in memory does not keep.
+    let mut batch = Batch::new();
+    batch.put(keys::record(id, keys::new_generation(&engine), b"k"), vec![0; 1_000].into());
+    engine.apply(batch).unwrap();
+    let before = disk.bytes_read();
+    assert_eq!(load(id, &engine).state.lock().read(id, b"k", &engine).unwrap(), None);
+    Shard::delete(id, &engine).unwrap();
+    assert_eq!(disk.bytes_read(), before);
+    let bounds = keys::shard(id);
+    assert!(engine.scan(&bounds.from, &bounds.to, 1, 1).unwrap().items.is_empty());
+}
+
+#[test]
 fn only_the_latest_position_ends_doubt() {
     let (shard, engine) = empty();
     shard.doubt(ReplicaState::Doubted, &engine).unwrap();
