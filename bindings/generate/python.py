@@ -65,6 +65,7 @@ def native(operation: Operation) -> str:
     return lines(
         wrap(operation.described(), "/// "),
         listed("#[pyo3(", attribute, ")]"),
+        *['#[expect(clippy::too_many_arguments, reason = "they are those of the method in Python")]'] * (len(declared) > 7),
         listed(f"pub(crate) fn {operation.name}(", declared, ") -> PyResult<Py<PyAny>> {"),
         indent(lines(operation_code, f"self.{'run_long' if operation.has_range else 'run'}(py, operation)")),
         "}",

@@ -66,7 +66,8 @@ pub unsafe extern "C" fn rk_watch_prefix(
     // SAFETY: the caller passes NULL or valid pointers.
     unsafe {
         let watch = || {
-            let (prefix, timeout) = (input::bytes(prefix, "the prefix")?, input::duration("timeout_ms", timeout_ms)?);
+            let (prefix, timeout) =
+                (input::bytes(prefix, "the prefix")?, input::duration("timeout_ms", timeout_ms)?);
             Ok(Operation::Watch { key: None, prefix: Some(prefix), timeout })
         };
         acquire("watch", b, out, err, watch, rk_feed::new)

@@ -19,12 +19,18 @@ use crate::asynchronous::{
 };
 use crate::bucket::{rk_bucket, rk_bucket_free, rk_bucket_open, rk_get};
 use crate::entry::{rk_entry, rk_entry_context, rk_entry_free, rk_receipt, rk_receipt_free};
-use crate::feed::{rk_feed, rk_feed_close, rk_feed_free, rk_feed_next, rk_feed_next_async, rk_subscribe, rk_watch};
+use crate::feed::{
+    rk_feed, rk_feed_close, rk_feed_free, rk_feed_next, rk_feed_next_async, rk_subscribe, rk_watch,
+};
 use crate::guard::{empty, size_of_u32};
 use crate::lock::{rk_lock, rk_lock_check, rk_lock_free, rk_lock_handle, rk_lock_release};
 use crate::mirror::{rk_mirror, rk_mirror_free, rk_mirror_get, rk_mirror_handle, rk_mirror_keys};
-use crate::operations::{rk_append, rk_count, rk_delete, rk_incr, rk_publish, rk_put, rk_put_async, rk_rate_limit, rk_read};
-use crate::queue::{rk_claim, rk_claim_done, rk_claim_free, rk_claim_handle, rk_claim_release, rk_push, rk_retry_job};
+use crate::operations::{
+    rk_append, rk_count, rk_delete, rk_incr, rk_publish, rk_put, rk_put_async, rk_rate_limit, rk_read,
+};
+use crate::queue::{
+    rk_claim, rk_claim_done, rk_claim_free, rk_claim_handle, rk_claim_release, rk_push, rk_retry_job,
+};
 use crate::scan::{rk_iter, rk_iter_free, rk_iter_next, rk_scan};
 use crate::store::{rk_close, rk_open, rk_ready, rk_store, rk_store_free};
 use crate::transaction::{

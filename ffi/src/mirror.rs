@@ -78,7 +78,11 @@ pub unsafe extern "C" fn rk_mirror_keys(
 
 /// *out gets the milliseconds since the mirror was last known to be complete.
 #[unsafe(no_mangle)]
-pub unsafe extern "C" fn rk_mirror_age(m: *const rk_mirror_handle, out: *mut i64, err: *mut rk_error) -> rk_status {
+pub unsafe extern "C" fn rk_mirror_age(
+    m: *const rk_mirror_handle,
+    out: *mut i64,
+    err: *mut rk_error,
+) -> rk_status {
     let age = |mirror: &rk_mirror_handle| {
         if out.is_null() {
             return Err(Error::invalid(OUT_IS_NULL));
@@ -93,7 +97,11 @@ pub unsafe extern "C" fn rk_mirror_age(m: *const rk_mirror_handle, out: *mut i64
 
 /// Waits until the mirror has every write that was confirmed before this call. timeout_ms -1: the default.
 #[unsafe(no_mangle)]
-pub unsafe extern "C" fn rk_mirror_sync(m: *const rk_mirror_handle, timeout_ms: i64, err: *mut rk_error) -> rk_status {
+pub unsafe extern "C" fn rk_mirror_sync(
+    m: *const rk_mirror_handle,
+    timeout_ms: i64,
+    err: *mut rk_error,
+) -> rk_status {
     let sync = |mirror: &rk_mirror_handle| {
         wait(mirror.0.sync(input::duration("timeout_ms", timeout_ms)?))?;
         Ok(errors::OK)

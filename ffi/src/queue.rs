@@ -42,8 +42,9 @@ impl Output for rk_job_counts {
 }
 
 /// Receives a dead job, whose bytes are borrowed until it returns. Return RK_OK to get the next one.
-pub type rk_dead_fn =
-    Option<unsafe extern "C" fn(user: *mut c_void, id: rk_bytes, value: rk_bytes, attempts: u64) -> rk_status>;
+pub type rk_dead_fn = Option<
+    unsafe extern "C" fn(user: *mut c_void, id: rk_bytes, value: rk_bytes, attempts: u64) -> rk_status,
+>;
 
 /// Adds a job to a queue in a strong bucket. A queue delivers each job at least once, and the oldest first. Its
 /// name is apart from the keys. The job can be claimed after delay_ms. The value of *out is its id. out may be
@@ -139,7 +140,12 @@ pub unsafe extern "C" fn rk_claim_async(
     }
 }
 
-unsafe fn claim_operation(queue: rk_bytes, lease_ms: i64, wait_ms: i64, max_attempts: i64) -> Result<Operation> {
+unsafe fn claim_operation(
+    queue: rk_bytes,
+    lease_ms: i64,
+    wait_ms: i64,
+    max_attempts: i64,
+) -> Result<Operation> {
     Ok(Operation::Claim {
         // SAFETY: the caller passes NULL or valid pointers.
         queue: unsafe { input::bytes(queue, QUEUE)? },
@@ -187,7 +193,11 @@ pub unsafe extern "C" fn rk_claim_done(c: *mut rk_claim_handle, err: *mut rk_err
 
 /// Gives the job back, to be claimed again after delay_ms. After its last attempt, it is dead.
 #[unsafe(no_mangle)]
-pub unsafe extern "C" fn rk_claim_release(c: *mut rk_claim_handle, delay_ms: i64, err: *mut rk_error) -> rk_status {
+pub unsafe extern "C" fn rk_claim_release(
+    c: *mut rk_claim_handle,
+    delay_ms: i64,
+    err: *mut rk_error,
+) -> rk_status {
     let release = |claim: &rk_claim_handle| {
         wait(claim.0.release(input::duration("delay_ms", delay_ms)?.unwrap_or_default()))?;
         Ok(errors::OK)
@@ -225,17 +235,21 @@ pub unsafe extern "C" fn rk_dead_jobs(
     err: *mut rk_error,
 ) -> rk_status {
     let list = |bucket: &rk_bucket| {
-        let function = r#fn.ok_or_else(|| Error::invalid("fn is NULL: pass a function that receives the jobs"))?;
+        let function =
+            r#fn.ok_or_else(|| Error::invalid("fn is NULL: pass a function that receives the jobs"))?;
         // SAFETY: the caller passes NULL or valid pointers.
         let (queue, mut after) = (unsafe { input::bytes(queue, QUEUE)? }, None);
         loop {
-            let page: Vec<Reply> = bucket.run(Operation::DeadJobs { queue: queue.clone(), after: after.take() })?;
+            let page: Vec<Reply> =
+                bucket.run(Operation::DeadJobs { queue: queue.clone(), after: after.take() })?;
             for job in page {
                 let [id, value, attempts] = fields(job)?;
                 let (id, value): (String, Option<Bytes>) = (id.try_into()?, value.try_into()?);
                 let (value, attempts) = (value.unwrap_or_default(), attempts.try_into()?);
                 // SAFETY: the caller's function. The bytes live until it returns.
-                if unsafe { function(user, borrowed(id.as_bytes()), borrowed(&value), attempts) } != errors::OK {
+                if unsafe { function(user, borrowed(id.as_bytes()), borrowed(&value), attempts) }
+                    != errors::OK
+                {
                     return Ok(errors::OK);
                 }
                 after = Some(id);
@@ -251,14 +265,24 @@ pub unsafe extern "C" fn rk_dead_jobs(
 
 /// Puts a dead job back into its queue. RK_NOT_FOUND: no dead job has this id.
 #[unsafe(no_mangle)]
-pub unsafe extern "C" fn rk_retry_job(b: *mut rk_bucket, queue: rk_bytes, id: rk_bytes, err: *mut rk_error) -> rk_status {
+pub unsafe extern "C" fn rk_retry_job(
+    b: *mut rk_bucket,
+    queue: rk_bytes,
+    id: rk_bytes,
+    err: *mut rk_error,
+) -> rk_status {
     // SAFETY: the caller passes NULL or valid pointers.
     unsafe { change_dead(b, queue, id, err, |queue, job| Operation::RetryJob { queue, job }) }
 }
 
 /// Deletes a dead job. RK_NOT_FOUND: no dead job has this id.
 #[unsafe(no_mangle)]
-pub unsafe extern "C" fn rk_discard_job(b: *mut rk_bucket, queue: rk_bytes, id: rk_bytes, err: *mut rk_error) -> rk_status {
+pub unsafe extern "C" fn rk_discard_job(
+    b: *mut rk_bucket,
+    queue: rk_bytes,
+    id: rk_bytes,
+    err: *mut rk_error,
+) -> rk_status {
     // SAFETY: the caller passes NULL or valid pointers.
     unsafe { change_dead(b, queue, id, err, |queue, job| Operation::DiscardJob { queue, job }) }
 }

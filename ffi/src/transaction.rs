@@ -139,7 +139,8 @@ pub unsafe extern "C" fn rk_transaction_push(
 ) -> rk_status {
     let push = |transaction: &rk_transaction| {
         // SAFETY: the caller passes NULL or valid pointers.
-        let (queue, value) = unsafe { (input::bytes(queue, "the name of the queue")?, input::bytes(value, "the value")?) };
+        let (queue, value) =
+            unsafe { (input::bytes(queue, "the name of the queue")?, input::bytes(value, "the value")?) };
         transaction.0.push(queue, value, input::duration("delay_ms", delay_ms)?.unwrap_or_default())?;
         Ok(errors::OK)
     };

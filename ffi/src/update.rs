@@ -4,7 +4,9 @@
 use std::ffi::c_void;
 
 use bytes::Bytes;
-use ringkeep_surface::{Entry, Error, ErrorKind, LockHandle, Operation, Receipt, Reply, Result, WriteOptions, errors};
+use ringkeep_surface::{
+    Entry, Error, ErrorKind, LockHandle, Operation, Receipt, Reply, Result, WriteOptions, errors,
+};
 
 use crate::bucket::rk_bucket;
 use crate::entry::rk_entry;

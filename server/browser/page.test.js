@@ -89,6 +89,17 @@ test('new data appears without a reload', async () => {
   await reads('#conflicts', '3 in carts')
 })
 
+test('changes appear while a prefix is watched', async () => {
+  await page.locator('#changes-form [name=prefix]').fill('live:')
+  await page.locator('#changes-form [name=bucket]').selectOption('default')
+  await page.getByRole('button', { name: 'Watch' }).click()
+  await reads('#change-rows', 'Waiting for changes')
+  program('put', 'live:1', '<b>on air</b>')
+  await reads('#change-rows', '<b>on air</b>')
+  program('delete', 'live:1')
+  await reads('#change-rows', 'deleted')
+})
+
 test('the leader of a partition is shown under the pointer', async () => {
   const { width, height } = await page.locator('#circle').boundingBox()
   for (let attempt = 0; attempt < 500; attempt++) {
@@ -152,7 +163,7 @@ test('a refresh lists no key twice and keeps the typed text', async () => {
   await other.locator('#explain-form [name=key]').fill('typed')
   buckets.unshift('another')
   await other.clock.fastForward(15_000)
-  await other.locator('option[value=another]').waitFor({ state: 'attached' })
+  await other.locator('#explain-form option[value=another]').waitFor({ state: 'attached' })
   const typed = await other.locator('#explain-form').evaluate((form) => Object.fromEntries(new FormData(form)))
   assert.deepStrictEqual(typed, { key: 'typed', bucket: 'one' })
   await other.close()

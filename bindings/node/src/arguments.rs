@@ -123,7 +123,11 @@ pub(crate) fn range(json: Option<String>, bounds: Vec<Octets>) -> Result<ScanOpt
 
 /// Parses the options of a lock.
 pub(crate) fn lock(json: Option<String>) -> Result<LockOptions> {
-    Call::parse(json).map(|call| LockOptions { ttl_ms: call.ttl_ms, wait_ms: call.wait_ms, permits: call.permits })
+    Call::parse(json).map(|call| LockOptions {
+        ttl_ms: call.ttl_ms,
+        wait_ms: call.wait_ms,
+        permits: call.permits,
+    })
 }
 
 /// Parses the options of `connect`.

@@ -29,7 +29,6 @@ impl Mirror {
 
 /// A number that rises with each change. NaN if reads fail, because it equals no earlier number.
 #[napi]
-#[expect(clippy::cast_precision_loss, reason = "it stays far below 2^53")]
 pub(crate) fn mirror_generation(mirror: &External<Mirror>) -> f64 {
     guard(|| mirror.mirror.open()?.generation()).map_or(f64::NAN, |generation| generation as f64)
 }
@@ -43,7 +42,9 @@ pub(crate) fn mirror_get(mirror: &External<Mirror>, key: Octets) -> i64 {
 /// Replies with all keys in order.
 #[napi]
 pub(crate) fn mirror_keys(mirror: &External<Mirror>) -> i64 {
-    mirror.reply(|mirror| Ok(Reply::List(mirror.open()?.keys()?.into_iter().map(|key| Some(key).into()).collect())))
+    mirror.reply(|mirror| {
+        Ok(Reply::List(mirror.open()?.keys()?.into_iter().map(|key| Some(key).into()).collect()))
+    })
 }
 
 /// Replies with the number of keys.

@@ -74,7 +74,14 @@ fn encode(reply: Reply, out: &mut Vec<u8>) -> Option<Reply> {
         Reply::Entries(entries) => list(entries, out),
         Reply::Stored(stored) => list(stored, out),
         Reply::Page(items) => page(&items, out),
-        Reply::Lock(_) | Reply::Claim(_) | Reply::Feed(_) | Reply::Mirror(_) | Reply::Transaction(_) | Reply::Job(_) | Reply::Store(_) | Reply::Cluster(_) => {
+        Reply::Lock(_)
+        | Reply::Claim(_)
+        | Reply::Feed(_)
+        | Reply::Mirror(_)
+        | Reply::Transaction(_)
+        | Reply::Job(_)
+        | Reply::Store(_)
+        | Reply::Cluster(_) => {
             out.push(NOTHING);
             return Some(reply);
         }

@@ -5,7 +5,7 @@ use ringkeep_surface::JobHandle;
 
 use crate::Object;
 use crate::call::{Caller, or_raise};
-use crate::options::close_timeout;
+use crate::options::time;
 
 /// A long operation. It continues without its handle.
 #[pyclass(frozen, module = "ringkeep")]
@@ -38,7 +38,7 @@ impl Job {
     /// does not cancel the job.
     #[pyo3(signature = (timeout=None))]
     fn wait(&self, py: Python<'_>, timeout: Option<&Object<'_>>) -> PyResult<Py<PyAny>> {
-        self.caller.run_plain(py, self.handle.wait(close_timeout(timeout)?))
+        self.caller.run_plain(py, self.handle.wait(time("timeout", timeout)?))
     }
 
     /// Requests cancellation. Completed work is not undone.

@@ -127,6 +127,7 @@ impl Bucket {
         signature = (key, /, limit, per, cost=None, *, timeout=None, retry=None),
         text_signature = "($self, key, /, limit, per, cost=1, *, timeout=None, retry=None)",
     )]
+    #[expect(clippy::too_many_arguments, reason = "they are those of the method in Python")]
     pub(crate) fn rate_limit(
         &self,
         py: Python<'_>,

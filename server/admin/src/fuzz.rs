@@ -5,14 +5,12 @@ use std::net::IpAddr;
 use proptest::prelude::{prop_assert, proptest};
 use proptest::sample::select;
 use ringkeep::{Env, Node, Settings};
-use ringkeep_base::Refusals;
 use ringkeep_fuzzing::any_damage;
 use ringkeep_wire::{ConnectionLimit, Limits};
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 
 use super::access::Access;
 use super::document::Document;
-use super::history::History;
 use super::{Peer, Shared, converse};
 
 /// One request of each kind: for a file, with headers, with a query, HTTP/1.0, with a body, with a chunked
@@ -51,8 +49,15 @@ fn damaged_requests_are_answered_or_end_their_connection() {
     let shared = runtime.block_on(async {
         let env = Env::system(tokio::runtime::Handle::current()).unwrap();
         let node = Node::open(Settings::default(), env).await.unwrap();
-        let (refusals, history) = (Refusals::default(), History::default());
-        Shared { node, access: Access::new([], None, None), document: Document::new(), refusals, history }
+        let (refusals, history, changes) = Default::default();
+        Shared {
+            node,
+            access: Access::new([], None, None),
+            document: Document::new(),
+            refusals,
+            history,
+            changes,
+        }
     });
     let ask = |request: &[u8]| runtime.block_on(heard(&shared, request));
     for request in REQUESTS {

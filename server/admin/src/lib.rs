@@ -6,6 +6,7 @@
 
 mod access;
 mod answer;
+mod changes;
 mod document;
 #[cfg(test)]
 mod fuzz;
@@ -36,6 +37,7 @@ use tokio_util::sync::{CancellationToken, DropGuard};
 
 use access::Access;
 pub use access::Right;
+use changes::Changes;
 use document::Document;
 use history::{History, INTERVAL};
 pub use queues::{QueueRow, queues};
@@ -57,6 +59,7 @@ struct Shared {
     document: Document,
     refusals: Refusals,
     history: History,
+    changes: Changes,
 }
 
 /// The other end of a connection.
@@ -122,9 +125,15 @@ impl Page {
     fn serve(node: &Node, listener: TcpListener, access: Access) -> Result<Self> {
         let address = listener.local_addr().map_err(|error| Error::io("admin: its address", error))?;
         let open = CancellationToken::new();
-        let (refusals, history) = (Refusals::default(), History::default());
-        let shared =
-            Arc::new(Shared { node: node.clone(), access, document: Document::new(), refusals, history });
+        let (refusals, history, changes) = Default::default();
+        let shared = Arc::new(Shared {
+            node: node.clone(),
+            access,
+            document: Document::new(),
+            refusals,
+            history,
+            changes,
+        });
         let (recorded, until) = (Arc::clone(&shared), open.clone());
         node.env().spawn(async move {
             let _ended = until.run_until_cancelled(record(&recorded)).await;
@@ -146,6 +155,7 @@ async fn record(shared: &Shared) {
         let now = env.now();
         shared.history.add(env.unix_ms(), now.saturating_duration_since(last), shared.node.operations());
         last = now;
+        shared.changes.forget_idle();
     }
 }
 

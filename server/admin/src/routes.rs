@@ -53,6 +53,7 @@ enum Endpoint {
     History,
     Buckets,
     Queues,
+    Changes,
     Events,
     Explain,
     Siblings,
@@ -109,6 +110,7 @@ pub const ROUTES: &[Route] = &[
     get("/api/v1/history", Right::Watch, Endpoint::History),
     get("/api/v1/buckets", Right::Watch, Endpoint::Buckets),
     get("/api/v1/queues", Right::Watch, Endpoint::Queues),
+    get("/api/v1/changes", Right::Watch, Endpoint::Changes),
     get("/api/v1/events", Right::Watch, Endpoint::Events),
     get("/api/v1/explain", Right::Watch, Endpoint::Explain),
     get("/api/v1/siblings", Right::Watch, Endpoint::Siblings),
@@ -126,6 +128,7 @@ struct Query {
     key: Option<String>,
     key_hex: Option<String>,
     after_hex: Option<String>,
+    prefix: String,
 }
 
 impl Query {
@@ -298,6 +301,9 @@ async fn show(shared: &Shared, endpoint: Endpoint, query: &Query) -> Result<Answ
         }
         Endpoint::Buckets => answer::json(ok, &node.buckets()?),
         Endpoint::Queues => answer::json(ok, &super::queues(node, query.bucket.as_deref(), QUEUES).await?),
+        Endpoint::Changes => {
+            answer::json(ok, &shared.changes.recent(node, query.bucket(), &query.prefix).await?)
+        }
         Endpoint::Events => {
             let last = node.events_page(EventsRequest::default()).await?.last;
             let after = Some(last.saturating_sub(EVENTS.into()));

@@ -9,7 +9,7 @@ use ringkeep_base::settings::check_path;
 
 use super::buckets::Buckets;
 use super::duration;
-use super::keys::{Append, Delete, Get, Incr, Level, Put, Scan};
+use super::keys::{Append, Delete, Get, Incr, Level, Put, Scan, Watch};
 use super::lock::Lock;
 use super::queues::Queues;
 
@@ -80,6 +80,8 @@ pub(super) enum RingCommand {
     Append(Append),
     /// Print keys and values in key order.
     Scan(Scan),
+    /// Print keys and values, and then their changes until interrupted.
+    Watch(Watch),
     /// Show which nodes store a key, what each replica holds and what reads would return now.
     Explain(Explain),
     /// Show the members and the health of the cluster.
@@ -143,6 +145,7 @@ impl RingCommand {
             | Self::Incr(Incr { client, .. })
             | Self::Append(Append { client, .. })
             | Self::Scan(Scan { client, .. })
+            | Self::Watch(Watch { client, .. })
             | Self::Explain(Explain { client, .. })
             | Self::Status(client)
             | Self::Wait(client)

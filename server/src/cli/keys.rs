@@ -10,7 +10,8 @@ use std::time::Duration;
 use bytes::Bytes;
 use clap::Args;
 use ringkeep::{
-    Bucket, Client, Condition, Context, Error, ReadOptions, Receipt, ScanOptions, Ttl, Version, WriteOptions,
+    Bucket, Change, Client, Condition, Context, Error, ReadOptions, Receipt, ScanOptions, Ttl, Version,
+    WatchOptions, WriteOptions,
 };
 use ringkeep_base::hex;
 use ringkeep_store::Value;
@@ -146,6 +147,24 @@ pub(super) struct Append {
     /// Name of a strong bucket.
     #[arg(short, long, default_value = "default")]
     pub(super) bucket: String,
+    #[command(flatten)]
+    pub(super) client: ClientOptions,
+}
+
+#[derive(Args, Debug)]
+pub(super) struct Watch {
+    /// Follow only keys with this prefix.
+    #[arg(default_value = "")]
+    prefix: String,
+    /// Follow only this key.
+    #[arg(long, conflicts_with = "prefix")]
+    key: Option<String>,
+    /// Exit after this number of lines.
+    #[arg(long)]
+    limit: Option<u64>,
+    /// Bucket name.
+    #[arg(short, long, default_value = "default")]
+    bucket: String,
     #[command(flatten)]
     pub(super) client: ClientOptions,
 }
@@ -335,6 +354,40 @@ pub(super) async fn scan(client: Client, out: Output, wanted: Scan) -> Outcome {
             let values: Vec<_> =
                 item.entry.siblings().iter().map(|value| String::from_utf8_lossy(&value.bytes)).collect();
             out.stored(&format!("{key}\t{}", values.join("\t")))?;
+        }
+    }
+    Ok(())
+}
+
+/// Prints a line for each change. That of a deleted key has no tab. An outage is reported, and does not end the watch.
+pub(super) async fn watch(client: Client, out: Output, wanted: Watch) -> Outcome {
+    let options = WatchOptions {
+        key: wanted.key.map(Bytes::from),
+        prefix: wanted.prefix.into(),
+        timeout: wanted.client.timeout,
+    };
+    let watch = client.bucket(&wanted.bucket).watch(options).await?;
+    for _ in 0..wanted.limit.unwrap_or(u64::MAX) {
+        let Change { key, value, version } = loop {
+            match watch.next(None).await {
+                Ok(Some(change)) => break change,
+                Ok(None) => {}
+                Err(error) if error.retryable() => Failure::Store(error).tell(out.json),
+                Err(error) => return Err(error.into()),
+            }
+        };
+        if out.json {
+            let value =
+                value.map_or_else(|| ("value".to_owned(), json!(null)), |value| named("value", &value));
+            let version = ("version".to_owned(), version_json(version));
+            out.value(&Map::from_iter([named("key", &key), value, version]))?;
+        } else {
+            let parts: Vec<_> = [Some(&key), value.as_ref()]
+                .into_iter()
+                .flatten()
+                .map(|part| String::from_utf8_lossy(part))
+                .collect();
+            out.stored(&parts.join("\t"))?;
         }
     }
     Ok(())

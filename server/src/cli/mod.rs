@@ -129,6 +129,7 @@ async fn ask(client: Client, out: Output, command: RingCommand) -> Outcome {
         RingCommand::Incr(incr) => keys::incr(client, out, incr).await,
         RingCommand::Append(append) => keys::append(client, out, append).await,
         RingCommand::Scan(scan) => keys::scan(client, out, scan).await,
+        RingCommand::Watch(watch) => keys::watch(client, out, watch).await,
         RingCommand::Explain(key) => cluster::explain(client, out, &key).await,
         RingCommand::Status(_) => cluster::status(client, out).await,
         RingCommand::Wait(options) => wait::run(Some(client), out, &options).await,

@@ -10,11 +10,12 @@ use ringkeep::Env;
 use ringkeep_admin::ROUTES;
 use ringkeep_base::env::SystemClock;
 use ringkeep_base::hex;
-use ringkeep_base::ids::{BucketId, TraceId};
+use ringkeep_base::ids::{BucketId, NodeNumber, TraceId};
 use ringkeep_commands::{Call, Command, Expected, KEYS_MAX, Rights};
 use ringkeep_ring::{RequestedLevel, Topology};
 use ringkeep_server::redis::command::{COMMANDS, Keys};
 use ringkeep_wire::control::{self, proto};
+use ringkeep_wire::feed::{FeedAction, FeedRequest, TOPICS_MAX, Topic};
 use ringkeep_wire::strong::{Transact, Transaction};
 use ringkeep_wire::{FrameDecoder, Kind, Request, Route, ScanPageRequest};
 
@@ -328,7 +329,31 @@ impl Generator {
             let messages = repeated(scan(bucket, &"z".repeat(4_000)), 300);
             rounds.push(vec![Attack { messages, ..attack(Port::Wire, &open, true) }]);
         }
+        rounds.extend([1, 500].map(|sessions| {
+            vec![Attack { messages: self.feeds(sessions), ..attack(Port::Wire, &open, true) }]
+        }));
         rounds
+    }
+
+    /// Requests that follow ever more long topics in some sessions, and poll them without end.
+    fn feeds(&self, sessions: u64) -> Vec<Message> {
+        let bucket = self.bucket("default");
+        let requests = (0..40 * sessions.min(12)).flat_map(|number| {
+            let (session, count) = (number % sessions, if number < 40 { TOPICS_MAX } else { 1 });
+            let name = |index| format!("{number:02000}{index:02000}").into();
+            let topics = (0..count)
+                .map(|index| (Topic { is_channel: false, is_prefix: true, name: name(index) }, true));
+            let follow = FeedAction::Follow {
+                session,
+                opens: number < sessions,
+                revision: 1,
+                topics: topics.collect(),
+            };
+            [follow, FeedAction::Poll { session, wait_ms: u32::MAX }]
+        });
+        requests
+            .map(|action| frame(&Request::Feed(FeedRequest { bucket, member: NodeNumber(1), action })))
+            .collect()
     }
 
     /// Attacks that have worked before, or that need a sequence which chance rarely finds.

@@ -411,6 +411,24 @@ fn a_node_that_is_asked_twice_ends_at_once() {
 }
 
 #[test]
+fn watch_prints_present_values_and_then_changes() {
+    use std::io::{BufRead, BufReader};
+    let node = Serving::start(&["--create"]);
+    node.run(&["put", "job:1", "new"]).ok();
+    let mut watch = node.command(&["watch", "job:", "--limit", "3"]).stdout(Stdio::piped()).spawn().unwrap();
+    let mut lines = BufReader::new(watch.stdout.take().unwrap()).lines().map(Result::unwrap);
+    assert_eq!(lines.next().unwrap(), "job:1\tnew");
+    node.run(&["put", "other", "v"]).ok();
+    node.run(&["put", "job:2", "two"]).ok();
+    assert_eq!(lines.next().unwrap(), "job:2\ttwo");
+    node.run(&["delete", "job:1"]).ok();
+    assert_eq!(lines.collect::<Vec<_>>(), ["job:1"]);
+    assert!(watch.wait().unwrap().success());
+    let change = node.run(&["watch", "--key", "job:2", "--limit", "1", "--json"]).json();
+    assert!(change["value"] == "two" && change["version"].is_string(), "{change}");
+}
+
+#[test]
 fn events_are_printed_as_lines_of_json() {
     let node = Serving::start(&["--create"]);
     let events = ["events", "--limit", "2", "--json"];

@@ -13,6 +13,7 @@ pub mod damage;
 pub mod deployment;
 mod disks;
 pub mod faults;
+pub mod feeds;
 mod founding;
 mod harm;
 pub mod history;

@@ -128,7 +128,7 @@ enum Load {
     LocalReads,
 }
 
-fn plan(seed: u64) -> Plan {
+pub(crate) fn plan(seed: u64) -> Plan {
     let durability = if seed % 3 == 2 { Durability::Interval } else { Durability::Sync };
     let (nodes, regions) = if seed % 7 == 2 {
         (6, 3)
@@ -273,7 +273,7 @@ async fn differences(cluster: &Cluster, groups: u64) -> Option<Violation> {
 }
 
 /// Limits for the faults of a seed.
-fn extent(plan: &Plan) -> Extent {
+pub(crate) fn extent(plan: &Plan) -> Extent {
     // Members join and leave only if enough others remain.
     let changes = plan.nodes > 3;
     Extent {

@@ -120,9 +120,8 @@ find('look-on').addEventListener('click', () =>
   }),
 )
 
-/** Updates the list of buckets in the form, and keeps the selected one. */
-function offer(names) {
-  const select = form.elements.bucket
+/** Updates a list of buckets, and keeps the selected one. */
+function offer(select, names) {
   const chosen = select.value
   if (JSON.stringify(names) === JSON.stringify([...select.options].map(({ value }) => value))) return
   select.replaceChildren(...names.map((name) => element('option', { value: name, selected: name === chosen }, name)))
@@ -131,7 +130,7 @@ function offer(names) {
 /** Searches again from the start, as far as before, and includes new buckets. */
 async function refresh() {
   const names = (await ask('/api/v1/buckets')).map(({ name }) => name)
-  offer(names)
+  for (const select of document.querySelectorAll('select[name=bucket]')) offer(select, names)
   await search(async ({ looks }) => {
     let fresh = await lookOn({ found: [], left: names.map((bucket) => ({ bucket })), lookedAt: 0, looks: 0 })
     while (fresh.left.length > 0 && fresh.looks < looks) fresh = await lookOn(fresh)

@@ -221,6 +221,7 @@ async function every(pause, act) {
 }
 
 every(SECOND, look)
+every(SECOND, changes)
 every(2 * SECOND, events)
 every(5 * SECOND, queues)
 every(5 * SECOND, follow)

@@ -82,6 +82,30 @@ async fn every_answer_is_as_described() {
 }
 
 #[tokio::test]
+async fn the_keys_that_have_changed_last_are_listed_with_their_values() {
+    let (ring, path) = (Served::ring(2).await, "/api/v1/changes?prefix=job:");
+    let db = ring[1].node.default_bucket();
+    assert_eq!(ring[0].get(path).await.json(), serde_json::json!([]));
+    for key in ["job:1", "other", "job:2"] {
+        db.put(key, "x".repeat(300)).await.unwrap();
+    }
+    db.delete("job:1").await.unwrap();
+    let listed = loop {
+        let listed = ring[0].get(path).await.json();
+        if !listed[1].is_null() {
+            break listed;
+        }
+    };
+    let description = description();
+    check(&description, answer_to(&description, "get", "/api/v1/changes"), &listed, path);
+    let rows = listed.as_array().unwrap().iter();
+    let mut rows: Vec<_> =
+        rows.map(|row| (row["key"].as_str(), row["value"].as_str().map(str::len))).collect();
+    rows.sort_unstable();
+    assert_eq!(rows, [(Some("job:1"), None), (Some("job:2"), Some(200))]);
+}
+
+#[tokio::test]
 async fn the_ring_names_the_leaders_of_a_strong_bucket() {
     let ring = Served::ring(2).await;
     let carts = BucketSettings::eventual("carts", Replicas::Count(3));

@@ -9,6 +9,7 @@ mod buckets;
 mod clocks;
 mod clones;
 mod deployments;
+mod feeds;
 mod joining;
 mod large;
 mod levels;
