@@ -36,11 +36,17 @@ enum { RK_DEFAULT = 0, RK_ONE, RK_QUORUM, RK_ALL, RK_LOCAL_ONE, RK_LOCAL_QUORUM,
 /* A named keyspace of a store. */
 typedef struct rk_bucket rk_bucket;
 
+/* A claimed job. Its lease is renewed in the background until it is done, released, freed or lost. */
+typedef struct rk_claim_handle rk_claim_handle;
+
 /* A cluster of real nodes in this process, for tests. Nodes can be killed, restarted and disconnected. */
 typedef struct rk_cluster rk_cluster;
 
 /* Result of a read: the siblings of a key and their context. */
 typedef struct rk_entry rk_entry;
+
+/* A watch or a subscription. Several threads may share it; each entry goes to one of them. */
+typedef struct rk_feed rk_feed;
 
 /* A running scan. */
 typedef struct rk_iter rk_iter;
@@ -50,6 +56,9 @@ typedef struct rk_job rk_job;
 
 /* A lock that is renewed in the background until it is released, freed or lost. */
 typedef struct rk_lock_handle rk_lock_handle;
+
+/* A copy of some keys in memory, which stays current until it is closed or freed. */
+typedef struct rk_mirror_handle rk_mirror_handle;
 
 /* A running operation. */
 typedef struct rk_op rk_op;
@@ -142,6 +151,13 @@ typedef struct rk_opts {
    except rk_close and rk_store_free of its own store. */
 typedef void (*rk_done)(void *user, rk_status s, const rk_entry *entry, const rk_receipt *receipt, const rk_error *err);
 
+/* The result of rk_rate_limit. */
+typedef struct rk_rate_limit_result {
+  int32_t allowed;
+  uint64_t remaining;
+  int64_t retry_after_ms;
+} rk_rate_limit_result;
+
 /* The keys that a scan or count visits, in byte order. Empty bytes set no bound. */
 typedef struct rk_range {
   /* Only keys with this prefix. */
@@ -154,10 +170,25 @@ typedef struct rk_range {
   int64_t limit;
 } rk_range;
 
-/* Computes the new value of a key, for rk_merge and rk_update. now has the present siblings; none if the key
-   is absent. Set *value to memory from rk_alloc; the library frees it. Return RK_OK to store the value and
-   RK_NOT_FOUND to delete the key. Any other status ends the operation, which returns it. */
+/* Computes the new value of a key, for rk_merge, rk_update and rk_get_or_set. now has the present siblings;
+   none if the key is absent. Set *value to memory from rk_alloc; the library frees it. Return RK_OK to store the
+   value and RK_NOT_FOUND to delete the key. Any other status ends the operation, which returns it. */
 typedef rk_status (*rk_change_fn)(void *user, const rk_entry *now, rk_bytes *value);
+
+/* The result of rk_count_jobs. */
+typedef struct rk_job_counts {
+  /* Jobs that are ready or delayed. */
+  uint64_t waiting;
+  /* Jobs that a worker holds. */
+  uint64_t claimed;
+  /* Jobs that have used up their attempts. */
+  uint64_t dead;
+  /* How long the oldest ready job has waited. */
+  int64_t age_ms;
+} rk_job_counts;
+
+/* Receives a dead job, whose bytes are borrowed until it returns. Return RK_OK to get the next one. */
+typedef rk_status (*rk_dead_fn)(void *user, rk_bytes id, rk_bytes value, uint64_t attempts);
 
 /* Receives one log record at a time, on a thread of the library. target names the component, such as
    ringkeep::audit. Both strings are borrowed until the function returns. It may call the library. */
@@ -277,6 +308,46 @@ rk_status rk_touch_async(rk_bucket *b,
                          void *user,
                          rk_op **op);
 
+/* Counts a call against a limit that all processes share: limit calls in the time per_ms. A call counts
+   as cost calls, and a cost of 0 only looks. A refused call does not count. Only in strong buckets. *out
+   gets whether the call is allowed, how many more would be, and how long to wait after a refusal. out
+   may be NULL. Options: timeout_ms, retry. */
+rk_status rk_rate_limit(rk_bucket *b,
+                        rk_bytes key,
+                        uint64_t limit,
+                        int64_t per_ms,
+                        uint64_t cost,
+                        const rk_opts *o,
+                        rk_rate_limit_result *out,
+                        rk_error *err);
+
+/* Like rk_rate_limit, but returns at once: see rk_get_async. The entry has one value for each field, as
+   decimal text. */
+rk_status rk_rate_limit_async(rk_bucket *b,
+                              rk_bytes key,
+                              uint64_t limit,
+                              int64_t per_ms,
+                              uint64_t cost,
+                              const rk_opts *o,
+                              rk_queue *q,
+                              rk_done cb,
+                              void *user,
+                              rk_op **op);
+
+/* Sends a message to all who subscribe to the channel now. Each gets it at most once. Nothing is stored.
+   Options: timeout_ms. */
+rk_status rk_publish(rk_bucket *b, rk_bytes channel, rk_bytes value, const rk_opts *o, rk_error *err);
+
+/* Like rk_publish, but returns at once: see rk_get_async. */
+rk_status rk_publish_async(rk_bucket *b,
+                           rk_bytes channel,
+                           rk_bytes value,
+                           const rk_opts *o,
+                           rk_queue *q,
+                           rk_done cb,
+                           void *user,
+                           rk_op **op);
+
 /* Counts the keys that have a value. *out gets their number. range NULL: all keys. */
 rk_status rk_count(rk_bucket *b, const rk_range *range, const rk_opts *o, uint64_t *out, rk_error *err);
 
@@ -302,6 +373,18 @@ rk_status rk_merge(rk_bucket *b, rk_bytes key, rk_change_fn fn, void *user, cons
    effect before, fn does not run, and *out gets the present value. */
 rk_status rk_update(rk_bucket *b, rk_bytes key, rk_change_fn fn, void *user, const rk_opts *o, rk_entry **out, rk_error *err);
 
+/* Reads a value in a strong bucket. If there is none, one process calls its fn and stores the result, while the
+   others wait for it, for up to wait_ms; -1: 60 s. If fn returns another status than RK_OK, nothing is stored, and
+   the next one tries. *out gets the value. out may be NULL. Options of the write: ttl_ms, timeout_ms. */
+rk_status rk_get_or_set(rk_bucket *b,
+                        rk_bytes key,
+                        rk_change_fn fn,
+                        void *user,
+                        int64_t wait_ms,
+                        const rk_opts *o,
+                        rk_entry **out,
+                        rk_error *err);
+
 /* Begins a transaction in a strong bucket. All its keys need the same {tag}. Nothing is written before
    rk_transaction_commit. Options: timeout_ms, the limit for the whole transaction, and retry. RK_END: the
    transaction that retry repeats has taken effect, so there is nothing left to do; *out is NULL. */
@@ -320,6 +403,10 @@ rk_status rk_transaction_put(rk_transaction *t, rk_bytes key, rk_bytes value, co
 /* Deletes a key when the transaction is committed. */
 rk_status rk_transaction_delete(rk_transaction *t, rk_bytes key, rk_error *err);
 
+/* Adds a job to a queue when the transaction is committed, as rk_push does. The name of the queue needs the {tag}
+   of the transaction. */
+rk_status rk_transaction_push(rk_transaction *t, rk_bytes queue, rk_bytes value, int64_t delay_ms, rk_error *err);
+
 /* Writes all changes at once. RK_CONFLICT: another writer changed a key that the transaction had read, so
    nothing was written. The transaction is empty again: run all its steps once more, then commit again. After
    any other result the transaction has ended, and its functions return RK_INVALID_ARGUMENT. */
@@ -328,12 +415,28 @@ rk_status rk_transaction_commit(rk_transaction *t, rk_error *err);
 /* Frees a transaction. Changes that were not committed are dropped. */
 void rk_transaction_free(rk_transaction *t);
 
-/* Takes a lock in a strong bucket, which one holder has at a time. A process that is paused for longer
-   than ttl_ms loses its lock without noticing, so a lock alone cannot protect other systems. Its fence can:
-   see rk_lock_fence.
+/* Takes a lock in a strong bucket, which one holder has at a time, in the order of arrival. A process that is
+   paused for longer than ttl_ms loses its lock without noticing, so a lock alone cannot protect other systems.
+   Its fence can: see rk_lock_fence.
    ttl_ms: how long the lock lives after its holder has died, at least 100; -1: 10 s. wait_ms: how long to
    wait for another holder; 0: fail at once; -1: as long as the ttl. Then it fails with RK_CONDITION_FAILED. */
 rk_status rk_lock(rk_bucket *b, rk_bytes key, int64_t ttl_ms, int64_t wait_ms, rk_lock_handle **out, rk_error *err);
+
+/* Like rk_lock, but up to permits holders have the lock at once: 1 to 1,024. */
+rk_status rk_semaphore(rk_bucket *b, rk_bytes key, uint32_t permits, int64_t ttl_ms, int64_t wait_ms, rk_lock_handle **out, rk_error *err);
+
+/* Like rk_semaphore, but returns at once, and can be canceled: see rk_get_async. With 1 permit, it takes a lock.
+   *out is written just before the callback runs, so out must stay valid until then. */
+rk_status rk_semaphore_async(rk_bucket *b,
+                             rk_bytes key,
+                             uint32_t permits,
+                             int64_t ttl_ms,
+                             int64_t wait_ms,
+                             rk_lock_handle **out,
+                             rk_queue *q,
+                             rk_done cb,
+                             void *user,
+                             rk_op **op);
 
 /* A number that is greater for every later holder, below 2^63. Pass it to the system that the lock protects,
    and let that system refuse smaller fences than it has seen. 0 if l is NULL. */
@@ -349,6 +452,141 @@ rk_status rk_lock_release(rk_lock_handle *l, rk_error *err);
 
 /* Frees a lock. If it is still held, it is released in the background. */
 void rk_lock_free(rk_lock_handle *l);
+
+/* Adds a job to a queue in a strong bucket. A queue delivers each job at least once, and the oldest first. Its
+   name is apart from the keys. The job can be claimed after delay_ms. The value of *out is its id. out may be
+   NULL. Options: timeout_ms, retry. */
+rk_status rk_push(rk_bucket *b,
+                  rk_bytes queue,
+                  rk_bytes value,
+                  int64_t delay_ms,
+                  const rk_opts *o,
+                  rk_entry **out,
+                  rk_error *err);
+
+/* Like rk_push, but returns at once: see rk_get_async. */
+rk_status rk_push_async(rk_bucket *b,
+                        rk_bytes queue,
+                        rk_bytes value,
+                        int64_t delay_ms,
+                        const rk_opts *o,
+                        rk_queue *q,
+                        rk_done cb,
+                        void *user,
+                        rk_op **op);
+
+/* Claims the oldest job of a queue. RK_NOT_FOUND: there is none after wait_ms; *out is NULL. lease_ms: how long
+   the job stays claimed after this process has died; -1: 30 s. max_attempts: after this many attempts the job is
+   dead; -1: 5. */
+rk_status rk_claim(rk_bucket *b,
+                   rk_bytes queue,
+                   int64_t lease_ms,
+                   int64_t wait_ms,
+                   int64_t max_attempts,
+                   rk_claim_handle **out,
+                   rk_error *err);
+
+/* Like rk_claim, but returns at once, and can be canceled: see rk_get_async. *out is written just before the
+   callback runs, so out must stay valid until then. */
+rk_status rk_claim_async(rk_bucket *b,
+                         rk_bytes queue,
+                         int64_t lease_ms,
+                         int64_t wait_ms,
+                         int64_t max_attempts,
+                         rk_claim_handle **out,
+                         rk_queue *q,
+                         rk_done cb,
+                         void *user,
+                         rk_op **op);
+
+/* The id of a claimed job. Empty if c is NULL. */
+rk_bytes rk_claim_id(const rk_claim_handle *c);
+
+/* The value of a claimed job. Empty if c is NULL. */
+rk_bytes rk_claim_value(const rk_claim_handle *c);
+
+/* How often the job was claimed, including this time. 0 if c is NULL. */
+uint64_t rk_claim_attempts(const rk_claim_handle *c);
+
+/* Checks that this process still holds the job. RK_CONDITION_FAILED: the lease is lost or has ended. */
+rk_status rk_claim_check(const rk_claim_handle *c, rk_error *err);
+
+/* Removes the job from its queue. RK_CONDITION_FAILED: the lease was lost. Only the first of rk_claim_done and
+   rk_claim_release counts. */
+rk_status rk_claim_done(rk_claim_handle *c, rk_error *err);
+
+/* Gives the job back, to be claimed again after delay_ms. After its last attempt, it is dead. */
+rk_status rk_claim_release(rk_claim_handle *c, int64_t delay_ms, rk_error *err);
+
+/* Frees a claim. If the job is still held, it is given back in the background. */
+void rk_claim_free(rk_claim_handle *c);
+
+/* Counts the jobs of a queue. */
+rk_status rk_count_jobs(rk_bucket *b, rk_bytes queue, rk_job_counts *out, rk_error *err);
+
+/* Calls fn for each dead job of a queue, until it returns another status than RK_OK. */
+rk_status rk_dead_jobs(rk_bucket *b, rk_bytes queue, rk_dead_fn fn, void *user, rk_error *err);
+
+/* Puts a dead job back into its queue. RK_NOT_FOUND: no dead job has this id. */
+rk_status rk_retry_job(rk_bucket *b, rk_bytes queue, rk_bytes id, rk_error *err);
+
+/* Deletes a dead job. RK_NOT_FOUND: no dead job has this id. */
+rk_status rk_discard_job(rk_bucket *b, rk_bytes queue, rk_bytes id, rk_error *err);
+
+/* Watches a key. The feed gives its present value, and then its latest state after each change. It never goes
+   back to an older state, but may skip some. If the cluster is away for timeout_ms, a call fails, and the watch
+   continues; -1: 30 s. */
+rk_status rk_watch(rk_bucket *b, rk_bytes key, int64_t timeout_ms, rk_feed **out, rk_error *err);
+
+/* Like rk_watch, for all keys with a prefix. There is no order between the keys. */
+rk_status rk_watch_prefix(rk_bucket *b, rk_bytes prefix, int64_t timeout_ms, rk_feed **out, rk_error *err);
+
+/* Subscribes to a channel. The feed gives the messages that are published after this call: each at most once, in
+   the order of its publisher. */
+rk_status rk_subscribe(rk_bucket *b, rk_bytes channel, rk_feed **out, rk_error *err);
+
+/* Waits for the next change or message; wait_ms -1: without a limit. rk_entry_key tells its key or channel. After
+   a delete or an expiry, the entry has no value. RK_NOT_FOUND: nothing came within wait_ms, or another thread took
+   it. RK_END: the feed was closed. In both cases *out is NULL. */
+rk_status rk_feed_next(rk_feed *f, int64_t wait_ms, rk_entry **out, rk_error *err);
+
+/* Like rk_feed_next, but returns at once: see rk_get_async. A call that is canceled loses no entry. */
+rk_status rk_feed_next_async(rk_feed *f, int64_t wait_ms, rk_queue *q, rk_done cb, void *user, rk_op **op);
+
+/* Ends a feed, and the calls that wait for it in other threads. No effect if it was closed before. */
+void rk_feed_close(rk_feed *f);
+
+/* Closes and frees a feed. */
+void rk_feed_free(rk_feed *f);
+
+/* Copies the keys with a prefix into memory, and keeps them current. Returns once the copy is complete, or fails
+   after timeout_ms. Reads fail while its age exceeds max_age_ms, which is at least 2 s; -1: no limit. They also
+   fail once its size exceeds max_bytes; -1: 64 MiB. */
+rk_status rk_mirror(rk_bucket *b,
+                    rk_bytes prefix,
+                    int64_t max_age_ms,
+                    int64_t max_bytes,
+                    int64_t timeout_ms,
+                    rk_mirror_handle **out,
+                    rk_error *err);
+
+/* Reads a value from memory. RK_NOT_FOUND: *out is NULL. */
+rk_status rk_mirror_get(const rk_mirror_handle *m, rk_bytes key, rk_entry **out, rk_error *err);
+
+/* Lists the keys of a mirror in byte order. They are the values of *out. */
+rk_status rk_mirror_keys(const rk_mirror_handle *m, rk_entry **out, rk_error *err);
+
+/* *out gets the milliseconds since the mirror was last known to be complete. */
+rk_status rk_mirror_age(const rk_mirror_handle *m, int64_t *out, rk_error *err);
+
+/* Waits until the mirror has every write that was confirmed before this call. timeout_ms -1: the default. */
+rk_status rk_mirror_sync(const rk_mirror_handle *m, int64_t timeout_ms, rk_error *err);
+
+/* Ends a mirror: its functions return RK_CLOSED, also those that wait in other threads. */
+void rk_mirror_close(rk_mirror_handle *m);
+
+/* Ends and frees a mirror. */
+void rk_mirror_free(rk_mirror_handle *m);
 
 /* Reads n keys (at most 2^24). out and each have room for n items. For each key, each gets RK_OK,
    RK_NOT_FOUND, RK_CONFLICT or a failure, and out gets an entry as from rk_get. Returns RK_PARTIAL if some
@@ -391,6 +629,12 @@ rk_bytes rk_entry_context(const rk_entry *e);
 /* The version of the value in a strong bucket, below 2^63. Each write gives a greater one. 0 if the key is
    absent, and in eventual buckets. */
 uint64_t rk_entry_version(const rk_entry *e);
+
+/* The key of a change, or the channel of a message. Empty unless the entry comes from a feed. */
+rk_bytes rk_entry_key(const rk_entry *e);
+
+/* 1 if a subscriber may have missed messages before this one, for example because it was too slow. */
+int32_t rk_entry_missed(const rk_entry *e);
 
 /* Frees an entry. */
 void rk_entry_free(rk_entry *e);
