@@ -117,9 +117,12 @@ export interface ClusterAdmin {
   ring(o?: Abortable): Promise<string[][]>
   /**
    * Creates a bucket, by default a strong one. Does nothing if it exists with the same settings. Only eventual buckets
-   * take `r`, `w`, `sloppy` and `resolver`. The kind never changes.
+   * take `r`, `w`, `sloppy` and `resolver`. `kind` and `colocated` never change.
    */
-  createBucket(name: string, o?: { kind?: BucketKind | undefined } & BucketSettings & Abortable): Promise<void>
+  createBucket(
+    name: string,
+    o?: { kind?: BucketKind | undefined; colocated?: boolean | undefined } & BucketSettings & Abortable,
+  ): Promise<void>
   buckets(o?: Abortable): Promise<BucketInfo[]>
   /**
    * Removes this node from the cluster. It hands over its data, then stops serving; you can close it

@@ -1,5 +1,4 @@
-//! The command-line program and the Redis protocol. Both use the same `Store` API as all language bindings.
+//! The command-line program. It uses the same `Store` API as all language bindings.
 
 pub mod cli;
 pub mod program;
-pub mod redis;

@@ -37,7 +37,7 @@ impl Inner {
     }
 
     fn handle(&self, index: usize) -> Result<StoreHandle> {
-        StoreHandle::in_cluster(&self.running, Opened::Node(self.cluster()?.node(index)?, None))
+        StoreHandle::in_cluster(&self.running, Opened::Node(self.cluster()?.node(index)?, Default::default()))
     }
 }
 

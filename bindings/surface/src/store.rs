@@ -7,10 +7,10 @@ use std::time::Duration;
 
 use parking_lot::Mutex;
 use ringkeep::{Attached, Client, Node, StoreSettings, Variables};
-use ringkeep_admin::Page;
 use ringkeep_base::env::Env;
 use ringkeep_base::error::{Error, ErrorKind, Result};
 use ringkeep_base::settings::Settings;
+use ringkeep_gateway::Ports;
 use ringkeep_node::attached::OpenNode;
 use ringkeep_ring::bucket::BUCKET_DEFAULT;
 use ringkeep_store::{Store, remote};
@@ -41,11 +41,11 @@ pub(crate) struct Inner {
 
 #[derive(Debug)]
 pub(crate) enum Opened {
-    /// A node, and its web page if the settings enable one.
-    Node(Node, Option<Page>),
-    /// This process is the node of a shared directory or a client of it, and the role can change. The page is
+    /// A node, and the further ports that its settings enable.
+    Node(Node, Ports),
+    /// This process is the node of a shared directory or a client of it, and the role can change. The ports are
     /// served only while it is the node.
-    Attached(Attached, Arc<Mutex<Option<Page>>>),
+    Attached(Attached, Arc<Mutex<Ports>>),
     Client(Client),
 }
 
@@ -120,20 +120,19 @@ impl<T> Drop for Shared<T> {
     }
 }
 
-/// Opens a directory that several processes share. The process that is the node serves the web page, if
-/// enabled.
+/// Opens a directory that several processes share. The process that is the node serves the further ports.
 async fn attach(settings: Settings, env: Env) -> Result<Opened> {
-    let page = Arc::new(Mutex::new(None));
-    let shown = Arc::clone(&page);
+    let ports = Arc::<Mutex<Ports>>::default();
+    let shown = Arc::clone(&ports);
     let open: OpenNode = Arc::new(move |settings, env| {
         let shown = Arc::clone(&shown);
         Box::pin(async move {
-            let (node, page) = ringkeep_admin::open(settings, env).await?;
-            *shown.lock() = page;
+            let (node, ports) = ringkeep_gateway::open(settings, env).await?;
+            *shown.lock() = ports;
             Ok(node)
         })
     });
-    Ok(Opened::Attached(Attached::open_by(settings, env, open).await?, page))
+    Ok(Opened::Attached(Attached::open_by(settings, env, open).await?, ports))
 }
 
 impl StoreHandle {
@@ -150,8 +149,8 @@ impl StoreHandle {
             if settings.attach {
                 return Ok(Self::over(store_scope, attach(settings, env).await?));
             }
-            let (node, page) = ringkeep_admin::open(settings, env).await?;
-            Ok(Self::over(store_scope, Opened::Node(node, page)))
+            let (node, ports) = ringkeep_gateway::open(settings, env).await?;
+            Ok(Self::over(store_scope, Opened::Node(node, ports)))
         })
     }
 
@@ -237,8 +236,8 @@ impl StoreHandle {
     #[must_use]
     pub fn page(&self) -> Option<String> {
         match &self.0.opened {
-            Some(Opened::Node(_, page)) => page.as_ref().map(|page| page.address().to_owned()),
-            Some(Opened::Attached(_, page)) => page.lock().as_ref().map(|page| page.address().to_owned()),
+            Some(Opened::Node(_, ports)) => ports.page.as_ref().map(|page| page.address().to_owned()),
+            Some(Opened::Attached(_, ports)) => ports.lock().page.as_ref().map(|page| page.address().to_owned()),
             _ => None,
         }
     }

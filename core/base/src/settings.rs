@@ -12,7 +12,7 @@ use super::error::{Error, Result};
 use super::secrets::check_public;
 use super::settings_builder::SettingsBuilder;
 pub use address::{check_bound, is_loopback, parse_address};
-pub use groups::{LimitSettings, RepairSettings, StorageSettings, TimeoutSettings};
+pub use groups::{LimitSettings, RedisSettings, RepairSettings, StorageSettings, TimeoutSettings};
 pub use memory::MemoryShares;
 pub use path::check_path;
 pub use secret::Secret;
@@ -163,6 +163,8 @@ define_settings! {
         repair: RepairSettings = RepairSettings::default();
         /// Data on disk.
         storage: StorageSettings = StorageSettings::default();
+        /// The port for Redis clients.
+        redis: RedisSettings = RedisSettings::default();
     }
 }
 
@@ -188,6 +190,7 @@ impl Settings {
             self.limits.describe("limits"),
             self.repair.describe("repair"),
             self.storage.describe("storage"),
+            self.redis.describe("redis"),
         ]
     }
 
@@ -263,7 +266,7 @@ impl Settings {
 
     fn check_network(&self, faults: &mut Vec<String>) {
         for (name, address) in
-            [("listen", &self.listen), ("advertise", &self.advertise), ("admin", &self.admin)]
+            [("listen", &self.listen), ("advertise", &self.advertise), ("admin", &self.admin), ("redis.listen", &self.redis.listen)]
         {
             if let Some(address) = address
                 && let Err(error) = parse_address(address)
@@ -314,6 +317,7 @@ impl Settings {
         for (name, address, secured, remedy) in [
             ("listen", &self.listen, self.has_tls(), "set secret to encrypt, or set insecure"),
             ("admin", &self.admin, false, "set insecure"),
+            ("redis", &self.redis.listen, self.redis.tls, "set redis.tls, or set insecure"),
         ] {
             if let Some((host, _)) = address.as_deref().and_then(|address| parse_address(address).ok())
                 && !self.insecure
@@ -327,7 +331,7 @@ impl Settings {
         }
         let checked = match &self.secret {
             Some(secret) => secret.check(&self.tls),
-            None if self.tls.is_set() => self.tls.check(),
+            None if self.tls.is_set() || self.redis.tls => self.tls.check(),
             None => Ok(()),
         };
         faults.extend(checked.err().map(|error| error.message().to_owned()));

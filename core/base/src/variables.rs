@@ -11,8 +11,7 @@ use crate::settings_builder::SettingsBuilder;
 
 const PREFIX: &str = "RINGKEEP_";
 /// Variables that are no settings of a node. `ringkeep lock` sets `FENCE` for its command.
-const OTHERS: [&str; 7] =
-    ["connect", "token", "config", "fence", "redis.listen", "redis.bucket", "redis.tls"];
+const OTHERS: [&str; 4] = ["connect", "token", "config", "fence"];
 /// Variables of Ringkeep's own tests, which the processes that they start inherit.
 const TESTS: [&str; 8] =
     ["attacks", "flips", "kills", "lifecycle_times", "measure", "megabytes", "rounds", "steps"];

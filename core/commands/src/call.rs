@@ -5,8 +5,9 @@ use std::sync::Arc;
 use bytes::Bytes;
 use smallvec::SmallVec;
 
+use super::reply::Done;
 use super::table::{Command, Rights, Spec, takes};
-use super::view::{Expiry, FoundValue};
+use super::view::{Expiry, FoundValue, View};
 use ringkeep_base::error::{Error, Result};
 use ringkeep_base::ids::Time;
 use ringkeep_base::inner;
@@ -80,6 +81,14 @@ impl Call {
         Command::Check.call([key.into(), state])
     }
 
+    /// Runs the command.
+    ///
+    /// # Errors
+    /// Its error reply, or the reason to end the transaction.
+    pub fn run(&self, view: &mut dyn View) -> Done {
+        (self.command.spec().run)(view, self)
+    }
+
     /// The argument with this index. Empty if there is none.
     #[must_use]
     pub fn argument(&self, index: usize) -> &Bytes {
@@ -87,7 +96,8 @@ impl Call {
     }
 
     /// The arguments from this index on.
-    pub(crate) fn options(&self, from: usize) -> &[Bytes] {
+    #[must_use]
+    pub fn options(&self, from: usize) -> &[Bytes] {
         self.arguments.get(from..).unwrap_or_default()
     }
 
@@ -131,6 +141,7 @@ impl Call {
     pub fn reads_inner_records(&self) -> bool {
         use Command::{Claim, DeadJobs, Extend, Finish, Push, QueueStats, RateLimit, Revive};
         matches!(self.command, RateLimit | Push | Claim | Extend | Finish | QueueStats | DeadJobs | Revive)
+            || matches!(self.command, Command::ExtensionRead | Command::ExtensionWrite)
     }
 
     /// Whether the command may wait at the leader, so that its duration says nothing.
@@ -155,14 +166,15 @@ impl Call {
             return Err(Error::invalid(format!("wrong number of arguments for '{name}' command")));
         }
         let is_allowed = |key: &Bytes| {
-            matches!(self.command, Command::Restore | Command::Acquire | Command::Renew | Command::Release)
-                && is_inner_key(key)
+            use Command::{Acquire, Collect, Release, Renew, Restore};
+            matches!(self.command, Restore | Acquire | Renew | Release | Collect) && is_inner_key(key)
         };
         self.keys().filter(|key| !is_allowed(key)).try_for_each(|key| check_key(key, key_bytes_max))
     }
 
     /// The expiry of a value that replaces a changed one.
-    pub(crate) fn expiry_after(&self, before: Option<&FoundValue>) -> Expiry {
+    #[must_use]
+    pub fn expiry_after(&self, before: Option<&FoundValue>) -> Expiry {
         before.map_or(self.expiry, |before| before.expires.map_or(Expiry::Never, Expiry::AtMs))
     }
 

@@ -14,11 +14,12 @@ const PLACES_READ: usize = 18;
 
 /// A number, counted in units of the last place. The largest one is about 1.7 * 10^21.
 #[derive(Clone, Copy, PartialEq, Eq, Default, Debug)]
-pub(crate) struct Decimal(i128);
+pub struct Decimal(i128);
 
 impl Decimal {
     /// Parses a number such as `-1.5` or `2e3`. Returns `None` for other text and for numbers out of range.
-    pub(crate) fn parse(text: &[u8]) -> Option<Self> {
+    #[must_use]
+    pub fn parse(text: &[u8]) -> Option<Self> {
         if text.len() > TEXT_BYTES_MAX {
             return None;
         }
@@ -51,7 +52,8 @@ impl Decimal {
     }
 
     /// Adds a number. Returns `None` if the sum is out of range.
-    pub(crate) fn checked_add(self, other: Self) -> Option<Self> {
+    #[must_use]
+    pub fn checked_add(self, other: Self) -> Option<Self> {
         self.0.checked_add(other.0).map(Self)
     }
 }

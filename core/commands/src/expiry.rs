@@ -3,8 +3,10 @@
 use bytes::Bytes;
 
 use super::call::{Call, number};
+use super::collections::release_pages;
 use super::reply::{Done, NOT_AN_INTEGER, Reply};
-use super::view::{Expiry, View, store};
+use super::strings::{get_string, put_string};
+use super::view::{Expiry, View};
 
 /// Converts an expiry time, relative to now or to 1970. If the time has passed, the time to live is zero. `None`
 /// if it overflows, as in Redis.
@@ -134,7 +136,12 @@ fn change(view: &mut dyn View, key: &Bytes, expiry: Expiry, holds: impl Fn(Optio
     let Some(found) = view.get(key)?.filter(|found| holds(found.expires)) else {
         return Ok(Reply::Integer(0));
     };
-    store(view, key, found.value, expiry)?;
+    if expiry == Expiry::AfterMs(0) {
+        release_pages(view, &found.value)?;
+        view.delete(key)?;
+    } else {
+        view.put(key, found.value, expiry)?;
+    }
     Ok(Reply::Integer(1))
 }
 
@@ -148,9 +155,9 @@ pub(crate) fn getex(view: &mut dyn View, call: &Call) -> Done {
         }
         _ => return Err(Reply::error("syntax error").into()),
     };
-    let Some(found) = view.get(call.key())? else { return Ok(Reply::Null) };
+    let Some(found) = get_string(view, call.key())? else { return Ok(Reply::Null) };
     if expiry != Expiry::Keep && (expiry != Expiry::Never || found.expires.is_some()) {
-        store(view, call.key(), found.value.clone(), expiry)?;
+        put_string(view, call.key(), found.value.clone(), expiry)?;
     }
     Ok(Reply::Bulk(found.value))
 }

@@ -1,6 +1,7 @@
 //! The commands on keys of any type, and those that only Ringkeep itself sends.
 
 use super::call::{Call, number};
+use super::collections::{release_pages, type_name};
 use super::reply::{Done, Reply, Stop};
 use super::view::View;
 use ringkeep_base::error::Error;
@@ -9,7 +10,8 @@ pub(crate) fn del(view: &mut dyn View, call: &Call) -> Done {
     let mut deleted = 0;
     for key in call.keys() {
         // Deleting an absent key writes nothing.
-        if view.get(key)?.is_some() {
+        if let Some(found) = view.get(key)? {
+            release_pages(view, &found.value)?;
             view.delete(key)?;
             deleted += 1;
         }
@@ -26,7 +28,15 @@ pub(crate) fn exists(view: &mut dyn View, call: &Call) -> Done {
 }
 
 pub(crate) fn type_of(view: &mut dyn View, call: &Call) -> Done {
-    Ok(Reply::simple(if view.get(call.key())?.is_some() { "string" } else { "none" }))
+    Ok(Reply::simple(view.get(call.key())?.map_or("none", |found| type_name(&found.value))))
+}
+
+pub(crate) fn get_any(view: &mut dyn View, call: &Call) -> Done {
+    Ok(Reply::found(view.get(call.key())?))
+}
+
+pub(crate) fn extension(view: &mut dyn View, call: &Call) -> Done {
+    view.run_extension(call)
 }
 
 pub(crate) fn check(view: &mut dyn View, call: &Call) -> Done {

@@ -5,6 +5,7 @@
 //! To add one, write its function and add a row to `table`.
 
 mod call;
+pub mod collections;
 mod decimal;
 mod expiry;
 mod keys;
@@ -22,15 +23,16 @@ pub use call::{
     ARGUMENTS_MAX, Arguments, CALLS_MAX, Call, Calls, Expected, check_key, check_value, is_inner_key, number,
     rights,
 };
+pub use decimal::Decimal;
 pub use lines::{GRACE_MS, Lines, POLL_MS, RESERVATION_MS_MAX, Ticket};
 pub use locks::{LOCK_MARK, PERMITS_MAX};
 pub use packed::{Inner, pack, unpack};
 pub use queues::{Ending, check_delay};
-pub use reply::{NOT_AN_INTEGER, OVERFLOW, Outcome, REPLIES_TOO_LARGE, Replies, Reply, TOO_LONG};
+pub use reply::{Done, NOT_AN_INTEGER, OVERFLOW, Outcome, REPLIES_TOO_LARGE, Replies, Reply, Stop, TOO_LONG};
+pub use strings::{get_string, put_string};
 pub use table::{Command, Keys, Rights, Spec, takes};
-pub use view::{Expiry, FoundValue, KEYS_MAX, View, needs_leader};
+pub use view::{COLOCATED_KEYS_MAX, Expiry, Extension, FoundValue, KEYS_MAX, ShardRules, View, needs_leader};
 
-use reply::Stop;
 use ringkeep_base::error::Result;
 
 /// Runs commands in their order, as one transaction. A command that replies with an error has changed nothing, and
@@ -45,7 +47,7 @@ pub fn execute(
 ) -> Result<Outcome> {
     let mut replies = Replies::with_capacity(calls.len());
     for (call, index) in calls.iter().zip(0..) {
-        let reply = match (call.command.spec().run)(view, call) {
+        let reply = match call.run(view) {
             Ok(reply) | Err(Stop::Error(reply)) => reply,
             Err(Stop::Failed(error)) => return Err(error),
             Err(Stop::Refused(found)) => {

@@ -51,7 +51,11 @@ impl Ticket {
         pack([self.arrival, self.session, self.waiter])
     }
 
-    pub(crate) fn unpack(bytes: &[u8]) -> Result<Self> {
+    /// Reads the output of `pack`.
+    ///
+    /// # Errors
+    /// `InvalidArgument` for other bytes.
+    pub fn unpack(bytes: &[u8]) -> Result<Self> {
         unpack(bytes).map(|[arrival, session, waiter]| Self { arrival, session, waiter })
     }
 }
@@ -140,7 +144,8 @@ impl Lines {
     }
 
     /// Whether at least this many waiters have arrived before this one.
-    pub(crate) fn has_ahead(&self, topic: &[u8], ticket: Ticket, count: usize) -> bool {
+    #[must_use]
+    pub fn has_ahead(&self, topic: &[u8], ticket: Ticket, count: usize) -> bool {
         let Some(line) = self.lines.get(topic) else { return count == 0 };
         let ticket = self.complete(ticket);
         let awake = line.awake.range(..ticket).map(|(ticket, _)| ticket);
@@ -149,7 +154,10 @@ impl Lines {
 
     /// Lets a waiter sleep in a line. Returns its arrival and the incarnation of its session. If it `waits` no longer, it
     /// leaves instead, and the reply is null.
-    pub(crate) fn join(&mut self, topic: &[u8], ticket: Ticket, waits: bool, unix_ms: u64) -> Result<Reply> {
+    ///
+    /// # Errors
+    /// `Overloaded` if the account of the client has no room.
+    pub fn join(&mut self, topic: &[u8], ticket: Ticket, waits: bool, unix_ms: u64) -> Result<Reply> {
         let mut ticket = self.complete(ticket);
         if !waits {
             self.remove(ticket);
@@ -196,7 +204,7 @@ impl Lines {
     }
 
     /// Removes a waiter from its line. Returns the topic if it had a signal, which another waiter may need now.
-    pub(crate) fn remove(&mut self, ticket: Ticket) -> Option<Bytes> {
+    pub fn remove(&mut self, ticket: Ticket) -> Option<Bytes> {
         let Place { topic, ticket, .. } =
             self.sessions.get_mut(&ticket.session)?.places.remove(&ticket.waiter)?;
         let line = self.lines.get_mut(&topic)?;
@@ -213,7 +221,7 @@ impl Lines {
     }
 
     /// Removes a waiter that gives up, and passes its signal on.
-    fn leave(&mut self, ticket: Ticket) {
+    pub fn leave(&mut self, ticket: Ticket) {
         if let Some(topic) = self.remove(ticket) {
             self.signal(&topic);
         }
@@ -232,6 +240,13 @@ impl Lines {
                 session.signals.push_back(ticket.waiter);
             }
             session.poll.take().into_iter().for_each(Waker::wake);
+        }
+    }
+
+    /// Signals all waiters that sleep.
+    pub fn signal_all(&mut self, topic: &[u8]) {
+        while self.lines.get(topic).is_some_and(|line| !line.asleep.is_empty()) {
+            self.signal(topic);
         }
     }
 

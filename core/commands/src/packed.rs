@@ -42,6 +42,10 @@ pub enum Inner {
     Computing = b'c',
     /// The state of a rate limit.
     Rate = b'r',
+    /// A page of a collection.
+    Page = b'e',
+    /// The time at which to free pages that no key has. It sorts after them, so a restore writes it later.
+    Anchor = b'g',
 }
 
 impl Inner {

@@ -51,11 +51,11 @@ pub enum Outcome {
 }
 
 /// The result of a command.
-pub(crate) type Done = Result<Reply, Stop>;
+pub type Done = Result<Reply, Stop>;
 
 /// Why a command has ended early.
 #[derive(Debug)]
-pub(crate) enum Stop {
+pub enum Stop {
     /// It is invalid, or does not fit the value. It has changed nothing, and this is its reply.
     Error(Reply),
     /// It refuses the whole transaction, because its key has this value.
@@ -87,6 +87,8 @@ pub enum Reply {
     Error(String),
     /// An integer.
     Integer(i64),
+    /// A floating-point number as text: a bulk string in RESP2.
+    Double(String),
     /// A bulk string.
     Bulk(Bytes),
     /// A stored value. The Redis port sends it as a bulk string.
@@ -176,7 +178,7 @@ impl Reply {
             + match self {
                 Self::Bulk(value) | Self::Value(FoundValue { value, .. }) => value.len(),
                 Self::Simple(text) => text.len(),
-                Self::Error(text) | Self::Text(text) => text.len(),
+                Self::Error(text) | Self::Text(text) | Self::Double(text) => text.len(),
                 Self::Array(replies) | Self::Set(replies) => replies.iter().map(Self::byte_len).sum(),
                 Self::Map(entries) => {
                     entries.iter().map(|(name, value)| name.byte_len() + value.byte_len()).sum()

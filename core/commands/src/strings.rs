@@ -3,11 +3,35 @@
 use bytes::Bytes;
 
 use super::call::{Call, number};
+use super::collections::{is_collection, wrong_type};
 use super::decimal::Decimal;
 use super::expiry::parse_ttl;
-use super::reply::{Done, NOT_AN_INTEGER, OVERFLOW, Reply, TOO_LONG};
+use super::reply::{Done, NOT_AN_INTEGER, OVERFLOW, Reply, Stop, TOO_LONG};
 use super::table::Command;
-use super::view::{Expiry, FoundValue, View, store};
+use super::view::{Expiry, FoundValue, View};
+use ringkeep_base::error::Error;
+
+/// Returns the value of a key.
+///
+/// # Errors
+/// The reply `WRONGTYPE` if it is a collection, and the errors of the view.
+pub fn get_string(view: &mut dyn View, key: &Bytes) -> Result<Option<FoundValue>, Stop> {
+    match view.get(key)? {
+        Some(found) if is_collection(&found.value) => Err(wrong_type().into()),
+        found => Ok(found),
+    }
+}
+
+/// Writes a string, or deletes the key if the time to live is zero.
+///
+/// # Errors
+/// `InvalidArgument` if the string would look like a collection, and the errors of the view.
+pub fn put_string(view: &mut dyn View, key: &Bytes, value: Bytes, expiry: Expiry) -> Result<(), Error> {
+    if is_collection(&value) {
+        return Err(Error::invalid("the value begins with the mark of Ringkeep's collections: encode it"));
+    }
+    if expiry == Expiry::AfterMs(0) { view.delete(key) } else { view.put(key, value, expiry) }
+}
 
 fn integer(text: &[u8]) -> Result<i64, Reply> {
     number(text).ok_or_else(|| Reply::error(NOT_AN_INTEGER))
@@ -18,21 +42,22 @@ fn bytes_of(found: Option<&FoundValue>) -> &[u8] {
 }
 
 pub(crate) fn get(view: &mut dyn View, call: &Call) -> Done {
-    Ok(Reply::found(view.get(call.key())?))
+    Ok(Reply::found(get_string(view, call.key())?))
 }
 
 pub(crate) fn mget(view: &mut dyn View, call: &Call) -> Done {
-    let values = call.keys().map(|key| view.get(key).map(Reply::found));
+    let string = |found: Option<FoundValue>| Reply::found(found.filter(|one| !is_collection(&one.value)));
+    let values = call.keys().map(|key| view.get(key).map(string));
     Ok(Reply::Array(values.collect::<Result<_, _>>()?))
 }
 
 pub(crate) fn strlen(view: &mut dyn View, call: &Call) -> Done {
-    Ok(Reply::count(bytes_of(view.get(call.key())?.as_ref()).len()))
+    Ok(Reply::count(bytes_of(get_string(view, call.key())?.as_ref()).len()))
 }
 
 pub(crate) fn getrange(view: &mut dyn View, call: &Call) -> Done {
     let (from, to) = (integer(call.argument(1))?, integer(call.argument(2))?);
-    let value = view.get(call.key())?.map(|found| found.value).unwrap_or_default();
+    let value = get_string(view, call.key())?.map(|found| found.value).unwrap_or_default();
     // A slice would keep the whole value in memory.
     Ok(Reply::Bulk(Bytes::copy_from_slice(&part(&value, from, to))))
 }
@@ -67,10 +92,14 @@ pub(crate) fn set(view: &mut dyn View, call: &Call) -> Done {
             _ => return Err(Reply::error("syntax error").into()),
         }
     }
-    let before = if get || present.is_some() { view.get(call.key())? } else { None };
+    let before = match (get, present) {
+        (true, _) => get_string(view, call.key())?,
+        (false, Some(_)) => view.get(call.key())?,
+        (false, None) => None,
+    };
     let holds = present.is_none_or(|present| present == before.is_some());
     if holds {
-        store(view, call.key(), call.argument(1).clone(), expiry.unwrap_or(call.expiry))?;
+        put_string(view, call.key(), call.argument(1).clone(), expiry.unwrap_or(call.expiry))?;
     }
     Ok(match (get, holds) {
         (true, _) => Reply::found(before),
@@ -83,7 +112,7 @@ pub(crate) fn set(view: &mut dyn View, call: &Call) -> Done {
 pub(crate) fn setex(view: &mut dyn View, call: &Call) -> Done {
     let unit: &[u8] = if call.command == Command::PSetEx { b"PX" } else { b"EX" };
     let expiry = parse_ttl(unit, call.arguments.get(1), view.now_ms(), call.command.spec().name)?;
-    view.put(call.key(), call.argument(2).clone(), expiry)?;
+    put_string(view, call.key(), call.argument(2).clone(), expiry)?;
     Ok(Reply::Ok)
 }
 
@@ -91,26 +120,26 @@ pub(crate) fn setnx(view: &mut dyn View, call: &Call) -> Done {
     if view.get(call.key())?.is_some() {
         return Ok(Reply::Integer(0));
     }
-    view.put(call.key(), call.argument(1).clone(), call.expiry)?;
+    put_string(view, call.key(), call.argument(1).clone(), call.expiry)?;
     Ok(Reply::Integer(1))
 }
 
 pub(crate) fn mset(view: &mut dyn View, call: &Call) -> Done {
     let (pairs, []) = call.arguments.as_chunks() else { return Err(Reply::wrong_arity("mset").into()) };
     for [key, value] in pairs {
-        view.put(key, value.clone(), call.expiry)?;
+        put_string(view, key, value.clone(), call.expiry)?;
     }
     Ok(Reply::Ok)
 }
 
 pub(crate) fn getset(view: &mut dyn View, call: &Call) -> Done {
-    let before = view.get(call.key())?;
-    view.put(call.key(), call.argument(1).clone(), call.expiry)?;
+    let before = get_string(view, call.key())?;
+    put_string(view, call.key(), call.argument(1).clone(), call.expiry)?;
     Ok(Reply::found(before))
 }
 
 pub(crate) fn getdel(view: &mut dyn View, call: &Call) -> Done {
-    let before = view.get(call.key())?;
+    let before = get_string(view, call.key())?;
     if before.is_some() {
         view.delete(call.key())?;
     }
@@ -118,20 +147,20 @@ pub(crate) fn getdel(view: &mut dyn View, call: &Call) -> Done {
 }
 
 pub(crate) fn append(view: &mut dyn View, call: &Call) -> Done {
-    let before = view.get(call.key())?;
+    let before = get_string(view, call.key())?;
     let parts = [bytes_of(before.as_ref()), call.argument(1)];
     let length = parts.iter().map(|part| part.len()).sum::<usize>();
     if length > view.value_bytes_max() {
         return Err(Reply::error(TOO_LONG).into());
     }
-    view.put(call.key(), parts.concat().into(), call.expiry_after(before.as_ref()))?;
+    put_string(view, call.key(), parts.concat().into(), call.expiry_after(before.as_ref()))?;
     Ok(Reply::count(length))
 }
 
 pub(crate) fn setrange(view: &mut dyn View, call: &Call) -> Done {
     let offset =
         usize::try_from(integer(call.argument(1))?).map_err(|_| Reply::error("offset is out of range"))?;
-    let (before, part) = (view.get(call.key())?, call.argument(2));
+    let (before, part) = (get_string(view, call.key())?, call.argument(2));
     let value = bytes_of(before.as_ref());
     if part.is_empty() {
         return Ok(Reply::count(value.len()));
@@ -146,7 +175,7 @@ pub(crate) fn setrange(view: &mut dyn View, call: &Call) -> Done {
         place.copy_from_slice(part);
     }
     let length = bytes.len();
-    view.put(call.key(), bytes.into(), call.expiry_after(before.as_ref()))?;
+    put_string(view, call.key(), bytes.into(), call.expiry_after(before.as_ref()))?;
     Ok(Reply::count(length))
 }
 
@@ -156,23 +185,23 @@ pub(crate) fn incr(view: &mut dyn View, call: &Call) -> Done {
     if matches!(call.command, Command::Decr | Command::DecrBy) {
         by = by.checked_neg().ok_or_else(|| Reply::error("decrement would overflow"))?;
     }
-    let before = view.get(call.key())?;
+    let before = get_string(view, call.key())?;
     let number = before.as_ref().map_or(Ok(0), |found| integer(&found.value))?;
     let sum = number.checked_add(by).ok_or_else(|| Reply::error(OVERFLOW))?;
-    view.put(call.key(), sum.to_string().into(), call.expiry_after(before.as_ref()))?;
+    put_string(view, call.key(), sum.to_string().into(), call.expiry_after(before.as_ref()))?;
     Ok(Reply::Integer(sum))
 }
 
 pub(crate) fn incrbyfloat(view: &mut dyn View, call: &Call) -> Done {
     let decimal =
         |text: &[u8]| Decimal::parse(text).ok_or_else(|| Reply::error("value is not a valid float"));
-    let before = view.get(call.key())?;
+    let before = get_string(view, call.key())?;
     let number = before.as_ref().map_or(Ok(Decimal::default()), |found| decimal(&found.value))?;
     let sum = number
         .checked_add(decimal(call.argument(1))?)
         .ok_or_else(|| Reply::error("increment would produce NaN or Infinity"))?;
     let text = Bytes::from(sum.to_string());
-    view.put(call.key(), text.clone(), call.expiry_after(before.as_ref()))?;
+    put_string(view, call.key(), text.clone(), call.expiry_after(before.as_ref()))?;
     Ok(Reply::Bulk(text))
 }
 

@@ -2,7 +2,7 @@
 
 use bytes::Bytes;
 
-use super::call::Call;
+use super::call::{Call, number};
 use super::reply::Done;
 use super::view::View;
 use super::{expiry, keys, lines, locks, queues, rate, strings};
@@ -38,6 +38,20 @@ pub enum Keys {
     All,
     /// Every second argument; the others are values.
     Pairs,
+    /// The first two arguments.
+    FirstTwo,
+    /// All arguments but the first.
+    AllButFirst,
+    /// All arguments but the last.
+    AllButLast,
+    /// The first argument is the number of keys, which follow.
+    Counted,
+    /// The second argument is the number of keys, which follow.
+    LaterCounted,
+    /// The first argument, and then as `LaterCounted`.
+    FirstAndCounted,
+    /// The first half of the arguments after the word `STREAMS`.
+    Streams,
     /// No argument, but the command reads or writes all keys.
     Everything,
 }
@@ -63,13 +77,26 @@ pub fn takes(arity: i64, arguments: usize) -> bool {
 impl Keys {
     /// Selects the keys among the arguments of a command, which do not include its name.
     pub fn among(self, arguments: &[Bytes]) -> impl Iterator<Item = &Bytes> {
-        let (most, step) = match self {
-            Self::None | Self::Everything => (0, 1),
-            Self::First => (1, 1),
-            Self::All => (usize::MAX, 1),
-            Self::Pairs => (usize::MAX, 2),
+        let count = |at: usize| {
+            arguments.get(at).and_then(|text| usize::try_from(number(text)?).ok()).unwrap_or(0)
         };
-        arguments.iter().step_by(step).take(most)
+        let (from, most, step) = match self {
+            Self::None | Self::Everything => (0, 0, 1),
+            Self::First => (0, 1, 1),
+            Self::All => (0, usize::MAX, 1),
+            Self::Pairs => (0, usize::MAX, 2),
+            Self::FirstTwo => (0, 2, 1),
+            Self::AllButFirst => (1, usize::MAX, 1),
+            Self::AllButLast => (0, arguments.len().saturating_sub(1), 1),
+            Self::Counted => (1, count(0), 1),
+            Self::LaterCounted | Self::FirstAndCounted => (2, count(1), 1),
+            Self::Streams => {
+                let word = arguments.iter().position(|word| word.eq_ignore_ascii_case(b"streams"));
+                word.map_or((0, 0, 1), |at| (at + 1, (arguments.len() - at - 1) / 2, 1))
+            }
+        };
+        let first = arguments.first().filter(|_| self == Self::FirstAndCounted);
+        first.into_iter().chain(arguments.iter().skip(from).step_by(step).take(most))
     }
 }
 
@@ -187,7 +214,7 @@ table! {
     Touch("touch", -2, All, Read, keys::exists, "generic", "readonly fast"),
     /// Returns the time to live of a key in seconds.
     Ttl("ttl", 2, First, Read, expiry::ttl, "generic", "readonly fast"),
-    /// Returns the type of a value, which is always string.
+    /// Returns the type of a value.
     Type("type", 2, First, Read, keys::type_of, "generic", "readonly fast"),
     /// Deletes keys.
     Unlink("unlink", -2, All, Write, keys::del, "generic", "write fast"),
@@ -221,6 +248,13 @@ table! {
     DeadJobs("deadjobs", 3, First, Read, queues::dead_jobs, "", ""),
     /// Delivers a dead job again, or deletes it.
     Revive("revive", 3, First, Write, queues::revive, "", ""),
-    /// Like `Get`, but no read lease applies: it waits for the batches that the leader has begun.
-    GetLatest("getlatest", 2, First, Read, strings::get, "", ""),
+    /// Like `Get` for a value of any type, but no read lease applies: it waits for the batches that the leader has
+    /// begun.
+    GetLatest("getlatest", 2, First, Read, keys::get_any, "", ""),
+    /// A command of the leader's `Extension` that only reads. The key selects the shard.
+    ExtensionRead("extensionread", -4, First, Read, keys::extension, "", ""),
+    /// Any command of the leader's `Extension`.
+    ExtensionWrite("extensionwrite", -4, First, Write, keys::extension, "", ""),
+    /// Frees pages of an anchor that no key has, at most as many as the packed number says.
+    Collect("collect", 3, First, Write, keys::extension, "", ""),
 }

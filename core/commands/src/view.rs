@@ -2,12 +2,17 @@
 
 use bytes::Bytes;
 
+use super::call::Call;
 use super::lines::Lines;
+use super::reply::Done;
+use ringkeep_base::Env;
 use ringkeep_base::error::{Error, Result};
 use ringkeep_base::ids::Time;
 
 /// The most keys that one transaction may change.
 pub const KEYS_MAX: usize = 1_024;
+/// The same in a colocated bucket, where programs for Redis send whole pipelines as transactions.
+pub const COLOCATED_KEYS_MAX: usize = 16_384;
 
 /// When a written value expires.
 #[derive(Clone, Copy, PartialEq, Eq, Hash, Debug)]
@@ -68,6 +73,22 @@ pub trait View {
         Err(needs_leader())
     }
 
+    /// Passes a command to the leader's [`Extension`].
+    ///
+    /// # Errors
+    /// `InvalidArgument` unless this is the view of a leader, and those of the command.
+    fn run_extension(&mut self, _call: &Call) -> Done {
+        Err(needs_leader().into())
+    }
+
+    /// Counts work that is not in proportion to the records that were read, in bytes.
+    ///
+    /// # Errors
+    /// `InvalidArgument` if the transaction has done too much.
+    fn work(&mut self, _bytes: usize) -> Result<()> {
+        Ok(())
+    }
+
     /// Writes a value.
     ///
     /// # Errors
@@ -89,13 +110,32 @@ pub trait View {
     }
 }
 
+/// Runs commands that this crate does not know: those on the collections of Redis, and scripts.
+pub trait Extension: Send + Sync + std::fmt::Debug {
+    /// Runs `ExtensionRead`, `ExtensionWrite` or `Collect`.
+    ///
+    /// # Errors
+    /// As for any command.
+    fn run(&self, view: &mut dyn View, call: &Call, shard: ShardRules<'_>) -> Done;
+}
+
+/// The rules of a shard for an [`Extension`], which must check the keys of its commands itself.
+#[derive(Clone, Copy)]
+pub struct ShardRules<'a> {
+    /// The source of random numbers, and of time limits.
+    pub env: &'a Env,
+    /// Whether the shard is the whole bucket.
+    pub colocated: bool,
+    /// Whether the bucket allows scripts.
+    pub scripts: bool,
+    /// The most bytes of a key.
+    pub key_bytes_max: usize,
+    /// Whether a key belongs to the shard.
+    pub has_key: &'a dyn Fn(&[u8]) -> bool,
+}
+
 /// The error of a command that only the leader of a strong bucket can run.
 #[must_use]
 pub fn needs_leader() -> Error {
     Error::invalid("the command needs the leader of a strong bucket")
-}
-
-/// Writes a value, or deletes the key if the time to live is zero.
-pub(crate) fn store(view: &mut dyn View, key: &Bytes, value: Bytes, expiry: Expiry) -> Result<()> {
-    if expiry == Expiry::AfterMs(0) { view.delete(key) } else { view.put(key, value, expiry) }
 }

@@ -126,6 +126,11 @@ pub struct BucketSettings {
     /// Whether each owner of a strong bucket answers reads from its own replica. Reads stay linearizable, but
     /// writes wait for all owners that read.
     pub local_reads: bool,
+    /// Whether a strong bucket is one shard. A transaction can then use any keys, but the bucket has the size and the
+    /// speed of one node. It cannot change later.
+    pub colocated: bool,
+    /// Whether writers may run Lua scripts of Redis at the leaders of a strong bucket.
+    pub scripts: bool,
     /// Whether `local_reads` was ever set, so that leases may exist. Set by the topology.
     #[serde(skip)]
     pub has_had_local_reads: bool,
@@ -156,6 +161,8 @@ pub struct BucketChanges {
     pub ttl_ms: Option<u64>,
     /// Whether each owner of a strong bucket answers reads from its own replica.
     pub local_reads: Option<bool>,
+    /// Whether writers may run Lua scripts.
+    pub scripts: Option<bool>,
 }
 
 /// Reads a time in milliseconds, and rounds a fraction up. Some languages send fractions.
@@ -197,6 +204,8 @@ impl BucketSettings {
             resolver: Resolver::Lww,
             ttl_ms: None,
             local_reads: false,
+            colocated: false,
+            scripts: false,
             has_had_local_reads: false,
             changed: Epoch::default(),
             earlier: BTreeMap::new(),
@@ -222,7 +231,7 @@ impl BucketSettings {
     /// `InvalidArgument` for invalid values or combinations, and for levels of the default bucket, which
     /// always uses the store's defaults.
     pub fn altered(&self, changes: &BucketChanges) -> Result<Self> {
-        let BucketChanges { n, r, w, sloppy, resolver, ttl_ms, local_reads } = changes.clone();
+        let BucketChanges { n, r, w, sloppy, resolver, ttl_ms, local_reads, scripts } = changes.clone();
         if self.id == BucketId(0) && (r.is_some() || w.is_some() || sloppy.is_some()) {
             return Err(Error::invalid(
                 "the default bucket does not store r, w and sloppy: set them for the store, or for each \
@@ -237,6 +246,7 @@ impl BucketSettings {
             resolver: resolver.unwrap_or(self.resolver),
             ttl_ms: ttl_ms.map_or(self.ttl_ms, |ttl| (ttl > 0).then_some(ttl)),
             local_reads: local_reads.unwrap_or(self.local_reads),
+            scripts: scripts.unwrap_or(self.scripts),
             ..self.clone()
         };
         altered.validate()?;
@@ -274,6 +284,9 @@ impl BucketSettings {
         }
         if self.kind == Kind::Eventual && self.local_reads {
             return Err(Error::invalid("local_reads belongs to strong buckets: use r=1 in an eventual one"));
+        }
+        if self.kind == Kind::Eventual && (self.colocated || self.scripts) {
+            return Err(Error::invalid("colocated and scripts belong to strong buckets: leave them out"));
         }
         if self.ttl_ms == Some(0) {
             return Err(Error::invalid("ttl=0 means never: leave the ttl out"));

@@ -242,13 +242,19 @@ impl Topology {
     /// Returns the partition of a key.
     #[must_use]
     pub fn partition_of(&self, bucket: BucketId, key: &[u8]) -> PartitionId {
-        partition(token(bucket, tag(key)), self.partitions)
+        partition(token(bucket, if self.is_colocated(bucket) { &[] } else { tag(key) }), self.partitions)
     }
 
-    /// Returns the partition of all keys with a prefix, if the prefix contains a whole tag.
+    /// Whether all keys of a bucket are in one partition.
+    #[must_use]
+    pub fn is_colocated(&self, bucket: BucketId) -> bool {
+        self.buckets.get(&bucket).is_some_and(|bucket| bucket.colocated)
+    }
+
+    /// Returns the partition of all keys with a prefix, if the prefix contains a whole tag or the bucket is colocated.
     #[must_use]
     pub fn partition_of_prefix(&self, bucket: BucketId, prefix: &[u8]) -> Option<PartitionId> {
-        (tag(prefix).len() < prefix.len()).then(|| self.partition_of(bucket, prefix))
+        (tag(prefix).len() < prefix.len() || self.is_colocated(bucket)).then(|| self.partition_of(bucket, prefix))
     }
 
     /// Returns the partitions that can have keys with a prefix.

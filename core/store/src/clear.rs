@@ -60,7 +60,7 @@ impl Clear {
             };
             self.bucket.delete(item.key).options(write).into_future()
         };
-        let mut scan = self.bucket.scan(self.options);
+        let mut scan = self.bucket.scan(self.options).with_collections();
         while let Some(first) = scan.next_within(limit).await? {
             // The rest of the page is already buffered.
             let items = std::iter::once(first).chain(std::iter::from_fn(|| scan.buffered()));

@@ -43,7 +43,7 @@ pub use count::Count;
 pub use entry::{Entry, Receipt, Value};
 pub use export::Imported;
 pub use feed::{
-    Change, Message, Mirror, MirrorOptions, Publish, Subscribe, Subscription, Watch, WatchOptions,
+    Change, Delivery, Inbox, Listening, Message, Mirror, MirrorOptions, Publish, Subscribe, Subscription, Watch, WatchOptions,
 };
 pub use handle::{Defaults, Store};
 pub use inquiry::ClusterEvents;
@@ -63,3 +63,4 @@ pub use scan::{Scan, ScanItem};
 pub use strong::{Append, Incr, Touch, Update};
 pub use transaction::Transaction;
 pub use version::{Condition, Version};
+pub use waiters::Places;

@@ -59,7 +59,7 @@ pub(super) async fn read(
     let others = keys.iter().zip(&local).filter(|(_, found)| found.is_none());
     let calls: Vec<_> = others.map(|(key, _)| Call::get(key.clone())).collect();
     let mut others = bucket.run_each(&resolved, &calls, many).await.into_iter();
-    let mut next = || Some(others.next()?.map(|(reply, _)| reply.into_found()));
+    let mut next = || Some(others.next()?.and_then(|(reply, _)| strong::found(reply)));
     let results = local.into_iter().filter_map(|found| found.map(Ok).or_else(&mut next)).collect();
     Some((resolved, results))
 }

@@ -283,7 +283,7 @@ async fn fetch(bucket: &Bucket, key: &Bytes, options: &ReadOptions) -> Result<(R
         }
         let request =
             TransactRequest { stale, caller, ..resolved.request(bucket, [Call::get(key.clone())], deadline) };
-        let found = strong::transact(bucket, &resolved, request).await?.into_found();
+        let found = strong::transact(bucket, &resolved, request).await?.into_found()?;
         return Ok((resolved, Fetched::Strong(found)));
     }
     let trace = bucket.env().trace();

@@ -21,6 +21,7 @@ use ringkeep_base::error::{Error, ErrorKind, Result};
 use ringkeep_base::ids::Time;
 use ringkeep_causality::Record;
 use ringkeep_commands::FoundValue;
+use ringkeep_commands::collections::is_collection;
 use ringkeep_peers::{Caller, ScanRequest, Scanned, ScannedPage};
 use ringkeep_ring::Kind;
 use ringkeep_wire::KEY_BYTES_MAX;
@@ -102,6 +103,7 @@ pub struct Scan {
     page_items: u32,
     given: u64,
     done: bool,
+    with_collections: bool,
 }
 
 impl Scan {
@@ -120,7 +122,15 @@ impl Scan {
             page_items: PAGE_ITEMS_FIRST,
             given: 0,
             done: false,
+            with_collections: false,
         }
+    }
+
+    /// Also returns the collections of Redis clients, with their heads as values. Only for the crates of Ringkeep.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn with_collections(self) -> Self {
+        Self { with_collections: true, ..self }
     }
 
     /// Returns the next item if it is already buffered. Does not wait.
@@ -198,7 +208,7 @@ impl Scan {
             ));
         }
         let request = self.request(&resolved, deadline, caller(self.options.read.event_loop))?;
-        let page = fetch(&self.bucket, &resolved, request).await?;
+        let page = fetch(&self.bucket, &resolved, request, self.with_collections).await?;
         self.take(page);
         Ok(())
     }
@@ -237,13 +247,13 @@ impl Scan {
         let (bucket, resolved) = (self.bucket.clone(), self.bucket.resolve()?);
         let deadline = bucket.deadline(self.options.read.timeout)?;
         let request = self.request(&resolved, deadline, Caller::Thread)?;
-        let (mut sender, page) = oneshot::channel();
+        let ((mut sender, page), with_collections) = (oneshot::channel(), self.with_collections);
         self.bucket.env().spawn(async move {
             let fetched = tokio::select! {
                 biased;
                 // The scan was dropped.
                 () = sender.closed() => return,
-                fetched = fetch(&bucket, &resolved, request) => fetched,
+                fetched = fetch(&bucket, &resolved, request, with_collections) => fetched,
             };
             if let Ok(page) = fetched {
                 let _unsent = sender.send(page);
@@ -271,7 +281,7 @@ impl Scan {
 }
 
 /// Fetches a page.
-async fn fetch(bucket: &Bucket, resolved: &Resolved, request: ScanRequest) -> Result<Page> {
+async fn fetch(bucket: &Bucket, resolved: &Resolved, request: ScanRequest, with_collections: bool) -> Result<Page> {
     let span = tracing::debug_span!("scan", trace = %request.trace, bucket = bucket.name());
     let measured = (request.trace, request.deadline);
     let scanning = Arc::clone(&bucket.store.backend).scan(request).instrument(span);
@@ -280,7 +290,7 @@ async fn fetch(bucket: &Bucket, resolved: &Resolved, request: ScanRequest) -> Re
             // The position outlives the page, and a slice would keep it in memory.
             let last = items.last().map(|(key, _)| Bytes::copy_from_slice(key)).unwrap_or_default();
             let listed = items.len();
-            items.retain(|(_, found)| found.version > Time(0));
+            items.retain(|(_, found)| found.version > Time(0) && (with_collections || !is_collection(&found.value)));
             (listed, Items::Strong(items.into_iter()), more, last)
         }
         Scanned::Eventual(ScannedPage { mut items, more, last, now }) => {

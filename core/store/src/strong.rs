@@ -17,6 +17,7 @@ use super::slow::timed;
 use super::version::{Condition, Version};
 use ringkeep_base::env::{BoxFuture, Deadline};
 use ringkeep_base::error::{Detail, Error, ErrorKind, Result};
+use ringkeep_commands::collections::{WRONG_TYPE, is_collection};
 use ringkeep_commands::{
     Call, Calls, Command, FoundValue, NOT_AN_INTEGER, OVERFLOW, Outcome, Replies, Reply, TOO_LONG,
 };
@@ -95,9 +96,26 @@ impl Executed {
     }
 
     /// The value that the last command has read.
-    pub(crate) fn into_found(mut self) -> Option<FoundValue> {
-        self.replies.pop()?.into_found()
+    pub(crate) fn into_found(mut self) -> Result<Option<FoundValue>> {
+        self.replies.pop().map_or(Ok(None), found)
     }
+}
+
+/// The error for a key that a Redis client has given another type than string.
+const COLLECTION: &str = "the key holds a hash, list, set or stream of a Redis client: read it through the Redis port, \
+    or use another key";
+
+/// The value in the reply to a read.
+pub(super) fn found(reply: Reply) -> Result<Option<FoundValue>> {
+    match reply {
+        Reply::Error(text) if text == WRONG_TYPE => Err(Error::invalid(COLLECTION)),
+        reply => Ok(reply.into_found()),
+    }
+}
+
+/// Whether a read can return this. Otherwise it takes the way of a transaction, which reports the error.
+fn is_string(found: &Option<FoundValue>) -> bool {
+    !found.as_ref().is_some_and(|found| is_collection(&found.value))
 }
 
 pub(super) fn no_reply() -> Error {
@@ -157,7 +175,8 @@ fn condition_failed(key: Bytes, found: Option<FoundValue>) -> Error {
         Some(found) => format!("the key has version {}", found.version),
         None => "the key has no value".to_owned(),
     };
-    let found = found.map(|found| (found.value, found.version.0));
+    let shown = |value: Bytes| if is_collection(&value) { Bytes::new() } else { value };
+    let found = found.map(|found| (shown(found.value), found.version.0));
     Error::new(ErrorKind::ConditionFailed, text).with_detail(Detail::ConditionFailed { key, found })
 }
 
@@ -274,7 +293,7 @@ impl Bucket {
         caller: Caller,
     ) -> Option<Option<FoundValue>> {
         self.check_key(key).ok()?;
-        self.store.backend.read_now(&resolved.topology, resolved.settings()?, key, caller)
+        self.store.backend.read_now(&resolved.topology, resolved.settings()?, key, caller).filter(is_string)
     }
 
     /// Like `get` without options, but only if the value is at hand: this node is the only owner of a strong bucket's
@@ -285,7 +304,7 @@ impl Bucket {
         let topology = self.store.backend.topology()?;
         let bucket = self.find(&topology).ok().filter(|bucket| bucket.kind == Kind::Strong)?;
         self.check_key(key).ok()?;
-        let found = self.store.backend.read_now(&topology, bucket, key, caller(event_loop))?;
+        let found = self.store.backend.read_now(&topology, bucket, key, caller(event_loop)).filter(is_string)?;
         Some(found.map(|found| found.value))
     }
 
@@ -329,6 +348,7 @@ impl Bucket {
                 let most = self.store.backend.settings().limits.value_bytes;
                 format!("the value of {key:?} would have more than {most} bytes: continue under another key")
             }
+            WRONG_TYPE => COLLECTION.to_owned(),
             other => other.to_owned(),
         })
     }

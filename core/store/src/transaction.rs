@@ -33,8 +33,8 @@ const CHECKED_AT_ONCE: usize = 8;
 
 impl Bucket {
     /// Runs `steps`, then writes all of its changes atomically. All of its reads come from one snapshot. If
-    /// another writer changes a key that it has read, it runs again. All keys need the same `{tag}`. Only in
-    /// strong buckets.
+    /// another writer changes a key that it has read, it runs again. All keys need the same `{tag}`, unless the
+    /// bucket is colocated. Only in strong buckets.
     ///
     /// # Errors
     /// The error of `steps`, in which case nothing is written. `Timeout` if conflicts continue
@@ -179,12 +179,16 @@ impl Steps {
     }
 
     /// Refuses keys with different tags, even if they happen to lie in one partition.
-    fn check_tags(&self, next: Option<&Bytes>) -> Result<()> {
+    fn check_tags(&self, bucket: &Bucket, next: Option<&Bytes>) -> Result<()> {
         let changed = self.changes.keys().chain(self.pushes.iter().map(Call::key));
         let changed = changed.take(if next.is_some() { 1 } else { usize::MAX });
         let mut keys = self.seen.keys().take(1).chain(changed).chain(next);
         let Some(first) = keys.next() else { return Ok(()) };
         let Some(other) = keys.find(|key| tag(key) != tag(first)) else { return Ok(()) };
+        // If the bucket is not known yet, its leader checks the keys.
+        if bucket.resolve().map_or(true, |resolved| resolved.topology.is_colocated(resolved.id)) {
+            return Ok(());
+        }
         let shown = |key: &[u8]| String::from_utf8_lossy(key).chars().take(64).collect::<String>();
         let (first, other) = (shown(first), shown(other));
         Err(Error::invalid(format!(
@@ -301,7 +305,7 @@ impl Transaction {
             if let Some(found) = steps.seen.get(&key) {
                 return Ok(found.clone());
             }
-            steps.check_tags(Some(&key))?;
+            steps.check_tags(&self.bucket, Some(&key))?;
             (steps.seen.len(), steps.seen.values().flatten().map(|found| found.version).max())
         };
         let get = || Call::get(key.clone());
@@ -342,7 +346,7 @@ impl Transaction {
         // A repeated call may have other commands, but its keys are in the same partition.
         let request =
             TransactRequest { is_replaceable: true, retry, canceled, caller: Caller::EventLoop, ..new };
-        Ok(transact(&self.bucket, &resolved, request).await?.into_found())
+        transact(&self.bucket, &resolved, request).await?.into_found()
     }
 
     /// Names the cause that has used up most of the time, if a request fails because the deadline has passed.
@@ -456,7 +460,7 @@ impl Transaction {
         if steps.conflicted {
             return Ok(None);
         }
-        steps.check_tags(None)?;
+        steps.check_tags(&self.bucket, None)?;
         let changes =
             std::mem::take(&mut steps.changes).into_iter().map(|(key, change)| match change.value {
                 Some(value) => Call::put(key, value, expiry(change.ttl)),

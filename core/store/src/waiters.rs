@@ -6,6 +6,8 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, OnceLock, Weak};
 use std::time::Duration;
 
+use futures_util::StreamExt;
+use futures_util::stream::FuturesUnordered;
 use parking_lot::Mutex;
 use tokio::sync::Notify;
 
@@ -134,6 +136,49 @@ impl Waiter {
         let call = Command::Leave.call([self.ticket().pack()]);
         let request = TransactRequest::new(shard, [call], deadline, self.bucket.env().trace());
         let _failed = Arc::clone(&self.bucket.store.backend).transact(request).await;
+    }
+}
+
+/// The places of a blocking Redis command, one for each of its keys. Only for the crates of Ringkeep.
+#[doc(hidden)]
+#[derive(Debug)]
+pub struct Places(Vec<Waiter>);
+
+impl Places {
+    /// Creates places that no leader knows yet.
+    #[must_use]
+    pub fn new(bucket: &Bucket, count: usize) -> Self {
+        Self((0..count).map(|_| Waiter::new(bucket.clone(), bucket.env().random())).collect())
+    }
+
+    /// The tickets for the next attempt.
+    pub fn tickets(&self) -> impl Iterator<Item = Ticket> {
+        self.0.iter().map(Waiter::ticket)
+    }
+
+    /// Takes the replies of the lines that an attempt has joined, in the shard of a key.
+    ///
+    /// # Errors
+    /// `NoSuchBucket`, and `InvalidArgument` for other replies.
+    pub fn note(&self, key: &[u8], replies: &[Reply]) -> Result<()> {
+        self.0.iter().zip(replies).try_for_each(|(waiter, reply)| {
+            let resolved = waiter.bucket.resolve()?;
+            waiter.place(ShardId { partition: resolved.partition(key), bucket: resolved.id }, reply)
+        })
+    }
+
+    /// Waits for a signal in any line.
+    pub async fn sleep(&self, deadline: Deadline) {
+        let placed = self.0.iter().filter(|waiter| waiter.has_place());
+        let mut sleeping: FuturesUnordered<_> = placed.map(|waiter| waiter.sleep(deadline)).collect();
+        sleeping.next().await;
+    }
+
+    /// Gives up all places.
+    pub async fn leave(&self, deadline: Deadline) {
+        for waiter in self.0.iter().take_while(|_| !deadline.passed()) {
+            waiter.leave(deadline).await;
+        }
     }
 }
 

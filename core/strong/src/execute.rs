@@ -12,14 +12,18 @@ use ringkeep_base::account;
 use ringkeep_base::error::{Error, Result};
 use ringkeep_base::ids::Time;
 use ringkeep_base::inner::is_inner;
+use ringkeep_commands::collections::{Pages, anchor_value};
 use ringkeep_commands::{
-    self as commands, Call, FoundValue, KEYS_MAX, Lines, Outcome, Reply, View, check_value, needs_leader,
+    self as commands, COLOCATED_KEYS_MAX, Call, Done, Extension, FoundValue, KEYS_MAX, Lines, Outcome, Reply,
+    ShardRules, View, check_key, check_value, needs_leader,
 };
 use ringkeep_storage::key::after;
 
 /// Most bytes of values that one transaction may read or write. It cannot yield, because it holds the lock
 /// of its shard. Enough to check and replace two values of the largest size.
 const WORK_BYTES_MAX: usize = 33 << 20;
+/// The same for a transaction that writes to a colocated bucket. Each command on a collection rewrites some pages.
+const COLOCATED_WORK_BYTES_MAX: usize = 256 << 20;
 /// The work of one lookup in the engine, in bytes.
 const LOOKUP_BYTES: usize = 2 << 10;
 
@@ -35,6 +39,8 @@ pub(crate) struct Rules {
     pub(crate) value_bytes_max: usize,
     /// Most bytes of several changes. They must fit into a message to the other owners, as a single value does.
     pub(crate) update_bytes_max: usize,
+    /// Whether the shard is the whole bucket, whose transactions may be larger.
+    pub(crate) colocated: bool,
 }
 
 /// The new records of a transaction, sorted by key. `None` deletes the key. Version 0 stands for that of the batch.
@@ -47,12 +53,13 @@ impl WriteSet {
         self.0.binary_search_by(|(other, _)| other.cmp(key))
     }
 
-    fn insert(&mut self, key: &Bytes, record: Option<Record>) -> Result<()> {
+    fn insert(&mut self, key: &Bytes, record: Option<Record>, rules: Rules) -> Result<()> {
+        let most = if rules.colocated { COLOCATED_KEYS_MAX } else { KEYS_MAX };
         match self.find(key) {
             Ok(at) => self.0.get_mut(at).into_iter().zip([record]).for_each(|(old, new)| old.1 = new),
-            Err(_) if self.0.len() == KEYS_MAX => {
+            Err(_) if self.0.len() == most => {
                 return Err(Error::invalid(format!(
-                    "the transaction changes more than {KEYS_MAX} keys: split it"
+                    "the transaction changes more than {most} keys: split it"
                 )));
             }
             Err(at) => self.0.insert(at, (key.clone(), record)),
@@ -78,6 +85,8 @@ impl WriteSet {
 pub(crate) struct LeaderParts<'a> {
     pub(crate) scan: Scan<'a>,
     pub(crate) lines: &'a mut Lines,
+    pub(crate) extension: &'a dyn Extension,
+    pub(crate) rules: ShardRules<'a>,
 }
 
 /// Returns the first stored records with `from <= key < to`, at most this many.
@@ -99,6 +108,7 @@ struct ShardView<'a> {
     expired: WriteSet,
     /// Bytes of values that were read or written.
     worked: usize,
+    work_max: usize,
 }
 
 /// Runs commands. `read` returns the stored record of a key. `room` is the number of bytes that replies may still
@@ -117,16 +127,18 @@ pub(crate) fn execute_at<'a>(
     read: &'a mut dyn FnMut(&[u8]) -> Result<Option<Record>>,
 ) -> Result<(Outcome, WriteSet)> {
     let (writes, expired) = (WriteSet::default(), WriteSet::default());
-    let mut view = ShardView { policy, rules, read, leader, writes, expired, worked: 0 };
+    let is_large = rules.colocated && calls.iter().any(Call::writes);
+    let work_max = if is_large { COLOCATED_WORK_BYTES_MAX } else { WORK_BYTES_MAX };
+    let mut view = ShardView { policy, rules, read, leader, writes, expired, worked: 0, work_max };
     let outcome = commands::execute(calls, &mut view, |reply| reserve(room, reply, calls.len() > 1));
     account::work(view.worked);
     let (outcome, mut writes) = (outcome?, view.writes);
     if matches!(outcome, Outcome::Refused { .. }) {
         writes.0.clear();
     }
-    for (key, _) in view.expired.0 {
+    for (key, record) in view.expired.0 {
         if let Err(at) = writes.find(&key) {
-            writes.0.insert(at, (key, None));
+            writes.0.insert(at, (key, record));
         }
     }
     writes.check_size(rules.update_bytes_max)?;
@@ -163,17 +175,6 @@ pub(crate) fn too_many_replies() -> Error {
 }
 
 impl ShardView<'_> {
-    /// Counts bytes towards `WORK_BYTES_MAX`.
-    fn work(&mut self, bytes: usize) -> Result<()> {
-        self.worked += bytes;
-        if self.worked > WORK_BYTES_MAX {
-            return Err(Error::invalid(format!(
-                "the transaction reads and writes more than {WORK_BYTES_MAX} bytes of values: split it"
-            )));
-        }
-        Ok(())
-    }
-
     /// The record of a key after the commands so far.
     fn record(&mut self, key: &Bytes) -> Result<Option<Record>> {
         let written = self.writes.find(key).ok().and_then(|at| self.writes.0.get(at));
@@ -191,7 +192,12 @@ impl ShardView<'_> {
     /// Returns a stored record, or notes that it has expired.
     fn unexpired(&mut self, key: &Bytes, record: Record) -> Result<Option<Record>> {
         if record.expiry.is_some() && (self.policy)().has_expired(&record) {
-            return self.expired.insert(key, None).map(|()| None);
+            if let Some(pages) = Pages::of(&record.value) {
+                let value = anchor_value((self.policy)().now_ms, b"");
+                let anchor = Record { version: Time(0), expiry: None, value };
+                self.expired.insert(&pages.anchor(0)?, Some(anchor), self.rules)?;
+            }
+            return self.expired.insert(key, None, self.rules).map(|()| None);
         }
         Ok(Some(record))
     }
@@ -254,13 +260,33 @@ impl View for ShardView<'_> {
         Ok(lines)
     }
 
+    fn run_extension(&mut self, call: &Call) -> Done {
+        let &LeaderParts { extension, rules, .. } = self.leader.as_ref().ok_or_else(needs_leader)?;
+        extension.run(self, call, rules)
+    }
+
+    fn work(&mut self, bytes: usize) -> Result<()> {
+        self.worked = self.worked.saturating_add(bytes).min(self.work_max + 1);
+        if self.worked > self.work_max {
+            let most = self.work_max;
+            return Err(Error::invalid(format!(
+                "the transaction reads and writes more than {most} bytes of values: split it"
+            )));
+        }
+        Ok(())
+    }
+
     fn put(&mut self, key: &Bytes, value: Bytes, expiry: commands::Expiry) -> Result<()> {
+        if key.is_empty() {
+            // An extension may read the empty key, which never has a value.
+            check_key(key, 0)?;
+        }
         // The limit may be below the size of our own records.
         let own_bytes = if is_inner(key) { OWN_BYTES_MAX } else { 0 };
         check_value(&value, self.rules.value_bytes_max.max(own_bytes))?;
         self.work(value.len())?;
         let expiry = self.expiry(key, expiry)?;
-        self.writes.insert(key, Some(Record { version: Time(0), expiry, value }))
+        self.writes.insert(key, Some(Record { version: Time(0), expiry, value }), self.rules)
     }
 
     fn delete(&mut self, key: &Bytes) -> Result<()> {
@@ -268,7 +294,7 @@ impl View for ShardView<'_> {
         if self.leader.as_ref().is_some_and(|leader| !leader.lines.is_empty()) {
             self.lines()?.signal_first(key, 1);
         }
-        self.writes.insert(key, None)
+        self.writes.insert(key, None, self.rules)
     }
 
     fn checkpoint(&mut self, key: &Bytes) -> Result<()> {
@@ -279,7 +305,7 @@ impl View for ShardView<'_> {
         };
         let policy = (self.policy)();
         self.writes
-            .insert(key, Some(Record { expiry: Some(policy.countdown(policy.left_ms(expiry))), ..lock }))
+            .insert(key, Some(Record { expiry: Some(policy.countdown(policy.left_ms(expiry))), ..lock }), self.rules)
     }
 }
 
@@ -290,7 +316,7 @@ mod tests {
     use ringkeep_commands::{Command, Expected, NOT_AN_INTEGER, OVERFLOW, TOO_LONG};
 
     const POLICY: ExpiryPolicy = ExpiryPolicy { now_ms: 1_000, timer: 1, uptime_ms: 50, elected_ms: 0 };
-    const RULES: Rules = Rules { ttl_ms: None, value_bytes_max: 8, update_bytes_max: 1 << 20 };
+    const RULES: Rules = Rules { ttl_ms: None, value_bytes_max: 8, update_bytes_max: 1 << 20, colocated: false };
 
     /// A store with `a` = 1 at version 5, `soon` = 1 for 50 ms, a lock, and `old`, which has expired.
     fn stored(name: &[u8]) -> Option<Record> {

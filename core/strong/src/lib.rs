@@ -74,6 +74,7 @@ use ringkeep_base::hlc::Hlc;
 use ringkeep_base::ids::NodeNumber;
 use ringkeep_base::settings::Settings;
 use ringkeep_base::throttle::Throttle;
+use ringkeep_commands::Extension;
 use ringkeep_engines::{Lease, Sessions};
 use ringkeep_peers::{Peers, TopologySource};
 use ringkeep_ring::BucketSettings;
@@ -154,6 +155,8 @@ pub struct StrongDeps {
     pub sessions: Arc<Sessions>,
     /// Sets the pace of catch-ups.
     pub throttle: Arc<Throttle>,
+    /// Runs the commands that the crate `commands` does not know.
+    pub extension: Arc<dyn Extension>,
 }
 
 impl StrongDeps {
@@ -195,7 +198,7 @@ impl Limits {
 
     fn rules(&self, bucket: &BucketSettings) -> Rules {
         let Self { value_bytes_max, update_bytes_max, .. } = *self;
-        Rules { ttl_ms: bucket.ttl_ms, value_bytes_max, update_bytes_max }
+        Rules { ttl_ms: bucket.ttl_ms, value_bytes_max, update_bytes_max, colocated: bucket.colocated }
     }
 }
 

@@ -16,7 +16,8 @@ use ringkeep_base::env::Deadline;
 use ringkeep_base::error::{Error, ErrorKind, Result};
 use ringkeep_base::ids::{PartitionId, Time};
 use ringkeep_base::inner;
-use ringkeep_commands::{Command, KEYS_MAX};
+use ringkeep_commands::collections::is_anchor;
+use ringkeep_commands::{Command, KEYS_MAX, pack};
 use ringkeep_peers::{current, gone};
 use ringkeep_ring::Topology;
 use ringkeep_ring::shard::{ShardId, Term};
@@ -26,6 +27,9 @@ use ringkeep_wire::listing::{Listed, Listing, share};
 
 /// Number of expired values after which a page deletes them and checks its deadline.
 const EXPIRED_MAX: usize = 4_096;
+
+/// Number of pages of a deleted collection that one transaction frees.
+const COLLECTED_MAX: u64 = 512;
 
 /// Number of keys that are read before other tasks get a turn, in about a millisecond.
 const PIECE_ITEMS: usize = 1_024;
@@ -225,8 +229,21 @@ impl Leader {
         join_all(expiring).await.into_iter().collect()
     }
 
-    /// Deletes expired values, so that a later leader with another clock does not return them.
+    /// Deletes expired values, so that a later leader with another clock does not return them. Collects the pages of
+    /// the anchors among the keys.
     async fn expire(self: &Arc<Self>, shard: ShardId, keys: &[Bytes], deadline: Deadline) -> Result<()> {
+        let (anchors, keys): (Vec<_>, Vec<_>) = keys.iter().cloned().partition(|key| is_anchor(key));
+        for anchor in anchors.iter().take_while(|_| !deadline.passed()) {
+            let collect = |pages| [Command::Collect.call([anchor.clone(), pack([pages])])];
+            match self.transact_own(shard, collect(COLLECTED_MAX), deadline).await {
+                // The pages are too large for one transaction.
+                Err(error) if error.kind() == ErrorKind::InvalidArgument => {
+                    self.transact_own(shard, collect(2), deadline).await?;
+                }
+                ended => drop(ended?),
+            }
+            tokio::task::yield_now().await;
+        }
         for keys in keys.chunks(KEYS_MAX) {
             // Reading an expired value deletes it.
             let calls: Vec<_> = keys.iter().map(|key| Command::Exists.call([key.clone()])).collect();

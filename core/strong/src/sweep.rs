@@ -4,6 +4,9 @@
 //! Only a deletion reads the old record, so an entry may be stale. Each replica checks the record of a due entry, and
 //! drops the entry or moves it to a later time. So a record that expires always has an entry at or after its
 //! `first_check_ms`. Only the leader deletes records.
+//!
+//! The anchors of collections use the same index. They do not expire, but the leader collects their pages when they
+//! are due.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -19,6 +22,7 @@ use super::transact::Leader;
 use super::{Limits, StrongDeps};
 use ringkeep_base::error::Result;
 use ringkeep_base::ids::BucketId;
+use ringkeep_commands::collections::anchor_due_ms;
 use ringkeep_ring::shard::ShardId;
 use ringkeep_storage::Batch;
 
@@ -37,7 +41,7 @@ const EXACT_MS: u64 = 60_000;
 /// A lock is due at its first checkpoint, so that a new leader finds it. A long ttl is rounded down by up to an
 /// eighth. A key that is refreshed all the time then has about a dozen entries, not one for each write.
 pub(crate) fn first_check_ms(key: &[u8], record: &Record) -> Option<u64> {
-    let Expiry { at_ms, countdown } = record.expiry?;
+    let Some(Expiry { at_ms, countdown }) = record.expiry else { return anchor_due_ms(key, &record.value) };
     if let Some(lock) = countdown {
         return Some(at_ms.saturating_sub(lock.left_ms).saturating_add(checkpoint_interval_ms(lock.left_ms)));
     }
@@ -49,8 +53,8 @@ pub(crate) fn first_check_ms(key: &[u8], record: &Record) -> Option<u64> {
 
 /// When to check a record again after its entry at `due_ms`. `None` if it needs no entry, or has a later one.
 fn next_check_ms(key: &[u8], record: &Record, due_ms: u64, now_ms: u64) -> Option<u64> {
-    first_check_ms(key, record).filter(|first_ms| *first_ms <= due_ms)?;
-    Some(match record.expiry? {
+    let first_ms = first_check_ms(key, record).filter(|first_ms| *first_ms <= due_ms)?;
+    Some(match record.expiry.unwrap_or(Expiry { at_ms: first_ms, countdown: None }) {
         Expiry { countdown: Some(lock), .. } => now_ms.saturating_add(checkpoint_interval_ms(lock.left_ms)),
         Expiry { at_ms, .. } if at_ms > now_ms => at_ms,
         Expiry { at_ms, .. } => now_ms + (now_ms - at_ms).clamp(AGAIN_MS.0, AGAIN_MS.1),
@@ -144,11 +148,12 @@ impl Sweeper {
         self.deps.engine().apply(batch.buffered()).map(drop)
     }
 
-    /// Whether this node leads the shard and has to delete a record. It starts the checkpoints of a lock that it
+    /// Whether this node leads the shard and has to delete or collect a record. It starts the checkpoints of a lock that it
     /// has inherited.
     fn ends(&self, id: ShardId, state: &mut State, key: &Bytes, record: &Record) -> bool {
         let Some(leading) = &state.leading else { return false };
-        if self.replicas.expiry_policy(leading.elected_ms).has_expired(record) {
+        let policy = self.replicas.expiry_policy(leading.elected_ms);
+        if policy.has_expired(record) || anchor_due_ms(key, &record.value).is_some() {
             return true;
         }
         if record.expiry.is_some_and(|one| one.countdown.is_some()) && !state.checkpoints.contains_key(key) {

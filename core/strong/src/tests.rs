@@ -80,6 +80,7 @@ fn alone_with(disk: &MemoryDisk, durability: Durability) -> (Arc<Strong>, Arc<Cl
         number: NodeNumber(1),
         has_wrong_clock: Arc::default(),
         timer: String::new(),
+        extension: Arc::new(ringkeep_redis::Redis::default()),
     };
     (Strong::open(deps, &settings).unwrap(), clock)
 }

@@ -32,7 +32,7 @@ use ringkeep_base::error::{Error, ErrorKind, Result};
 use ringkeep_base::hlc::LeaseNeeded;
 use ringkeep_base::ids::Time;
 use ringkeep_base::planted;
-use ringkeep_commands::{Calls, Command, Outcome, RESERVATION_MS_MAX, Reply, number};
+use ringkeep_commands::{Calls, Command, Outcome, RESERVATION_MS_MAX, Reply, ShardRules, number};
 use ringkeep_peers::{current, gone};
 use ringkeep_ring::shard::ShardId;
 use ringkeep_ring::{BucketSettings, Topology};
@@ -442,7 +442,16 @@ impl Leader {
         let mut read = |key: &[u8]| keys::read(shard.id, generation, key, engine);
         let scan =
             |from: &[u8], to: &[u8], limit| keys::scan(shard.id, generation, [from, to], limit, engine);
-        let leader = state.leading.as_mut().map(|one| LeaderParts { scan: &scan, lines: &mut one.lines });
+        let (topology, extension) = (run.topology, &*self.deps.extension);
+        let rules = ShardRules {
+            env: &self.deps.env,
+            colocated: run.bucket.colocated,
+            scripts: run.bucket.scripts,
+            key_bytes_max: self.limits.key_bytes_max,
+            has_key: &|key| topology.partition_of(shard.id.bucket, key) == shard.id.partition,
+        };
+        let lines = state.leading.as_mut().map(|leading| &mut leading.lines);
+        let leader = lines.map(|lines| LeaderParts { scan: &scan, lines, extension, rules });
         let rules = self.limits.rules(run.bucket);
         let executed = execute_at(leader, calls, &|| *policy, rules, &mut run.room, &mut read);
         state.leading.iter_mut().for_each(|one| waiters::start_timers(&self.deps.env, shard, one));

@@ -20,7 +20,9 @@ use ringkeep_ring::shard::Term;
 /// The most transactions in a batch.
 pub const TRANSACTIONS_MAX: usize = 1_024;
 /// The most levels of lists in a reply.
-const DEPTH_MAX: usize = 8;
+const DEPTH_MAX: usize = 16;
+/// The most items in the lists of all replies. The leader counts the memory of each towards a frame of 16 MiB.
+const ITEMS_MAX: usize = (16 << 20) / size_of::<Reply>();
 
 const FLAG_AGAIN: u8 = 1;
 const FLAG_SENDER: u8 = 4;
@@ -367,7 +369,7 @@ pub(super) fn put_answers<'a>(out: &mut Vec<u8>, answers: &'a [Answer]) -> &'a B
 }
 
 pub(super) fn read_answers(reader: &mut Reader) -> Result<Answers> {
-    let mut room = (CALLS_MAX, ARGUMENTS_MAX);
+    let mut room = (CALLS_MAX, ITEMS_MAX);
     read_list(reader, TRANSACTIONS_MAX, 5, |reader| {
         Ok(match reader.u8()? {
             0 => Answer::Transacted(Transacted::read(reader, &mut room)?),
@@ -398,7 +400,7 @@ pub fn encode_outcome(outcome: &Outcome) -> Vec<u8> {
 /// `Corruption` if the bytes are invalid.
 pub fn decode_outcome(bytes: Bytes) -> Result<Outcome> {
     let mut reader = Reader::new(bytes);
-    let outcome = read_outcome(&mut reader, &mut (CALLS_MAX, ARGUMENTS_MAX))?;
+    let outcome = read_outcome(&mut reader, &mut (CALLS_MAX, ITEMS_MAX))?;
     reader.end()?;
     Ok(outcome)
 }
@@ -461,6 +463,7 @@ fn put_reply<'a>(out: &mut Vec<u8>, reply: &'a Reply) -> &'a Bytes {
         Reply::Simple(simple) => text(6, simple),
         Reply::Error(error) => text(7, error),
         Reply::Text(verbatim) => text(8, verbatim),
+        Reply::Double(number) => text(12, number),
         Reply::Array(replies) | Reply::Set(replies) => {
             out.put_u8(if matches!(reply, Reply::Array(_)) { 9 } else { 10 });
             return put_list(out, replies, put_reply);
@@ -492,6 +495,7 @@ fn read_reply(reader: &mut Reader, room: &mut usize, depth: usize) -> Result<Rep
         6 => Reply::Simple(Cow::Owned(text(reader)?)),
         7 => Reply::Error(text(reader)?),
         8 => Reply::Text(text(reader)?),
+        12 => Reply::Double(text(reader)?),
         tag @ 9..=11 if depth > 0 => {
             let count = read_count(reader, room)?;
             let mut next = || read_reply(reader, room, depth - 1);

@@ -34,6 +34,9 @@ pub(super) enum BucketCommand {
         /// unreachable, and keeps concurrent values. The kind cannot be changed later.
         #[arg(long, value_parser = ["strong", "eventual"], default_value = "strong")]
         kind: String,
+        /// Keep all keys in one shard, so that a transaction can use any of them. This cannot be changed later.
+        #[arg(long)]
+        colocated: bool,
         #[command(flatten)]
         settings: SettingOptions,
     },
@@ -80,6 +83,9 @@ pub(super) struct SettingOptions {
     /// Let each owner of a strong bucket answer reads itself. Writes then wait for all owners that read.
     #[arg(long, value_name = "BOOL")]
     local_reads: Option<bool>,
+    /// Let Redis clients run Lua scripts in a strong bucket.
+    #[arg(long, value_name = "BOOL")]
+    scripts: Option<bool>,
 }
 
 impl SettingOptions {
@@ -110,8 +116,8 @@ fn parse_value(text: &str) -> Result<Value, String> {
 pub(super) async fn run(client: Client, out: Output, buckets: Buckets) -> Outcome {
     match buckets.command.unwrap_or(BucketCommand::List) {
         BucketCommand::List => list(&client.buckets()?, out),
-        BucketCommand::Create { name, kind, settings } => {
-            let bucket_settings = BucketSettings { name, kind: kind.parse()?, ..settings.convert()? };
+        BucketCommand::Create { name, kind, colocated, settings } => {
+            let bucket_settings = BucketSettings { name, kind: kind.parse()?, colocated, ..settings.convert()? };
             client.create_bucket(bucket_settings).await?;
             done(out, "create")
         }
@@ -191,6 +197,7 @@ fn list(buckets: &[BucketSettings], out: Output) -> Outcome {
         ["name", "kind", "n", "ttl", "local reads", "r", "w", "sloppy", "resolver"].map(str::to_owned);
     let row = |bucket: &BucketSettings| {
         let (name, kind, n) = (bucket.name.clone(), text(&bucket.kind), text(&bucket.n));
+        let kind = if bucket.colocated { format!("{kind}, colocated") } else { kind };
         let ttl = bucket.ttl_ms.map_or_else(|| "never".to_owned(), |ttl| format!("{ttl} ms"));
         let [r, w, sloppy, resolver] = match bucket.kind {
             Kind::Strong => ["-"; 4].map(str::to_owned),

@@ -10,7 +10,7 @@ use super::outcome::Outcome;
 use super::output::Output;
 
 pub(super) fn print(common: &Common) -> Outcome {
-    let (out, groups) = (Output::new(common.json), groups());
+    let (out, groups) = (Output::new(common.json), Settings::default().groups());
     if !out.json {
         return Ok(out.line(template(&groups))?);
     }
@@ -20,33 +20,6 @@ pub(super) fn print(common: &Common) -> Outcome {
     };
     let settings: Vec<Value> = groups.iter().flat_map(|group| &group.settings).map(described).collect();
     Ok(out.value(&settings)?)
-}
-
-/// All settings of a node and its Redis gateway, with their defaults.
-fn groups() -> Vec<Group> {
-    let setting = |name: &str, about: &'static [&'static str], value: Value| Setting {
-        name: name.to_owned(),
-        about,
-        value,
-        range: None,
-    };
-    let settings = vec![
-        setting(
-            "redis.listen",
-            &[" Listen address for Redis clients, such as `127.0.0.1:6379`."],
-            Value::Null,
-        ),
-        setting("redis.bucket", &[" The bucket that they use."], Value::from("default")),
-        setting(
-            "redis.tls",
-            &[" Encrypts their connections with the certificates in `tls`."],
-            Value::from(false),
-        ),
-    ];
-    let about = &[" The Redis gateway of `ringkeep serve`."];
-    let mut groups = Settings::default().groups();
-    groups.push(Group { name: "redis", about, settings });
-    groups
 }
 
 fn title(group: &Group) -> &str {
@@ -105,7 +78,7 @@ mod tests {
         let path = Path::new(env!("CARGO_MANIFEST_DIR")).join("../docs/SETTINGS.md");
         let committed = std::fs::read_to_string(&path).unwrap();
         let (introduction, _) = committed.split_once(MARK).unwrap();
-        let generated = format!("{introduction}{MARK}{}", markdown(&groups()));
+        let generated = format!("{introduction}{MARK}{}", markdown(&Settings::default().groups()));
         if std::env::var_os("UPDATE_SETTINGS").is_some() {
             return std::fs::write(&path, generated).unwrap();
         }

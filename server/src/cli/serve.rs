@@ -7,6 +7,7 @@ use std::time::Duration;
 
 use ringkeep::{Env, Error, ErrorKind, Node, Variables};
 use ringkeep_admin::Page;
+use ringkeep_gateway::{Gateway, Ports};
 use ringkeep_store::ClusterEvent;
 use ringkeep_surface::log::{self, LogLevel, LogRecord};
 use rustix::process::{Resource, Rlimit, getrlimit, setrlimit};
@@ -20,8 +21,7 @@ use super::local;
 use super::notify;
 use super::outcome::{Failure, Outcome};
 use super::output::{Output, complain};
-use super::settings::{Served, gather};
-use crate::redis::Gateway;
+use super::settings::gather;
 
 /// Interval between progress messages during shutdown.
 const PROGRESS_INTERVAL: Duration = Duration::from_secs(1);
@@ -37,10 +37,10 @@ const LINES_MAX: usize = 4_096;
 const LOG_FLUSH_TIMEOUT: Duration = Duration::from_secs(1);
 
 pub(super) fn run(serve: &Serve) -> Outcome {
-    let served = gather(serve, &Variables::new(std::env::vars_os()))?;
+    let settings = gather(serve, &Variables::new(std::env::vars_os()))?;
     raise_descriptor_limit();
     let mut runtime = Builder::new_multi_thread();
-    if let Some(threads) = usize::try_from(served.node.threads).ok().filter(|threads| *threads > 0) {
+    if let Some(threads) = usize::try_from(settings.threads).ok().filter(|threads| *threads > 0) {
         runtime.worker_threads(threads);
     }
     let runtime = runtime.on_thread_start(log::capture_this_thread).enable_all().build()?;
@@ -53,7 +53,7 @@ pub(super) fn run(serve: &Serve) -> Outcome {
             log_output.say("log", &text, json!({ "level": level.name(), "target": target }));
         }
     })?;
-    let outcome = runtime.block_on(host(served, env, &output));
+    let outcome = runtime.block_on(host(settings, env, &output));
     log::stop_forwarding();
     let waiting = Arc::clone(&output.waiting);
     drop(output);
@@ -200,22 +200,11 @@ impl Ends {
     }
 }
 
-async fn host(served: Served, env: Env, log: &Log) -> Outcome {
+async fn host(settings: ringkeep::Settings, env: Env, log: &Log) -> Outcome {
     let mut ends = Ends::new()?;
-    let path = served.node.path.clone();
-    let patience = Duration::from_millis(served.node.timeouts.close_ms);
-    let (node, page) = ringkeep_admin::open(served.node, env).await?;
-    let gateway = match served.redis {
-        Some(redis) => match Gateway::open(&node, redis).await {
-            Ok(gateway) => Some(gateway),
-            Err(error) => {
-                // Report the gateway's error, not one from closing the node.
-                let _closed = node.close(None).await;
-                return Err(error.into());
-            }
-        },
-        None => None,
-    };
+    let path = settings.path.clone();
+    let patience = Duration::from_millis(settings.timeouts.close_ms);
+    let (node, Ports { page, gateway }) = ringkeep_gateway::open(settings, env).await?;
     let local = path.as_deref().map(|path| local::listen(&node, path));
     if let Some(Err(error)) = &local {
         log.say("local_socket", &format!("`ringkeep backup` will not work: {error}"), json!({}));

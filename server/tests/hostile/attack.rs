@@ -9,7 +9,7 @@ use futures_util::future::join_all;
 use ringkeep::Env;
 use ringkeep_base::settings::TlsSettings;
 use ringkeep_base::versions::VersionRange;
-use ringkeep_server::redis::command::COMMANDS;
+use ringkeep_gateway::command::COMMANDS;
 use ringkeep_wire::{Duplex, Hello, Kind, Limits, Outgoing, TcpTransport, Token, Transport};
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::TcpStream;

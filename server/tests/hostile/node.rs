@@ -10,7 +10,7 @@ use std::time::Duration;
 
 use ringkeep::{Env, Settings};
 use ringkeep_base::settings::TlsSettings;
-use ringkeep_server::redis::{Gateway, GatewaySettings};
+use ringkeep_gateway::{Gateway, GatewaySettings};
 use rustix::time::{ClockId, clock_gettime};
 
 use crate::requests::Port;
@@ -123,10 +123,11 @@ fn serve() {
     let redis = GatewaySettings {
         tokens,
         handshake,
+        bucket: Some("default".to_owned()),
         room_wait_max: Duration::from_millis(200),
         ..GatewaySettings::new("127.0.0.1:0")
     };
-    let eventual = GatewaySettings { bucket: "eventual".to_owned(), ..redis.clone() };
+    let eventual = GatewaySettings { bucket: Some("eventual".to_owned()), ..redis.clone() };
     let eventual = runtime.block_on(Gateway::open(&node, eventual)).unwrap();
     let (gateway, page) = (runtime.block_on(Gateway::open(&node, redis)).unwrap(), page.unwrap());
     let longest = Arc::new(AtomicU64::new(0));

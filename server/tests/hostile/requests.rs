@@ -13,7 +13,7 @@ use ringkeep_base::hex;
 use ringkeep_base::ids::{BucketId, NodeNumber, TraceId};
 use ringkeep_commands::{Call, Command, Expected, KEYS_MAX, Rights};
 use ringkeep_ring::{RequestedLevel, Topology};
-use ringkeep_server::redis::command::{COMMANDS, Keys};
+use ringkeep_gateway::command::{COMMANDS, Keys};
 use ringkeep_wire::control::{self, proto};
 use ringkeep_wire::feed::{FeedAction, FeedRequest, TOPICS_MAX, Topic};
 use ringkeep_wire::strong::{Transact, Transaction};

@@ -4,6 +4,19 @@ use super::TIMEOUT_MS_MAX;
 use super::table::define_settings;
 
 define_settings! {
+    /// The port for Redis clients. In Rust, open the node with `ringkeep_gateway::open`.
+    pub struct RedisSettings {
+        /// Listen address for Redis clients, such as `127.0.0.1:6379`.
+        listen: Option<String> = None;
+        /// The only bucket that they use. Without it, their databases are the colocated buckets `redis0` to
+        /// `redis15`, which are created on first use.
+        bucket: Option<String> = None;
+        /// Encrypts their connections with the certificates in `tls`.
+        tls: bool = false;
+    }
+}
+
+define_settings! {
     /// How long a node waits for others, and how often it contacts them.
     pub struct TimeoutSettings {
         /// Time limit for the answer of another node. Long enough for a few slow disk reads. A shorter limit

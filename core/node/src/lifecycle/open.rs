@@ -72,6 +72,11 @@ pub(crate) async fn open_with(parts: NodeParts) -> Result<Node> {
             ringkeep_admin::open";
         return Err(Error::invalid(text));
     }
+    if settings.redis.listen.is_some() {
+        let text = "redis.listen: this function does not serve Redis clients; open the node with \
+            ringkeep_gateway::open";
+        return Err(Error::invalid(text));
+    }
     if settings.attach {
         let text = "attach: this function only opens a node; open the store with Attached::open";
         return Err(Error::invalid(text));

@@ -163,6 +163,12 @@ pub fn check_buckets<'a>(
                     settings.kind.as_str()
                 )));
             }
+            Some(known) if known.colocated != settings.colocated => {
+                let name = &settings.name;
+                return Err(Error::invalid(format!(
+                    "bucket {name:?} is colocated either here or in the backup, but not in both: drop it"
+                )));
+            }
             Some(_) => {}
         }
     }
@@ -174,7 +180,7 @@ async fn check_empty(store: &Store, topology: &Topology) -> Result<()> {
         let first = || async {
             let options =
                 ScanOptions { limit: Some(1), read: majority(bucket.kind), ..ScanOptions::default() };
-            store.bucket(&bucket.name).scan(options).next().await
+            store.bucket(&bucket.name).scan(options).with_collections().next().await
         };
         let queues = || async { store.bucket(&bucket.name).queues(1).await };
         let queue = if bucket.kind == Kind::Strong { retry(store, queues).await?.pop() } else { None };
@@ -199,7 +205,7 @@ fn bucket_operation(bucket: &BucketSettings, topology: &Topology) -> AdminOperat
         return AdminOperation::CreateBucket(bucket.clone());
     }
     let (resolver, ttl_ms) = (Some(bucket.resolver), Some(bucket.ttl_ms.unwrap_or(0)));
-    let changes = BucketChanges { resolver, ttl_ms, ..BucketChanges::default() };
+    let changes = BucketChanges { resolver, ttl_ms, scripts: Some(bucket.scripts), ..BucketChanges::default() };
     AdminOperation::AlterBucket { name: bucket.name.clone(), changes }
 }
 

@@ -50,9 +50,9 @@ pub(super) async fn save(store: Store, path: PathBuf, progress: Progress) -> Res
     let (topology, taken_ms) = topology_and_time(&store).await?;
     let (file, writer) = (Arc::new(file), Writer::new(taken_ms)?);
     let mut backup = Backup { store, path, file, writer, progress, done: 0.0, keys: 0, bytes: 0 };
-    let partitions: Vec<_> = topology.partition_ids().collect();
-    let part = share(1, (topology.buckets.len() * partitions.len()) as u64);
     for bucket in topology.buckets.values() {
+        let partitions: Vec<_> = topology.partitions_with(bucket.id, b"").collect();
+        let part = share(1, (topology.buckets.len() * partitions.len()) as u64);
         backup.writer.bucket(bucket)?;
         if bucket.kind == Kind::Eventual {
             backup.scan(bucket).await?;

@@ -7,6 +7,7 @@
 
 mod channels;
 mod coverage;
+mod inbox;
 mod links;
 mod mailbox;
 mod mirror;
@@ -26,6 +27,7 @@ use crate::{Backend, Bucket};
 pub use channels::{Message, Publish, Subscribe, Subscription};
 use channels::{Publisher, Routes};
 use coverage::Coverage;
+pub use inbox::{Delivery, Inbox, Listening};
 pub use mirror::{Mirror, MirrorOptions};
 use ringkeep_base::env::{Deadline, Env};
 use ringkeep_base::error::{Error, ErrorKind, Result};

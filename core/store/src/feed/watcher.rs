@@ -475,7 +475,7 @@ async fn read(
         let calls: Vec<_> = keys.iter().map(|key| command.call([key.clone()])).collect();
         let many = Many { limit: TimeLimit(Some(deadline)), caller: Caller::Thread, stale: false };
         let replies = bucket.run_each(resolved, &calls, many).await.into_iter();
-        return replies.map(|replied| Ok(replied?.0.into_found().map(strong_value))).collect();
+        return replies.map(|replied| Ok(replied?.0.into_found().and_then(strong_value))).collect();
     }
     let one = |key: &Bytes| {
         let reading = Arc::clone(&bucket.store.backend).read(ReadRequest {
@@ -525,7 +525,7 @@ async fn page(
     Ok(match deadline.limit(scanning).await?? {
         Scanned::Strong(page) => {
             let last = page.items.last().map(|(key, _)| Bytes::copy_from_slice(key)).unwrap_or_default();
-            let value = |found: FoundValue| (found.version > Time(0)).then(|| strong_value(found));
+            let value = |found: FoundValue| (found.version > Time(0)).then(|| strong_value(found)).flatten();
             (
                 page.items.into_iter().map(|(key, found)| (key, value(found))).collect(),
                 page.more.then_some(last),
@@ -538,8 +538,10 @@ async fn page(
     })
 }
 
-fn strong_value(FoundValue { version, expires, value }: FoundValue) -> Found {
-    Found { dot: Dot { time: version, actor: Actor::default() }, expires, value }
+/// A collection of a Redis client counts as absent.
+fn strong_value(FoundValue { version, expires, value }: FoundValue) -> Option<Found> {
+    let dot = Dot { time: version, actor: Actor::default() };
+    (!ringkeep_commands::collections::is_collection(&value)).then_some(Found { dot, expires, value })
 }
 
 /// The value of a record. Of several siblings, it is the newest.

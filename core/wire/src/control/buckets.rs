@@ -40,6 +40,10 @@ pub struct Bucket {
     pub local_reads: bool,
     #[prost(bool, tag = "14")]
     pub has_had_local_reads: bool,
+    #[prost(bool, tag = "15")]
+    pub colocated: bool,
+    #[prost(bool, tag = "16")]
+    pub scripts: bool,
     #[prost(oneof = "bucket::N", tags = "3, 4")]
     pub n: Option<bucket::N>,
 }
@@ -118,6 +122,8 @@ impl From<&BucketSettings> for Bucket {
             changed: Some(bucket.changed.into()),
             earlier: bucket.earlier.iter().map(encode_earlier).collect(),
             strong: bucket.kind == Kind::Strong,
+            colocated: bucket.colocated,
+            scripts: bucket.scripts,
             local_reads: bucket.local_reads,
             has_had_local_reads: bucket.has_had_local_reads,
         }
@@ -147,6 +153,8 @@ impl TryFrom<Bucket> for BucketSettings {
                 other => return Err(Error::invalid(format!("resolver {other} is unknown"))),
             },
             ttl_ms: message.ttl_ms,
+            colocated: message.colocated,
+            scripts: message.scripts,
             local_reads: message.local_reads,
             has_had_local_reads: message.has_had_local_reads || message.local_reads,
             changed: super::epoch(message.changed),

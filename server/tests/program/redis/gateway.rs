@@ -6,7 +6,7 @@ use std::time::Duration;
 
 use ringkeep::{Env, Node, Settings};
 use ringkeep_ring::{BucketSettings, Replicas, Resolver};
-use ringkeep_server::redis::{Gateway, GatewaySettings};
+use ringkeep_gateway::{Gateway, GatewaySettings};
 use ringkeep_testing::{Cluster, ClusterOptions};
 use ringkeep_wire::{Token, hash};
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
@@ -19,8 +19,13 @@ pub(super) async fn alone() -> Node {
     Node::open(Settings::default(), env).await.unwrap()
 }
 
+/// The settings of a gateway for the default bucket.
+pub(super) fn sharded() -> GatewaySettings {
+    GatewaySettings { bucket: Some("default".to_owned()), ..GatewaySettings::new("127.0.0.1:0") }
+}
+
 pub(super) async fn gateway(node: &Node) -> Gateway {
-    Gateway::open(node, GatewaySettings::new("127.0.0.1:0")).await.unwrap()
+    Gateway::open(node, sharded()).await.unwrap()
 }
 
 /// Starts a node of its own with a gateway.
@@ -102,7 +107,7 @@ async fn siblings_are_shown_and_resolved_with_their_context() {
         ..BucketSettings::eventual("carts", Replicas::Count(3))
     };
     node.create_bucket(bucket_settings).await.unwrap();
-    let settings = GatewaySettings { bucket: "carts".to_owned(), ..GatewaySettings::new("127.0.0.1:0") };
+    let settings = GatewaySettings { bucket: Some("carts".to_owned()), ..sharded() };
     let gateway = Gateway::open(&node, settings).await.unwrap();
     let mut talk = Talk::to(&gateway).await;
     talk.ask("SET k a\r\nSET k b\r\n", "+OK\r\n+OK\r\n").await;
@@ -183,7 +188,7 @@ async fn malformed_requests_get_an_error_and_do_not_affect_other_clients() {
 #[tokio::test]
 async fn too_many_clients_are_refused_and_a_place_comes_back() {
     let node = alone().await;
-    let settings = GatewaySettings { clients_max: 2, ..GatewaySettings::new("127.0.0.1:0") };
+    let settings = GatewaySettings { clients_max: 2, ..sharded() };
     let gateway = Gateway::open(&node, settings).await.unwrap();
     let (mut first, mut second) = (Talk::to(&gateway).await, Talk::to(&gateway).await);
     first.ask("PING\r\n", "+PONG\r\n").await;
@@ -239,7 +244,7 @@ async fn each_client_needs_a_token_and_gets_its_rights() {
     ];
     std::fs::write(&tokens, known.concat()).unwrap();
     let node = alone().await;
-    let settings = GatewaySettings { tokens: Some(tokens), ..GatewaySettings::new("127.0.0.1:0") };
+    let settings = GatewaySettings { tokens: Some(tokens), ..sharded() };
     let gateway = Gateway::open(&node, settings).await.unwrap();
     let wrong = "-WRONGPASS invalid username-password pair or user is disabled.\r\n";
 
@@ -273,7 +278,7 @@ async fn a_revoked_token_stops_working_on_open_connections() {
     std::fs::write(tokens.path(), entry("shop", "writer") + &entry("look", "reader")).unwrap();
     let node = alone().await;
     let known = Some(tokens.path().to_owned());
-    let settings = GatewaySettings { tokens: known, ..GatewaySettings::new("127.0.0.1:0") };
+    let settings = GatewaySettings { tokens: known, ..sharded() };
     let gateway = Gateway::open(&node, settings).await.unwrap();
     let (mut shop, mut look) = (Talk::to(&gateway).await, Talk::to(&gateway).await);
     shop.ask("AUTH shop\r\nSET k v\r\n", "+OK\r\n+OK\r\n").await;
@@ -298,7 +303,7 @@ async fn guarded(node: &Node, settings: GatewaySettings) -> Gateway {
 async fn a_client_without_a_token_is_disconnected_at_the_deadline() {
     let node = alone().await;
     let handshake = Duration::from_millis(50);
-    let gateway = guarded(&node, GatewaySettings { handshake, ..GatewaySettings::new("127.0.0.1:0") }).await;
+    let gateway = guarded(&node, GatewaySettings { handshake, ..sharded() }).await;
     assert_eq!(Talk::to(&gateway).await.rest().await, "-ERR the client sent no token in time\r\n");
 }
 
@@ -308,7 +313,7 @@ async fn a_stranger_sends_little_and_an_address_has_its_part() {
     let settings = GatewaySettings {
         clients_per_address_max: 1,
         handshake: TIMEOUT,
-        ..GatewaySettings::new("127.0.0.1:0")
+        ..sharded()
     };
     let gateway = guarded(&node, settings).await;
     let mut stranger = Talk::to(&gateway).await;
@@ -398,7 +403,7 @@ async fn a_client_that_closes_its_sending_side_gets_every_reply() {
 async fn a_stranger_that_reads_nothing_is_not_waited_for() {
     let node = alone().await;
     let handshake = Duration::from_millis(100);
-    let gateway = guarded(&node, GatewaySettings { handshake, ..GatewaySettings::new("127.0.0.1:0") }).await;
+    let gateway = guarded(&node, GatewaySettings { handshake, ..sharded() }).await;
     let mut talk = Talk::to(&gateway).await;
     let asks = async { while talk.0.write_all(&b"x\n".repeat(50_000)).await.is_ok() {} };
     let env = Env::system(tokio::runtime::Handle::current()).unwrap();
@@ -432,7 +437,7 @@ async fn a_pattern_that_takes_long_is_refused() {
 #[tokio::test]
 async fn help_lists_the_subcommands_that_there_are() {
     let (_node, gateway) = served().await;
-    for command in ["CLIENT", "CLUSTER", "COMMAND", "CONFIG"] {
+    for command in ["CLIENT", "CLUSTER", "COMMAND", "CONFIG", "PUBSUB", "SCRIPT"] {
         let mut talk = Talk::to(&gateway).await;
         talk.send(&format!("{command} HELP\r\nQUIT\r\n")).await;
         let read = talk.rest().await;

@@ -6,10 +6,10 @@ use std::time::Duration;
 use ringkeep::{Env, Node, Settings};
 use ringkeep_base::account::Charge;
 use ringkeep_base::env::poll_once;
-use ringkeep_server::redis::{Gateway, GatewaySettings};
+use ringkeep_gateway::{Gateway, GatewaySettings};
 use ringkeep_wire::{Token, hash, principal_at};
 
-use super::gateway::{TIMEOUT, Talk, alone, served};
+use super::gateway::{TIMEOUT, Talk, alone, served, sharded};
 
 /// Number of operations that the node has carried out.
 fn operations(node: &Node) -> u64 {
@@ -22,7 +22,7 @@ pub(super) async fn crowded() -> (Node, Gateway, Charge) {
     let env = Env::system(tokio::runtime::Handle::current()).unwrap();
     let node = Node::open(Settings { timeout_ms: 500, ..Settings::default() }, env).await.unwrap();
     let room_wait_max = Duration::from_millis(50);
-    let settings = GatewaySettings { room_wait_max, ..GatewaySettings::new("127.0.0.1:0") };
+    let settings = GatewaySettings { room_wait_max, ..sharded() };
     let gateway = Gateway::open(&node, settings).await.unwrap();
     let mut unread = node.accounts().of(principal_at(Some([127, 0, 0, 1].into()))).results();
     unread.force(unread.account().bytes_max() / 16 * 15);
@@ -39,7 +39,7 @@ async fn with_tokens(node: &Node) -> Gateway {
     let settings = GatewaySettings {
         tokens: Some(tokens.clone()),
         handshake: TIMEOUT,
-        ..GatewaySettings::new("127.0.0.1:0")
+        ..sharded()
     };
     let gateway = Gateway::open(node, settings).await.unwrap();
     // Without the file, the tokens stay valid.

@@ -2,16 +2,16 @@
 
 use ringkeep::Node;
 use ringkeep_ring::{BucketSettings, Replicas};
-use ringkeep_server::redis::{Gateway, GatewaySettings};
+use ringkeep_gateway::{Gateway, GatewaySettings};
 use ringkeep_wire::{Token, hash};
 
-use super::gateway::{Talk, alone, served};
+use super::gateway::{Talk, alone, served, sharded};
 use super::limits::crowded;
 
 /// Starts a gateway for an eventual bucket.
 async fn eventual(node: &Node, settings: GatewaySettings) -> Gateway {
     node.create_bucket(BucketSettings::eventual("carts", Replicas::Count(3))).await.unwrap();
-    Gateway::open(node, GatewaySettings { bucket: "carts".to_owned(), ..settings }).await.unwrap()
+    Gateway::open(node, GatewaySettings { bucket: Some("carts".to_owned()), ..settings }).await.unwrap()
 }
 
 const MULTI: &str = "-ERR MULTI needs a strong bucket; the bucket \"carts\" is eventual\r\n";
@@ -22,7 +22,7 @@ const ABORTED: &str = "-EXECABORT Transaction discarded because of previous erro
 async fn no_command_of_a_transaction_is_carried_out() {
     // In an eventual bucket, which has no transactions.
     let node = alone().await;
-    let gateway = eventual(&node, GatewaySettings::new("127.0.0.1:0")).await;
+    let gateway = eventual(&node, sharded()).await;
     let mut talk = Talk::to(&gateway).await;
     talk.ask("MULTI\r\nSET k v\r\nEXEC\r\nGET k\r\n", &format!("{MULTI}{REFUSED}{ABORTED}$-1\r\n")).await;
     talk.ask("multi\r\nSET k v\r\ndiscard\r\nGET k\r\n", &format!("{MULTI}{REFUSED}+OK\r\n$-1\r\n")).await;
@@ -40,7 +40,7 @@ async fn a_client_can_authenticate_after_a_refused_transaction() {
     std::fs::write(tokens.path(), entry("shop", "writer") + &entry("look", "reader")).unwrap();
     let node = alone().await;
     let settings =
-        GatewaySettings { tokens: Some(tokens.path().to_owned()), ..GatewaySettings::new("127.0.0.1:0") };
+        GatewaySettings { tokens: Some(tokens.path().to_owned()), ..sharded() };
     let unknown = "-NOAUTH Authentication required.\r\n";
     let carts = eventual(&node, settings.clone()).await;
     let mut talk = Talk::to(&carts).await;
@@ -58,7 +58,7 @@ async fn a_client_can_authenticate_after_a_refused_transaction() {
 #[tokio::test]
 async fn an_eventual_bucket_refuses_updates_that_could_get_lost() {
     let node = alone().await;
-    let gateway = eventual(&node, GatewaySettings::new("127.0.0.1:0")).await;
+    let gateway = eventual(&node, sharded()).await;
     let mut talk = Talk::to(&gateway).await;
     for (command, name) in [
         ("INCR k", "INCR"),

@@ -3,7 +3,7 @@
 use bytes::{BufMut, Bytes, BytesMut};
 use proptest::collection::vec;
 use proptest::prelude::{Just, Strategy, any, prop_oneof};
-use ringkeep_server::redis::request::{Malformed, Parser, Request, RequestLimits};
+use ringkeep_gateway::request::{Malformed, Parser, Request, RequestLimits};
 
 /// Parses input that arrives in pieces. Returns the requests and the error that ended parsing, if any.
 fn parsed(pieces: &[&[u8]], limits: RequestLimits) -> (Vec<Vec<Bytes>>, Option<Malformed>) {
@@ -64,7 +64,7 @@ mod fuzz {
     use bytes::Bytes;
     use proptest::prelude::{any, proptest};
     use ringkeep_fuzzing::any_damage;
-    use ringkeep_server::redis::request::RequestLimits;
+    use ringkeep_gateway::request::RequestLimits;
 
     use super::{encoded, nearly, parsed, requests};
 

@@ -148,6 +148,12 @@ impl Output {
         }
     }
 
+    /// Appends a message or the confirmation of a subscription, which RESP3 tells apart from replies.
+    pub(super) fn push_message(&mut self, parts: &[Reply], version: Version) {
+        self.write(|out| head(out, if version == Version::Resp3 { b'>' } else { b'*' }, parts.len()));
+        parts.iter().for_each(|part| self.push(part, version));
+    }
+
     fn write(&mut self, write: impl FnOnce(&mut BytesMut)) {
         let before = self.open.len();
         write(&mut self.open);

@@ -8,6 +8,7 @@ use bytes::Bytes;
 use ringkeep_base::account::Account;
 
 use super::access::{Access, Certified};
+use super::channels::Subscriptions;
 use super::command::{self, Command, Run, unknown};
 use super::gateway::Shared;
 use super::help::{self, other_subcommand};
@@ -44,6 +45,15 @@ pub struct Session {
     pub(super) local: Option<IpAddr>,
     name: Bytes,
     pub(super) transaction: Transaction,
+    /// The selected database.
+    pub(super) database: usize,
+    pub(super) subscriptions: Subscriptions,
+}
+
+impl Drop for Session {
+    fn drop(&mut self) {
+        self.shared.descriptions.lock().remove(&self.id);
+    }
 }
 
 impl Session {
@@ -55,7 +65,7 @@ impl Session {
         certified: Certified,
     ) -> Result<Self, Reply> {
         let (access, version, name) = (Access::first(&shared, certified)?, Version::default(), Bytes::new());
-        Ok(Self {
+        let session = Self {
             shared,
             version,
             access,
@@ -66,7 +76,33 @@ impl Session {
             local,
             name,
             transaction: Transaction::default(),
-        })
+            database: 0,
+            subscriptions: Subscriptions::default(),
+        };
+        session.describe();
+        Ok(session)
+    }
+
+    /// Updates the line of this connection in `CLIENT LIST`, and returns it.
+    fn describe(&self) -> String {
+        let (name, version) = (String::from_utf8_lossy(&self.name), 2 + u8::from(self.has_resp3()));
+        let line = format!("id={} addr={} name={name} db={} resp={version}\n", self.id, self.peer, self.database);
+        self.shared.descriptions.lock().insert(self.id, (self.account().principal().id, line.clone()));
+        line
+    }
+
+    pub(super) fn has_resp3(&self) -> bool {
+        self.version == Version::Resp3
+    }
+
+    /// Whether the connection only receives messages, because RESP2 cannot tell them from replies.
+    fn is_listening(&self) -> bool {
+        !self.subscriptions.is_empty() && !self.has_resp3()
+    }
+
+    /// Whether the client's token is valid for a database.
+    pub(super) fn may_use(&self, database: usize) -> bool {
+        self.shared.buckets.get(database).is_some_and(|bucket| self.access.may_use(bucket))
     }
 
     /// The account that the client's commands are charged to.
@@ -99,12 +135,15 @@ impl Session {
         if let Some(refusal) = self.refusal(command) {
             return Err(refusal);
         }
-        if arguments > ARGUMENTS_MAX && matches!(command.run, Run::Now(_) | Run::Alone(_)) {
+        if command.name == "select" && self.transaction.is_used() && self.database_of(request).is_ok_and(|other| other != self.database) {
+            return Err(Reply::error("SELECT cannot change the database after MULTI or WATCH"));
+        }
+        if arguments > ARGUMENTS_MAX && matches!(command.run, Run::Now(_) | Run::Alone(_) | Run::Subscription(_)) {
             let text = format!("{} takes at most {ARGUMENTS_MAX} arguments", command.name);
             return Err(Reply::error(text));
         }
         if matches!(command.run, Run::Now(_))
-            && !matches!(command.name, "echo" | "ping")
+            && !matches!(command.name, "echo" | "ping" | "script")
             && request.iter().map(Bytes::len).sum::<usize>() > ARGUMENT_BYTES_MAX
         {
             let text = format!("the arguments of {} have at most {ARGUMENT_BYTES_MAX} bytes", command.name);
@@ -124,12 +163,28 @@ impl Session {
             self.ends = true;
             return Some(reply);
         }
-        self.access.refusal(command)
+        self.forbids(command)
+    }
+
+    fn forbids(&self, command: &Command) -> Option<Reply> {
+        let database = match command.run {
+            _ if command.uses_channels() => Some(0),
+            Run::Now(_) => None,
+            _ => Some(self.database),
+        };
+        if self.is_listening() && !matches!(command.run, Run::Subscription(_)) && !matches!(command.name, "ping" | "quit" | "reset") {
+            return Some(Reply::error(format!(
+                "Can't execute '{}': only (P|S)SUBSCRIBE / (P|S)UNSUBSCRIBE / PING / QUIT / RESET are allowed in \
+                this context",
+                command.name
+            )));
+        }
+        self.access.refusal(command, database.and_then(|database| self.shared.buckets.get(database)))
     }
 
     /// Whether the client may run a command now. Unlike `refusal`, this has no consequences.
     pub(super) fn allows(&mut self, command: &Command) -> bool {
-        self.access.renew(&self.shared).is_ok() && self.access.refusal(command).is_none()
+        self.access.renew(&self.shared).is_ok() && self.forbids(command).is_none()
     }
 
     /// Returns the Unix time in seconds, and the remaining microseconds.
@@ -140,6 +195,9 @@ impl Session {
 
     pub(super) fn ping(&mut self, request: &Request) -> Reply {
         match request.as_slice() {
+            [_] | [_, _] if self.is_listening() => {
+                Reply::Array(vec![Reply::bulk("pong"), Reply::Bulk(command::argument(request, 1))])
+            }
             [_] => Reply::simple("PONG"),
             [_, text] => Reply::Bulk(text.clone()),
             _ => Reply::wrong_arity("ping"),
@@ -161,7 +219,7 @@ impl Session {
 
     pub(super) fn reset(&mut self, _: &Request) -> Reply {
         (self.version, self.name) = (Version::default(), Bytes::new());
-        self.transaction = Transaction::default();
+        (self.transaction, self.database, self.subscriptions) = Default::default();
         // A stranger keeps its account, and with it the time limit for authentication.
         if self.is_known() {
             match Access::first(&self.shared, self.certified) {
@@ -172,14 +230,33 @@ impl Session {
                 }
             }
         }
+        self.describe();
         Reply::simple("RESET")
     }
 
+    /// The database that a `SELECT` names.
+    fn database_of(&self, request: &Request) -> Result<usize, Reply> {
+        let index = number(&command::argument(request, 1)).ok_or_else(|| Reply::error(NOT_AN_INTEGER))?;
+        let index = usize::try_from(index).ok().filter(|index| *index < self.shared.buckets.len());
+        index.ok_or_else(|| Reply::error("DB index is out of range"))
+    }
+
     pub(super) fn select(&mut self, request: &Request) -> Reply {
-        match request.get(1).and_then(|index| number(index)) {
-            Some(0) => Reply::Ok,
-            Some(_) => Reply::error("DB index is out of range"),
-            None => Reply::error(NOT_AN_INTEGER),
+        match self.database_of(request) {
+            Ok(database) => self.database = database,
+            Err(refusal) => return refusal,
+        }
+        self.describe();
+        Reply::Ok
+    }
+
+    /// Each confirmed write is on a majority of the owners already, and nothing waits for more.
+    pub(super) fn wait(&mut self, request: &Request) -> Reply {
+        match [1, 2].map(|index| number(&command::argument(request, index))) {
+            [None, _] => Reply::error(NOT_AN_INTEGER),
+            [_, None] => Reply::error("timeout is not an integer or out of range"),
+            [_, Some(..0)] => Reply::error("timeout is negative"),
+            _ => Reply::count(self.shared.confirming_replicas(self.database)),
         }
     }
 
@@ -195,7 +272,9 @@ impl Session {
             [_, user, password] => (&user[..], password),
             _ => return Reply::error("syntax error"),
         };
-        self.access.log_in(&self.shared, user, password).err().unwrap_or(Reply::Ok)
+        let logged_in = self.access.log_in(&self.shared, user, password);
+        self.describe();
+        logged_in.err().unwrap_or(Reply::Ok)
     }
 
     pub(super) fn hello(&mut self, request: &Request) -> Reply {
@@ -236,6 +315,7 @@ impl Session {
         }
         self.version = version;
         self.name = name.unwrap_or_else(|| self.name.clone());
+        self.describe();
         Reply::map([
             ("server", Reply::bulk("redis")),
             ("version", Reply::bulk(REDIS_VERSION)),
@@ -256,17 +336,20 @@ impl Session {
             (b"setname", [name]) => match checked(name) {
                 Ok(name) => {
                     self.name = name;
+                    self.describe();
                     Reply::Ok
                 }
                 Err(reply) => reply,
             },
-            // Accepted and ignored, because there is no `CLIENT LIST` that would show it.
+            // Accepted and ignored.
             (b"setinfo", [_, _]) => Reply::Ok,
-            (b"info", []) => {
-                let version = if self.version == Version::Resp3 { 3 } else { 2 };
-                let name = String::from_utf8_lossy(&self.name);
-                Reply::Text(format!("id={} addr={} name={name} db=0 resp={version}\n", self.id, self.peer))
+            (b"info", []) => Reply::Text(self.describe()),
+            (b"list", []) => {
+                let (all, own) = (self.shared.descriptions.lock(), self.account().principal().id);
+                self.account().work(all.len() * 16);
+                Reply::Text(all.values().filter(|(client, _)| *client == own).map(|(_, line)| &**line).collect())
             }
+            (b"list", _) => Reply::error("syntax error"),
             (b"id" | b"getname" | b"setname" | b"setinfo" | b"info", _) => {
                 Reply::wrong_arity(&format!("client|{}", String::from_utf8_lossy(&subcommand)))
             }

@@ -19,6 +19,8 @@ pub(super) struct Access {
     level: AccessLevel,
     /// The client's token, and the version of the token file that it was checked against.
     shown: Option<(Token, u64)>,
+    /// The buckets for which that token is valid. `None`: all.
+    buckets: Option<Vec<String>>,
     /// The connection's share of the client's account.
     charge: Charge,
 }
@@ -42,7 +44,7 @@ impl Access {
             Some((level, principal)) => (level, shared.accounts().of(principal)),
             None => (AccessLevel::Nobody, shared.accounts().of_stranger()),
         };
-        Ok(Self { level, shown: None, charge: connect(&account)? })
+        Ok(Self { level, shown: None, buckets: None, charge: connect(&account)? })
     }
 
     /// The account that the client's commands are charged to.
@@ -68,7 +70,7 @@ impl Access {
         if !Arc::ptr_eq(&account, self.account()) {
             self.charge = connect(&account)?;
         }
-        self.level = level;
+        (self.level, self.buckets) = (level, buckets(&grant));
         self.shown = Some((token, edition));
         Ok(())
     }
@@ -83,7 +85,7 @@ impl Access {
         if *edition != now {
             let gone = |_| Reply::Error("NOAUTH the token of this connection was revoked.".to_owned());
             let grant = tokens.grant(token).map_err(gone)?;
-            self.level = level(&grant, shared)?;
+            (self.level, self.buckets) = (level(&grant, shared)?, buckets(&grant));
             // The size of the account follows the role.
             let _account = shared.accounts().of(grant.principal());
             *edition = now;
@@ -96,13 +98,21 @@ impl Access {
         self.level > AccessLevel::Nobody
     }
 
-    /// Returns an error if the client may not run a command.
-    pub(super) fn refusal(&self, command: &Command) -> Option<Reply> {
+    /// Whether the client may use a bucket.
+    pub(super) fn may_use(&self, bucket: &String) -> bool {
+        self.buckets.as_ref().is_none_or(|buckets| buckets.contains(bucket))
+    }
+
+    /// Returns an error if the client may not run a command, which uses this bucket.
+    pub(super) fn refusal(&self, command: &Command, bucket: Option<&String>) -> Option<Reply> {
         if OPEN.contains(&command.name) {
             return None;
         }
         if !self.is_known() {
             return Some(Reply::Error("NOAUTH Authentication required.".to_owned()));
+        }
+        if let Some(bucket) = bucket.filter(|bucket| !self.may_use(bucket)) {
+            return Some(not_valid(bucket));
         }
         (command.writes && self.level < AccessLevel::Writer).then(|| {
             Reply::Error(format!("NOPERM this token has no permission to run the '{}' command", command.name))
@@ -110,11 +120,18 @@ impl Access {
     }
 }
 
-/// The permissions of a token for the gateway's bucket.
+fn buckets(grant: &Grant) -> Option<Vec<String>> {
+    grant.buckets.as_ref().map(|buckets| buckets.iter().cloned().collect())
+}
+
+fn not_valid(bucket: &str) -> Reply {
+    Reply::Error(format!("NOPERM this token is not valid for the bucket {bucket:?}"))
+}
+
+/// The permissions of a token, if it is valid for any of the gateway's buckets.
 fn level(grant: &Grant, shared: &Shared) -> Result<AccessLevel, Reply> {
-    if grant.buckets.as_ref().is_some_and(|buckets| !buckets.contains(&shared.bucket)) {
-        let text = format!("NOPERM this token is not valid for the bucket {:?}", shared.bucket);
-        return Err(Reply::Error(text));
+    if grant.buckets.as_ref().is_some_and(|buckets| !shared.buckets.iter().any(|one| buckets.contains(one))) {
+        return Err(not_valid(shared.buckets.first().map_or("", String::as_str)));
     }
     Ok(grant.level)
 }

@@ -18,18 +18,19 @@ use ringkeep::{Env, Kind};
 use ringkeep_base::account::{Charge, ITEM_BYTES, REQUEST_BYTES, REQUEST_WORK, Scope};
 use ringkeep_base::env::{Deadline, poll_once};
 use ringkeep_commands::Call;
+use ringkeep_store::Delivery;
 use ringkeep_wire::{ConnectionPermit, VALUE_BYTES_MAX};
 use smallvec::SmallVec;
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio_util::sync::CancellationToken;
 
 use super::buffers::{INPUT_BYTES, Input, OUTPUT_BYTES, Output, Stream, exchange};
-use super::command::{self, Command, Keys, Run, Running, call_of};
-use super::keys;
+use super::command::{self, Alone, Command, Keys, Run, Running, call_of};
 use super::keyspace::Keyspace;
 use super::reply::Reply;
 use super::request::{Malformed, Parser, Request, RequestLimits};
 use super::session::Session;
+use super::{blocking, keys, scripts};
 
 /// Maximum number of concurrent commands. Enough to use a round trip to another node, few enough to compare
 /// their keys.
@@ -48,6 +49,8 @@ const POLL_INTERVAL: Duration = Duration::from_millis(5);
 /// How long to wait until the client closes the connection after the last reply. Also how long a read
 /// continues after the client has closed its sending side, which looks the same as a client that has gone.
 const LINGER_TIMEOUT: Duration = Duration::from_secs(1);
+/// Interval for checking the token of a client that waits for a key.
+const TOKEN_INTERVAL: Duration = Duration::from_secs(1);
 /// How long a client may stop reading while the last replies are sent.
 const FLUSH_TIMEOUT: Duration = Duration::from_secs(10);
 
@@ -61,8 +64,9 @@ struct Touched {
 }
 
 impl Touched {
-    fn by(command: &Command, request: &Request, charge: Charge) -> Self {
-        let few = command.keys != Keys::Everything && request.len() <= KEYS_COMPARED_MAX;
+    /// In a colocated bucket, all commands keep their order, as in Redis.
+    fn by(command: &Command, request: &Request, colocated: bool, charge: Charge) -> Self {
+        let few = !colocated && command.keys != Keys::Everything && request.len() <= KEYS_COMPARED_MAX;
         let keys = few.then(|| command.keys_of(request).cloned().collect());
         Self { keys, writes: command.writes, _charge: charge }
     }
@@ -197,6 +201,7 @@ impl Connection {
                 () = self.permit.evicted(), if !known => return Stop::Close,
                 Some(reply) = self.under_way.next() => self.answer(&reply),
                 moved = exchange(&mut self.stream, &mut self.input, &mut self.output, left, reads) => self.note(&moved),
+                delivery = self.session.subscriptions.next(), if !self.output.is_full() => self.deliver(delivery),
                 _late = reads_by.limit(std::future::pending::<()>()), if self.output.is_full() => {
                     if self.reads_too_slowly(wait_max) {
                         // The client would not read an error message either. Started writes are completed.
@@ -211,6 +216,26 @@ impl Connection {
             }
             if !self.output.is_full() && reads_by.passed() {
                 reads_by = env.deadline(wait_max);
+            }
+        }
+    }
+
+    /// Writes a message, and further ones that have arrived. If some were lost, it closes the connection, as Redis does.
+    fn deliver(&mut self, first: ringkeep::Result<Delivery>) {
+        let refusal = command::find(b"subscribe").and_then(|command| self.session.refusal(command));
+        let mut next = match first.map_err(Reply::from).and_then(|first| refusal.map_or(Ok(first), Err)) {
+            Ok(first) => Some(first),
+            Err(refusal) => {
+                self.session.ends = true;
+                return self.say(&refusal);
+            }
+        };
+        while let Some(delivery) = next.take() {
+            if let Some(parts) = self.session.subscriptions.parts(delivery).filter(|_| !self.gone) {
+                self.output.push_message(&parts, self.session.version);
+            }
+            if !self.output.is_full() && !self.keyspace.account.is_turn_over() {
+                next = self.session.subscriptions.buffered();
             }
         }
     }
@@ -252,7 +277,7 @@ impl Connection {
         let known = self.session.is_known();
         // Further input is discarded.
         (self.input, self.parser) = (Input::new(&self.keyspace.account), Parser::default());
-        self.session.transaction = Default::default();
+        (self.session.transaction, self.session.subscriptions) = Default::default();
         loop {
             let waiting = self.output.len();
             let patience = env.deadline(if known { FLUSH_TIMEOUT } else { self.session.shared.handshake });
@@ -358,8 +383,12 @@ impl Connection {
             bytes += request.iter().map(|argument| ITEM_BYTES + argument.len()).sum::<usize>();
             let has_company = !calls.is_empty() || !self.input.bytes.is_empty();
             match has_company.then(|| self.batchable(&request, &mut is_strong)).flatten() {
-                Some(command) => calls.push(call_of(command, request)),
-                None => break Some(Queued::Request(request)),
+                Some(Run::Keys(command)) => calls.push(call_of(command, request)),
+                Some(Run::Extension(command)) => {
+                    let (key, arguments) = (command::argument(&request, 1), request.get(1..).unwrap_or_default());
+                    calls.push(command.call(key, arguments, self.session.has_resp3(), None));
+                }
+                _ => break Some(Queued::Request(request)),
             }
             if calls.len() == BATCH.0 || bytes > BATCH.1 {
                 break None;
@@ -381,13 +410,13 @@ impl Connection {
         &mut self,
         request: &Request,
         is_strong: &mut Option<bool>,
-    ) -> Option<ringkeep_commands::Command> {
+    ) -> Option<Run> {
         let command = command::find(request.first()?).filter(|command| command.takes(request.len()))?;
-        let Run::Keys(on_keys) = command.run else { return None };
+        let run = Some(command.run).filter(|run| matches!(run, Run::Keys(_) | Run::Extension(_)))?;
         let has_one_key = command.keys == Keys::First || command.keys == Keys::All && request.len() == 2;
-        let kind = || self.keyspace.known_rules().is_some_and(|(kind, _)| kind == Kind::Strong);
+        let kind = || self.keyspace.known_rules().is_some_and(|rules| rules.kind == Kind::Strong);
         let is_plain = has_one_key && !self.gone && !self.session.transaction.has_begun();
-        (is_plain && *is_strong.get_or_insert_with(kind) && self.session.allows(command)).then_some(on_keys)
+        (is_plain && *is_strong.get_or_insert_with(kind) && self.session.allows(command)).then_some(run)
     }
 
     /// Runs commands together. Queues their replies, and the commands that must run by themselves.
@@ -413,6 +442,9 @@ impl Connection {
         self.queue.extend(calls.into_iter().zip(results).map(|(call, result)| match result {
             Some(result) => Queued::Reply(result.map_or_else(Reply::from, |(reply, _)| reply)),
             None => {
+                if let Some(request) = ringkeep_redis::unwrap_call(&call) {
+                    return Queued::Request(request.into());
+                }
                 let name = Bytes::from_static(call.command.spec().name.as_bytes());
                 Queued::Request([name].into_iter().chain(call.arguments).collect())
             }
@@ -443,21 +475,25 @@ impl Connection {
             // These may change the session, which affects all later replies.
             Run::Now(run) => {
                 self.settle().await;
-                let reply = run(&mut self.session, &request);
+                let (before, reply) = (self.session.database, run(&mut self.session, &request));
+                if self.session.database != before {
+                    self.keyspace = self.keyspace.database(self.session.database);
+                }
                 return self.say(&reply);
             }
-            Run::Alone(run) => {
-                self.settle().await;
-                let reply = run(&mut self.session, &self.keyspace, &request).await;
-                return self.say(&reply);
+            Run::Alone(run) | Run::Subscription(run) => return self.run_alone(command, run, &request).await,
+            Run::Script => return self.run_alone(command, scripts::eval, &request).await,
+            Run::Extension(extension) if extension.blocks() => {
+                return Box::pin(self.block(command, extension, &request)).await;
             }
-            Run::Store(_) | Run::Keys(_) => {}
+            Run::Store(_) | Run::Keys(_) | Run::Extension(_) => {}
         }
         if request.len() > 2 && command.keys == Keys::All && !command.writes {
             // The reply may be large, so do not buffer it beside others.
             self.settle().await;
         }
-        let touched = Touched::by(command, &request, charge);
+        let colocated = self.keyspace.known_rules().is_none_or(|rules| rules.colocated);
+        let touched = Touched::by(command, &request, colocated, charge);
         self.wait_for_room(&touched).await;
         if self.gone && !command.writes {
             return;
@@ -465,7 +501,8 @@ impl Connection {
         let mut running = match command.run {
             Run::Keys(command) => keys::start(&self.keyspace, call_of(command, request)),
             Run::Store(run) => run(&self.keyspace, &request),
-            Run::Now(_) | Run::Alone(_) => return,
+            Run::Extension(command) => keys::start_extension(&self.keyspace, command, request, self.session.has_resp3()),
+            _ => return,
         };
         match poll_once(Pin::new(&mut running)).await {
             Some(reply) if self.under_way.is_empty() => return self.say(&reply),
@@ -473,6 +510,50 @@ impl Connection {
             None => self.under_way.push_back(running),
         }
         self.touched.push_back(touched);
+    }
+
+    /// Runs a command that uses the session, after all earlier ones.
+    async fn run_alone(&mut self, command: &Command, run: Alone, request: &Request) {
+        self.settle().await;
+        match run(&mut self.session, &self.keyspace, request).await {
+            Reply::Array(confirmations) if matches!(command.run, Run::Subscription(_)) && !self.gone => {
+                for confirmation in confirmations {
+                    if let Reply::Array(parts) = confirmation {
+                        self.output.push_message(&parts, self.session.version);
+                    }
+                }
+            }
+            reply => self.say(&reply),
+        }
+    }
+
+    /// Runs a command that may wait for a key. If the client leaves, loses its token or the gateway closes meanwhile,
+    /// the connection ends without a reply.
+    async fn block(&mut self, command: &Command, extension: &ringkeep_redis::Command, request: &Request) {
+        self.settle().await;
+        if self.gone {
+            return;
+        }
+        let (keyspace, closing) = (self.keyspace.clone(), self.session.shared.closing.clone());
+        let (ends, resp3) = (closing.child_token(), self.session.has_resp3());
+        let mut running = std::pin::pin!(blocking::run(&keyspace, extension, request, resp3, &ends));
+        let ended = loop {
+            if !self.says_more || !self.session.allows(command) {
+                ends.cancel();
+            }
+            let reads = self.make_space(true);
+            tokio::select! {
+                biased;
+                moved = exchange(&mut self.stream, &mut self.input, &mut self.output, 0, reads) => self.note(&moved),
+                ended = &mut running => break ended,
+                delivery = self.session.subscriptions.next(), if !self.output.is_full() && !self.session.ends => self.deliver(delivery),
+                () = keyspace.env().sleep(TOKEN_INTERVAL) => {}
+            }
+        };
+        match ended.unwrap_or_else(|error| Some(error.into())) {
+            Some(reply) => self.say(&reply),
+            None => self.session.ends = true,
+        }
     }
 
     /// Waits until a command can run concurrently with the ones that are already running.

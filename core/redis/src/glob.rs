@@ -1,13 +1,16 @@
-//! Glob patterns for `SCAN` and `CONFIG GET`: `*`, `?`, `[a-z]`, `[^x]` and backslash escapes. Matching takes
+//! Glob patterns for `SCAN`, `KEYS` and `PSUBSCRIBE`: `*`, `?`, `[a-z]`, `[^x]` and backslash escapes. Matching takes
 //! at most the product of both lengths, for any pattern.
 
-use super::reply::Reply;
+use ringkeep_commands::Reply;
 
 /// Maximum length of a pattern, which limits the time for matching.
 const PATTERN_BYTES_MAX: usize = 1_024;
 
 /// Rejects patterns that are too long.
-pub(super) fn check(pattern: &[u8]) -> Result<(), Reply> {
+///
+/// # Errors
+/// The error reply.
+pub fn check(pattern: &[u8]) -> Result<(), Reply> {
     if pattern.len() <= PATTERN_BYTES_MAX {
         return Ok(());
     }

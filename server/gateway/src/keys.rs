@@ -2,14 +2,18 @@
 
 use bytes::Bytes;
 use futures_util::{StreamExt, stream};
-use ringkeep::{Error, Kind, Result, ScanOptions};
-use ringkeep_commands::{Call, Command};
+use ringkeep::{Error, ErrorKind, Kind, Result, ScanOptions};
+use ringkeep_base::account;
+use ringkeep_base::env::BoxFuture;
+use ringkeep_commands::{COLOCATED_KEYS_MAX, Call, Command};
+use ringkeep_ring::hash::tag;
 
 use super::command::Running;
 use super::eventual;
-use super::keyspace::Keyspace;
+use super::keyspace::{Keyspace, Rules};
 use super::reply::Reply;
 use super::request::Request;
+use super::session::Session;
 
 /// The most keys of a command that are sent together.
 const CHUNK_KEYS: usize = 1_024;
@@ -22,6 +26,14 @@ const READ_CONCURRENCY: usize = 8;
 pub(super) fn start(bucket: &Keyspace, call: Call) -> Running {
     let bucket = bucket.clone();
     Running::work(async move {
+        let has_several = call.keys().nth(1).is_some() && call.arguments.len() <= COLOCATED_KEYS_MAX;
+        if has_several && bucket.rules().await?.colocated {
+            match run(&bucket, call.clone()).await {
+                // It is too large for one transaction.
+                Err(error) if error.kind() == ErrorKind::InvalidArgument && !error.maybe_applied() => {}
+                ended => return ended,
+            }
+        }
         match call.command {
             Command::MSet if call.arguments.len() % 2 == 1 => Ok(Reply::wrong_arity("mset")),
             Command::MGet => Box::pin(bucket.read_together(|| run_for_each_key(&bucket, &call))).await,
@@ -33,17 +45,47 @@ pub(super) fn start(bucket: &Keyspace, call: Call) -> Running {
     })
 }
 
-/// Runs a command on one key.
+/// A key that selects the shard of these keys. In a colocated bucket, any does.
+///
+/// # Errors
+/// The error of Redis Cluster if the keys have different tags, so that they may lie on different nodes.
+pub(super) fn shard_key<'a>(colocated: bool, keys: impl Iterator<Item = &'a Bytes>) -> Result<Bytes, Reply> {
+    let mut keys = keys.filter(|key| !key.is_empty());
+    match keys.next() {
+        Some(first) if colocated || keys.all(|key| tag(key) == tag(first)) => Ok(first.clone()),
+        Some(_) => Err(Reply::Error("CROSSSLOT Keys in request don't hash to the same slot".to_owned())),
+        None => Ok(Bytes::from_static(b"?")),
+    }
+}
+
+/// Starts a command of the crate `redis` outside a transaction.
+pub(super) fn start_extension(
+    bucket: &Keyspace,
+    command: &'static ringkeep_redis::Command,
+    request: Request,
+    resp3: bool,
+) -> Running {
+    let bucket = bucket.clone();
+    Running::work(async move {
+        let arguments = request.get(1..).unwrap_or_default();
+        match shard_key(bucket.strong_rules(command.name).await?.colocated, command.keys.among(arguments)) {
+            Ok(key) => run(&bucket, command.call(key, arguments, resp3, None)).await,
+            Err(refusal) => Ok(refusal),
+        }
+    })
+}
+
+/// Runs a command on one shard.
 async fn run(bucket: &Keyspace, call: Call) -> Result<Reply> {
     match bucket.rules().await? {
-        (Kind::Strong, _) => Ok(bucket.run([call].into()).await?.pop().unwrap_or(Reply::Null)),
-        (Kind::Eventual, ttl_ms) => Box::pin(eventual::run(bucket, &call, ttl_ms)).await,
+        Rules { kind: Kind::Strong, .. } => Ok(bucket.run([call].into()).await?.pop().unwrap_or(Reply::Null)),
+        Rules { ttl_ms, .. } => Box::pin(eventual::run(bucket, &call, ttl_ms)).await,
     }
 }
 
 /// Runs a command on keys that may lie on different nodes, for each by itself. Combines the replies.
 async fn run_for_each_key(bucket: &Keyspace, call: &Call) -> Result<Reply> {
-    let (mut all, is_strong) = (call.for_each_key(), bucket.rules().await?.0 == Kind::Strong);
+    let (mut all, is_strong) = (call.for_each_key(), bucket.rules().await?.kind == Kind::Strong);
     let (mut values, mut bytes, mut count, mut changed) = (Vec::new(), 0, 0, false);
     loop {
         let mut calls: Vec<_> = all.by_ref().take(CHUNK_KEYS).collect();
@@ -78,6 +120,8 @@ async fn run_for_each_key(bucket: &Keyspace, call: &Call) -> Result<Reply> {
             changed |= has_effect(&reply);
             match reply {
                 Ok(Reply::Integer(one)) => count += one,
+                // The key has another type.
+                Ok(Reply::Error(_)) if call.command == Command::MGet => values.push(Reply::Null),
                 Ok(value) if call.command == Command::MGet => {
                     bytes += value.bytes().map_or(0, Bytes::len);
                     values.push(value);
@@ -104,20 +148,35 @@ async fn run_for_each_key(bucket: &Keyspace, call: &Call) -> Result<Reply> {
 }
 
 pub(super) fn dbsize(bucket: &Keyspace, _: &Request) -> Running {
-    let count = bucket.count(ScanOptions::default());
-    Running::work(async move { Ok(Reply::count(count.await?)) })
+    let bucket = bucket.clone();
+    Running::work(async move {
+        bucket.rules().await?;
+        let (mut scan, mut count) = (bucket.scan(ScanOptions::default()).with_collections(), 0);
+        while scan.next().await?.is_some() {
+            count += 1 + std::iter::from_fn(|| scan.buffered()).count();
+            account::turn().await;
+        }
+        Ok(Reply::count(count))
+    })
 }
 
-/// Deletes all keys one by one. Concurrent writes survive.
-pub(super) fn flush(bucket: &Keyspace, request: &Request) -> Running {
+/// `FLUSHDB` and `FLUSHALL`. They delete all keys one by one. Concurrent writes survive.
+pub(super) fn flush<'a>(session: &'a mut Session, keyspace: &'a Keyspace, request: &'a Request) -> BoxFuture<'a, Reply> {
     let known =
         |option: &Bytes| option.eq_ignore_ascii_case(b"ASYNC") || option.eq_ignore_ascii_case(b"SYNC");
-    if request.len() > 2 || !request.iter().skip(1).all(known) {
-        return Running::ended(Reply::error("syntax error"));
-    }
-    let cleared = bucket.clear(ScanOptions::default());
-    Running::work(async move {
-        cleared.await?;
-        Ok(Reply::Ok)
-    })
+    let clear = async move {
+        if request.len() > 2 || !request.iter().skip(1).all(known) {
+            return Ok(Reply::error("syntax error"));
+        }
+        keyspace.rules().await?;
+        let is_all = request.first().is_some_and(|name| name.eq_ignore_ascii_case(b"flushall"));
+        for database in (0..session.shared.buckets.len()).filter(|index| is_all || *index == session.database) {
+            let bucket = keyspace.database(database);
+            if session.may_use(database) && bucket.fetch_rules().await?.is_some() {
+                bucket.clear(ScanOptions::default()).await?;
+            }
+        }
+        Ok::<_, Error>(Reply::Ok)
+    };
+    Box::pin(async move { clear.await.unwrap_or_else(Reply::from) })
 }

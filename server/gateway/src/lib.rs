@@ -4,12 +4,14 @@
 //! `request` and `reply` implement the protocol without I/O. `command` is the table of commands, and the
 //! modules beside it implement them. `connection` runs the commands of one client; `gateway` accepts clients.
 //!
-//! Commands on keys come from the crate `commands`. `keys` sends them to the leaders of a strong bucket, and
-//! `eventual` runs them here for an eventual one.
+//! Commands on keys come from the crates `commands` and `redis`. `keys` sends them to the leaders of a strong bucket,
+//! and `eventual` runs those on strings here for an eventual one.
 
 mod access;
 mod answers;
+mod blocking;
 mod buffers;
+mod channels;
 mod cluster;
 pub mod command;
 mod connection;
@@ -17,15 +19,16 @@ mod cursors;
 mod docs;
 mod eventual;
 mod gateway;
-pub mod glob;
 mod help;
 mod keys;
 pub mod keyspace;
 pub mod reply;
 pub mod request;
 mod scan;
+mod scripts;
 pub mod session;
 mod siblings;
 mod transaction;
 
-pub use gateway::{Gateway, GatewaySettings};
+pub use gateway::{Gateway, GatewaySettings, Ports, open};
+use ringkeep_redis::glob;

@@ -1,4 +1,4 @@
-//! The `HELP` texts of `CLIENT`, `CLUSTER`, `COMMAND` and `CONFIG`, mostly taken from Redis, and the error
+//! The `HELP` texts of commands with subcommands, mostly taken from Redis, and the error
 //! for unknown subcommands.
 
 use super::reply::Reply;
@@ -12,6 +12,8 @@ pub(super) const CLIENT: &[&str] = &[
     "    Return the ID of the current connection.",
     "INFO",
     "    Return information about the current client connection.",
+    "LIST",
+    "    Return information about the connections of this client to this node.",
     "SETINFO <option> <value>",
     "    Accept the name and version of a client library, and ignore them.",
     "SETNAME <name>",
@@ -54,6 +56,28 @@ pub(super) const CONFIG: &[&str] = &[
     "CONFIG <subcommand> [<arg> [value] [opt] ...]. Subcommands are:",
     "GET <pattern>",
     "    Return parameters matching the glob-like <pattern> and their values.",
+];
+
+pub(super) const PUBSUB: &[&str] = &[
+    "PUBSUB <subcommand> [<arg> [value] [opt] ...]. Subcommands are:",
+    "CHANNELS [<pattern>]",
+    "    List the channels that have subscribers on this node.",
+    "NUMPAT",
+    "    Count the patterns that have subscribers on this node.",
+    "NUMSUB [<channel> ...]",
+    "    Count the subscribers of channels on this node.",
+];
+
+pub(super) const SCRIPT: &[&str] = &[
+    "SCRIPT <subcommand> [<arg> [value] [opt] ...]. Subcommands are:",
+    "EXISTS <sha1> [<sha1> ...]",
+    "    Say which of these scripts this node knows.",
+    "FLUSH [ASYNC|SYNC]",
+    "    Let this node forget all scripts.",
+    "KILL",
+    "    Do nothing: a script ends at its limits.",
+    "LOAD <script>",
+    "    Let this node remember a script, and return its hash.",
 ];
 
 /// Handles `HELP` and unknown subcommands of a command.

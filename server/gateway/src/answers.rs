@@ -11,10 +11,9 @@ use super::request::Request;
 use super::session::{REDIS_VERSION, Session};
 
 /// Redis settings that clients and tools query, with the values that apply here.
-const CONFIG: [(&str, &str); 8] = [
+const CONFIG: [(&str, &str); 7] = [
     ("appendonly", "no"),
     ("cluster-enabled", "no"),
-    ("databases", "1"),
     ("maxmemory", "0"),
     ("maxmemory-policy", "noeviction"),
     ("proto-max-bulk-len", "16777216"),
@@ -22,7 +21,7 @@ const CONFIG: [(&str, &str); 8] = [
     ("timeout", "0"),
 ];
 
-pub(super) fn config(_: &mut Session, request: &Request) -> Reply {
+pub(super) fn config(session: &mut Session, request: &Request) -> Reply {
     let subcommand = request.get(1).map(|name| name.to_ascii_lowercase()).unwrap_or_default();
     match (subcommand.as_slice(), request.get(2..).unwrap_or_default()) {
         (b"get", []) => Reply::wrong_arity("config|get"),
@@ -34,8 +33,9 @@ pub(super) fn config(_: &mut Session, request: &Request) -> Reply {
             }
             let patterns: Vec<_> = patterns.iter().map(|pattern| pattern.to_ascii_lowercase()).collect();
             let wanted = |name: &str| patterns.iter().any(|pattern| glob::matches(pattern, name.as_bytes()));
-            let found = CONFIG.iter().filter(|(name, _)| wanted(name));
-            Reply::Map(found.map(|(name, value)| (Reply::bulk(*name), Reply::bulk(*value))).collect())
+            let databases = session.shared.buckets.len().to_string();
+            let found = CONFIG.into_iter().chain([("databases", &*databases)]).filter(|(name, _)| wanted(name));
+            Reply::Map(found.map(|(name, value)| (Reply::bulk(name), Reply::bulk(value))).collect())
         }
         (b"set", _) => Reply::error("CONFIG SET is refused: a node's settings are given to `ringkeep serve`"),
         _ => other_subcommand("CONFIG", help::CONFIG, request),
@@ -117,8 +117,11 @@ fn documented(command: &Command) -> (Reply, Reply) {
 /// The ten fields by which Redis describes a command.
 fn described(command: &Command) -> Reply {
     let (first, last, step) = match command.keys {
-        Keys::None | Keys::Everything => (0, 0, 0),
-        Keys::First => (1, 1, 1),
+        Keys::None | Keys::Everything | Keys::Counted | Keys::LaterCounted | Keys::Streams => (0, 0, 0),
+        Keys::First | Keys::FirstAndCounted => (1, 1, 1),
+        Keys::FirstTwo => (1, 2, 1),
+        Keys::AllButFirst => (2, -1, 1),
+        Keys::AllButLast => (1, -2, 1),
         Keys::All => (1, -1, 1),
         Keys::Pairs => (1, -1, 2),
     };

@@ -1,4 +1,4 @@
-//! `SCAN`: returns pages of keys in key order. A cursor stands for the last key of a page. So a scan returns
+//! `KEYS`, and `SCAN`, which returns pages of keys in key order. A cursor stands for the last key of a page. So a scan returns
 //! every key that exists throughout exactly once.
 
 use bytes::{BufMut, Bytes, BytesMut};
@@ -12,6 +12,7 @@ use super::keyspace::Keyspace;
 use super::reply::Reply;
 use super::request::{Request, number};
 use ringkeep_commands::NOT_AN_INTEGER;
+use ringkeep_commands::collections::type_name;
 
 /// Default number of keys to examine per page, as in Redis.
 const COUNT_DEFAULT: u64 = 10;
@@ -24,13 +25,14 @@ const PAGE_BYTES_MAX: usize = 1 << 20;
 struct Wanted {
     pattern: Bytes,
     count: u64,
-    strings: bool,
+    /// The name of the type, in lower case.
+    kind: Option<Vec<u8>>,
 }
 
 impl Wanted {
     fn parse(options: &[Bytes]) -> Result<Self, Reply> {
         let syntax = || Reply::error("syntax error");
-        let mut wanted = Self { pattern: Bytes::from_static(b"*"), count: COUNT_DEFAULT, strings: true };
+        let mut wanted = Self { pattern: Bytes::from_static(b"*"), count: COUNT_DEFAULT, kind: None };
         for option in options.chunks(2) {
             let [name, value] = option else { return Err(syntax()) };
             match name.to_ascii_uppercase().as_slice() {
@@ -38,7 +40,7 @@ impl Wanted {
                     glob::check(value)?;
                     wanted.pattern = value.clone();
                 }
-                b"TYPE" => wanted.strings = value.eq_ignore_ascii_case(b"string"),
+                b"TYPE" => wanted.kind = Some(value.iter().take(16).map(u8::to_ascii_lowercase).collect()),
                 b"COUNT" => {
                     let count = number(value).ok_or_else(|| Reply::error(NOT_AN_INTEGER))?;
                     let count = u64::try_from(count).ok().filter(|count| *count > 0).ok_or_else(syntax)?;
@@ -70,8 +72,9 @@ pub(super) fn scan(keyspace: &Keyspace, request: &Request) -> Running {
     let keyspace = keyspace.clone();
     Running::work(async move {
         let prefix = Bytes::copy_from_slice(glob::prefix(&wanted.pattern));
-        let mut scan =
-            keyspace.scan(ScanOptions { prefix, start, limit: Some(wanted.count), ..ScanOptions::default() });
+        keyspace.rules().await?;
+        let options = ScanOptions { prefix, start, limit: Some(wanted.count), ..ScanOptions::default() };
+        let mut scan = keyspace.scan(options).with_collections();
         let (mut keys, mut last, mut seen) = (Vec::new(), Bytes::new(), 0);
         let mut charge = keyspace.account.results();
         while charge.bytes() < PAGE_BYTES_MAX
@@ -82,7 +85,8 @@ pub(super) fn scan(keyspace: &Keyspace, request: &Request) -> Running {
             last = Bytes::copy_from_slice(&item.key);
             account::turn().await;
             account::work(last.len() * wanted.pattern.len());
-            if wanted.strings && glob::matches(&wanted.pattern, &last) {
+            let kind = item.entry.siblings().first().map_or("", |value| type_name(&value.bytes));
+            if wanted.kind.as_ref().is_none_or(|wanted| wanted == kind.as_bytes()) && glob::matches(&wanted.pattern, &last) {
                 charge.set(charge.bytes() + ITEM_BYTES + last.len())?;
                 keys.push(Reply::Bulk(last.clone()));
             }
@@ -91,6 +95,34 @@ pub(super) fn scan(keyspace: &Keyspace, request: &Request) -> Running {
         let ended = seen < wanted.count && bytes < PAGE_BYTES_MAX;
         let next = if ended { 0 } else { keyspace.cursors.note(&keyspace.account, last, cursor, now_ms)? };
         Ok(Reply::Array(vec![Reply::Bulk(charge.attach(bytes, next.to_string().into())), Reply::Array(keys)]))
+    })
+}
+
+pub(super) fn keys(keyspace: &Keyspace, request: &Request) -> Running {
+    let (keyspace, pattern) = (keyspace.clone(), argument(request, 1));
+    if let Err(refusal) = glob::check(&pattern) {
+        return Running::ended(refusal);
+    }
+    Running::work(async move {
+        keyspace.rules().await?;
+        let prefix = Bytes::copy_from_slice(glob::prefix(&pattern));
+        let mut scan = keyspace.scan(ScanOptions { prefix, ..ScanOptions::default() }).with_collections();
+        let (mut keys, mut charge) = (Vec::new(), keyspace.account.results());
+        // Copy each key, because it shares its memory with a whole page of values.
+        while let Some(key) = scan.next().await?.map(|item| Bytes::copy_from_slice(&item.key)) {
+            account::turn().await;
+            account::work(key.len() * pattern.len());
+            if glob::matches(&pattern, &key) {
+                charge.set(charge.bytes() + ITEM_BYTES + key.len())?;
+                keys.push(key);
+            }
+            if charge.bytes() > keyspace.reply_bytes_max() {
+                return Ok(Reply::error("too many keys match for one reply: use SCAN"));
+            }
+        }
+        // The charge lasts as long as the reply.
+        let last = keys.pop().map(|last| (charge.bytes(), last)).map(|(bytes, last)| charge.attach(bytes, last));
+        Ok(Reply::Array(keys.into_iter().chain(last).map(Reply::Bulk).collect()))
     })
 }
 

@@ -1,20 +1,24 @@
 //! The listener of the Redis gateway: accepts and counts clients up to a limit. When it closes, clients still
 //! get the replies to the commands that they have sent.
 
+use std::collections::BTreeMap;
+use std::io::ErrorKind;
 use std::net::SocketAddr;
 use std::path::PathBuf;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 
-use ringkeep::{Env, Error, Node, Result};
+use parking_lot::Mutex;
+use ringkeep::{Env, Error, Kind, Node, Result, Settings};
+use ringkeep_admin::Page;
 use ringkeep_base::AccessLevel;
 use ringkeep_base::account::Accounts;
 use ringkeep_base::settings::{TlsSettings, is_loopback, parse_address};
 use ringkeep_node as node;
-use ringkeep_ring::bucket::BUCKET_DEFAULT;
+use ringkeep_ring::majority;
 use ringkeep_wire::{
-    ConnectionLimit, ConnectionPermit, Limits, SecurePort, Tokens, configure, leaves_descriptors,
+    ConnectionLimit, ConnectionPermit, Limits, SecurePort, Tokens, close_in_children, configure, leaves_descriptors,
     principal_at,
 };
 use tokio::io::AsyncWriteExt;
@@ -23,9 +27,11 @@ use tokio_util::either::Either;
 use tokio_util::sync::CancellationToken;
 
 use super::answers::server_lines;
+use super::channels::Subscribers;
 use super::connection::Connection;
 use super::keyspace::Keyspace;
 use super::reply::{self, Version};
+use super::scripts::Scripts;
 use super::session::Session;
 
 /// Pause after a failed `accept`. The process is short of file descriptors, which other connections will
@@ -33,6 +39,58 @@ use super::session::Session;
 const PAUSE: Duration = Duration::from_millis(50);
 /// Polling interval for remaining clients during shutdown.
 const POLL_INTERVAL: Duration = Duration::from_millis(1);
+/// The number of databases, as in Redis.
+const DATABASES: usize = 16;
+/// How long a process that takes over a shared node waits until the previous one has closed the port.
+const TAKEOVER_TIMEOUT: Duration = Duration::from_secs(2);
+
+/// The servers that a node has besides its port for members and clients. They stop when the node closes.
+#[derive(Default, Debug)]
+pub struct Ports {
+    /// The web server, if the setting `admin` has an address.
+    pub page: Option<Page>,
+    /// The Redis gateway, if `redis.listen` has one.
+    pub gateway: Option<Gateway>,
+}
+
+/// Opens a node, and starts the servers that its settings ask for.
+///
+/// # Errors
+/// The same as for `ringkeep_admin::open` and `Gateway::open`.
+pub async fn open(mut settings: Settings, env: Env) -> Result<(Node, Ports)> {
+    settings.validate().map_err(|error| error.during("open"))?;
+    let redis = std::mem::take(&mut settings.redis);
+    let wanted = redis.listen.map(|listen| GatewaySettings {
+        insecure: settings.insecure,
+        bucket: redis.bucket,
+        tokens: settings.tls.tokens.clone(),
+        tls: redis.tls.then(|| settings.tls.clone()),
+        clients_max: settings.limits.connections,
+        clients_per_address_max: settings.limits.connections_per_address,
+        handshake: Duration::from_millis(settings.timeouts.connect_ms),
+        ..GatewaySettings::new(listen)
+    });
+    let (node, page) = ringkeep_admin::open(settings, env).await?;
+    let Some(wanted) = wanted else { return Ok((node, Ports { page, gateway: None })) };
+    match Gateway::open(&node, wanted).await {
+        Ok(gateway) => Ok((node, Ports { page, gateway: Some(gateway) })),
+        Err(error) => {
+            // Report the gateway's error, not one from closing the node.
+            let _closed = node.close(None).await;
+            Err(error.during("open"))
+        }
+    }
+}
+
+async fn listen(env: &Env, address: &str) -> std::io::Result<TcpListener> {
+    let deadline = env.deadline(TAKEOVER_TIMEOUT);
+    loop {
+        match TcpListener::bind(address).await {
+            Err(error) if error.kind() == ErrorKind::AddrInUse && !deadline.passed() => env.sleep(PAUSE).await,
+            bound => return bound.inspect(close_in_children),
+        }
+    }
+}
 
 /// Settings of the Redis gateway.
 #[derive(Clone, PartialEq, Eq, Debug)]
@@ -41,8 +99,9 @@ pub struct GatewaySettings {
     pub listen: String,
     /// Allows other machines to connect without TLS.
     pub insecure: bool,
-    /// The bucket that clients use.
-    pub bucket: String,
+    /// The bucket of the only database. `None`: the databases are the colocated buckets `redis0` to `redis15`, which
+    /// are created on first use.
+    pub bucket: Option<String>,
     /// File with the tokens that clients must send as their password. `None`: no password is needed.
     pub tokens: Option<PathBuf>,
     /// Certificates for TLS. `None`: connections are not encrypted.
@@ -65,7 +124,7 @@ impl GatewaySettings {
         Self {
             listen: listen.into(),
             insecure: false,
-            bucket: BUCKET_DEFAULT.to_owned(),
+            bucket: None,
             tokens: None,
             tls: None,
             clients_max: 10_000,
@@ -101,7 +160,13 @@ pub(super) struct Shared {
     secure: Option<SecurePort>,
     pub(super) room_wait_max: Duration,
     pub(super) handshake: Duration,
-    pub(super) bucket: String,
+    /// The bucket of each database.
+    pub(super) buckets: Vec<String>,
+    pub(super) scripts: Scripts,
+    pub(super) subscribers: Subscribers,
+    /// The lines of `CLIENT LIST` by the id of their connection, each with the id of its client.
+    pub(super) descriptions: Mutex<BTreeMap<u64, (u64, String)>>,
+    pub(super) closing: CancellationToken,
     address: String,
     began_ms: u64,
     clients: AtomicU64,
@@ -126,6 +191,16 @@ impl Shared {
         self.node.gateways()
     }
 
+    /// The number of owners besides the leader that have each confirmed write of a database.
+    pub(super) fn confirming_replicas(&self, database: usize) -> usize {
+        let count = || {
+            let topology = self.node.topology()?;
+            let bucket = topology.bucket_named(self.buckets.get(database)?).filter(|bucket| bucket.kind == Kind::Strong)?;
+            Some(majority(topology.replica_set(topology.partition_of(bucket.id, b""), bucket).present().len()))
+        };
+        count().unwrap_or(0).saturating_sub(1)
+    }
+
     /// The sections of `INFO`.
     pub(super) fn sections(&self) -> Vec<(&'static str, Vec<(&'static str, String)>)> {
         let count = |counter: &AtomicU64| counter.load(Ordering::Relaxed).to_string();
@@ -136,6 +211,7 @@ impl Shared {
         vec![
             ("Server", server),
             ("Clients", vec![("connected_clients", count(&self.clients))]),
+            ("Memory", vec![("maxmemory", "0".to_owned()), ("maxmemory_policy", "noeviction".to_owned())]),
             ("Persistence", vec![("loading", "0".to_owned())]),
             (
                 "Stats",
@@ -150,12 +226,11 @@ impl Shared {
     }
 }
 
-/// The Redis gateway of a node. Dropping it closes its connections.
+/// The Redis gateway of a node. Dropping it or closing the node closes its connections.
 #[derive(Debug)]
 pub struct Gateway {
     shared: Arc<Shared>,
     env: Env,
-    closing: CancellationToken,
     connections: ConnectionLimit,
 }
 
@@ -169,7 +244,7 @@ impl Gateway {
         let tokens = settings.tokens.as_deref().map(Tokens::open).transpose()?.map(Arc::new);
         let secure = settings.tls.as_ref().map(SecurePort::open).transpose()?;
         let fault = |error| Error::io(format!("redis: cannot listen on {}", settings.listen), error);
-        let listener = TcpListener::bind(&settings.listen).await.map_err(fault)?;
+        let listener = listen(node.env(), &settings.listen).await.map_err(fault)?;
         let (mut host, _) = parse_address(&settings.listen)?;
         if host.parse().is_ok_and(|ip: std::net::IpAddr| ip.is_unspecified())
             && let Some(own) = node.address()
@@ -180,7 +255,7 @@ impl Gateway {
         let port = listener.local_addr().map_err(fault)?.port();
         let address = if host.contains(':') { format!("[{host}]:{port}") } else { format!("{host}:{port}") };
         node.announce_gateway(&address);
-        let env = Env::system(node.env().handle().clone())?;
+        let env = node.env().child();
         if let Some(tokens) = &tokens {
             env.spawn(Arc::clone(tokens).keep(env.clone()));
         }
@@ -191,7 +266,11 @@ impl Gateway {
             secure,
             room_wait_max: settings.room_wait_max,
             handshake: settings.handshake,
-            bucket: settings.bucket.clone(),
+            buckets: settings.bucket.map_or_else(|| (0..DATABASES).map(|index| format!("redis{index}")).collect(), |only| vec![only]),
+            scripts: Scripts::default(),
+            subscribers: Subscribers::default(),
+            descriptions: Mutex::default(),
+            closing: CancellationToken::new(),
             address,
             clients: AtomicU64::new(0),
             accepted: AtomicU64::new(0),
@@ -202,9 +281,9 @@ impl Gateway {
             connections_per_address_max: settings.clients_per_address_max,
             ..Limits::default()
         });
-        let gateway = Self { shared, env, closing: CancellationToken::new(), connections };
-        gateway
-            .accept(listener, Keyspace::new(node.store(), &settings.bucket, node.accounts().of_stranger()));
+        let keyspace = Keyspace::new(node.store(), &shared.buckets, node.accounts().of_stranger());
+        let gateway = Self { shared, env, connections };
+        gateway.accept(listener, keyspace);
         Ok(gateway)
     }
 
@@ -218,7 +297,7 @@ impl Gateway {
     /// within the timeout.
     pub async fn close(&self, timeout: Duration) {
         self.shared.node.announce_gateway("");
-        self.closing.cancel();
+        self.shared.closing.cancel();
         // After the timeout, the remaining connections are closed.
         let ended = async {
             while self.connections.open() > 0 {
@@ -231,7 +310,7 @@ impl Gateway {
 
     fn accept(&self, listener: TcpListener, keyspace: Keyspace) {
         let (shared, connections) = (Arc::clone(&self.shared), self.connections.clone());
-        let (env, closing) = (self.env.clone(), self.closing.clone());
+        let (env, closing) = (self.env.clone(), self.shared.closing.clone());
         self.env.spawn(async move {
             while let Some(accepted) = closing.run_until_cancelled(listener.accept()).await {
                 let (stream, peer) = match accepted {

@@ -30,7 +30,8 @@ pub fn write(reply: &Reply, out: &mut BytesMut, version: Version) {
             out.put_slice(text.as_bytes());
             out.put_slice(b"\r\n");
         }
-        Reply::Text(text) => bulk(out, text.as_bytes()),
+        Reply::Double(text) if resp3 => line(out, b',', text.as_bytes()),
+        Reply::Text(text) | Reply::Double(text) => bulk(out, text.as_bytes()),
         Reply::Null | Reply::NullArray if resp3 => out.put_slice(b"_\r\n"),
         Reply::Null => out.put_slice(b"$-1\r\n"),
         Reply::NullArray => out.put_slice(b"*-1\r\n"),

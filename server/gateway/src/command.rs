@@ -17,7 +17,7 @@ use super::keyspace::Keyspace;
 use super::reply::Reply;
 use super::request::Request;
 use super::session::Session;
-use super::{answers, cluster, keys, scan, siblings, transaction};
+use super::{answers, channels, cluster, keys, scan, scripts, siblings, transaction};
 
 /// A command.
 #[derive(Debug)]
@@ -45,6 +45,12 @@ pub enum Run {
     Keys(ringkeep_commands::Command),
     /// Asynchronous; uses the store and the session. Other commands of the connection wait for it.
     Alone(Alone),
+    /// A command of the crate `redis`. Like `Keys`, but only for strong buckets.
+    Extension(&'static ringkeep_redis::Command),
+    /// Runs a script. Like `Alone`, but it can be part of a transaction.
+    Script,
+    /// Like `Alone`, but it returns a list of confirmations, which are sent one by one.
+    Subscription(Alone),
 }
 
 /// See `Run::Alone`.
@@ -103,6 +109,16 @@ const fn alone(name: &'static str, arity: i64, keys: Keys, run: Alone) -> Comman
     Command { name, arity, keys, writes: false, run: Run::Alone(run) }
 }
 
+/// A command that runs a script.
+const fn script(name: &'static str) -> Command {
+    Command { name, arity: -3, keys: Keys::LaterCounted, writes: true, run: Run::Script }
+}
+
+/// A command that changes subscriptions.
+const fn subscription(name: &'static str, arity: i64, run: Alone) -> Command {
+    Command { name, arity, keys: Keys::None, writes: false, run: Run::Subscription(run) }
+}
+
 /// All commands, sorted by name.
 pub static COMMANDS: LazyLock<Vec<Command>> = LazyLock::new(|| {
     let offered = ringkeep_commands::Command::ALL.iter().filter(|command| !command.spec().group.is_empty());
@@ -110,13 +126,19 @@ pub static COMMANDS: LazyLock<Vec<Command>> = LazyLock::new(|| {
         let Spec { name, arity, keys, rights, .. } = *command.spec();
         Command { name, arity, keys, writes: rights == Rights::Write, run: Run::Keys(*command) }
     });
-    let mut all: Vec<_> = OWN.into_iter().chain(on_keys).collect();
+    let extensions = ringkeep_redis::COMMANDS.iter().map(|command| {
+        let ringkeep_redis::Command { name, arity, keys, .. } = *command;
+        Command { name, arity, keys, writes: command.writes(), run: Run::Extension(command) }
+    });
+    let mut all: Vec<_> = OWN.into_iter().chain(on_keys).chain(extensions).collect();
     all.sort_by_key(|command| command.name);
+    // The gateway's own version comes first.
+    all.dedup_by_key(|command| command.name);
     all
 });
 
 /// The commands that the gateway runs itself.
-const OWN: [Command; 26] = [
+const OWN: [Command; 39] = [
     now("auth", -2, Session::auth),
     now("client", -2, Session::client),
     now("cluster", -2, cluster::run),
@@ -125,13 +147,22 @@ const OWN: [Command; 26] = [
     apart("dbsize", 1, Keys::Everything, false, keys::dbsize),
     now("discard", 1, transaction::discard),
     now("echo", 2, Session::echo),
+    script("eval"),
+    script("eval_ro"),
+    script("evalsha"),
+    script("evalsha_ro"),
     alone("exec", 1, Keys::None, transaction::exec),
-    apart("flushall", -1, Keys::Everything, true, keys::flush),
-    apart("flushdb", -1, Keys::Everything, true, keys::flush),
+    Command { writes: true, ..alone("flushall", -1, Keys::Everything, keys::flush) },
+    Command { writes: true, ..alone("flushdb", -1, Keys::Everything, keys::flush) },
     now("hello", -1, Session::hello),
     now("info", -1, answers::info),
+    apart("keys", 2, Keys::Everything, false, scan::keys),
     alone("multi", 1, Keys::None, transaction::multi),
     now("ping", -1, Session::ping),
+    subscription("psubscribe", -2, channels::subscribe),
+    Command { writes: true, ..alone("publish", 3, Keys::None, channels::publish) },
+    now("pubsub", -2, channels::pubsub),
+    subscription("punsubscribe", -1, channels::unsubscribe),
     now("quit", -1, Session::quit),
     now("readonly", 1, Session::nothing),
     now("readwrite", 1, Session::nothing),
@@ -139,9 +170,13 @@ const OWN: [Command; 26] = [
     apart("ringkeep.read", 2, Keys::First, false, siblings::read),
     apart("ringkeep.resolve", 4, Keys::First, true, siblings::resolve),
     apart("scan", -2, Keys::Everything, false, scan::scan),
+    Command { writes: true, ..now("script", -2, scripts::script) },
     now("select", 2, Session::select),
+    subscription("subscribe", -2, channels::subscribe),
     now("time", 1, Session::time),
+    subscription("unsubscribe", -1, channels::unsubscribe),
     now("unwatch", 1, transaction::unwatch),
+    now("wait", 3, Session::wait),
     alone("watch", -2, Keys::All, transaction::watch),
 ];
 
@@ -163,9 +198,15 @@ impl Command {
     /// Whether the command does more than reply: it writes keys, or later commands depend on it.
     #[must_use]
     pub fn has_effect(&self) -> bool {
-        const SESSION: [&str; 9] =
-            ["auth", "discard", "exec", "hello", "multi", "quit", "reset", "unwatch", "watch"];
+        const SESSION: [&str; 10] =
+            ["auth", "discard", "exec", "hello", "multi", "quit", "reset", "select", "unwatch", "watch"];
         self.writes || SESSION.contains(&self.name)
+    }
+
+    /// Whether the command uses the channels, which belong to database 0.
+    #[must_use]
+    pub fn uses_channels(&self) -> bool {
+        matches!(self.run, Run::Subscription(_)) || matches!(self.name, "publish" | "pubsub")
     }
 
     /// Returns the keys of a request.

@@ -1,22 +1,22 @@
-//! `MULTI`, `EXEC`, `DISCARD`, `WATCH` and `UNWATCH`. A transaction is atomic because all its keys have one
-//! `{tag}`, so that one node orders their changes.
+//! `MULTI`, `EXEC`, `DISCARD`, `WATCH` and `UNWATCH`. A transaction is atomic because its bucket is colocated
+//! or all its keys have one `{tag}`, so that one node orders their changes. Its messages are published after it.
 
 use std::collections::BTreeMap;
 use std::mem::take;
 
 use bytes::Bytes;
-use ringkeep::{Error, ErrorKind, Kind, Result};
+use ringkeep::{Error, ErrorKind, Result};
 use ringkeep_base::account::{self, Charge, ITEM_BYTES, REQUEST_WORK};
 use ringkeep_base::env::BoxFuture;
-use ringkeep_base::ids::Time;
 use ringkeep_commands::{Call, Calls, Expected, KEYS_MAX, Replies};
-use ringkeep_ring::hash::tag;
 
 use super::command::{Command, Run, call_of};
+use super::keys::shard_key;
 use super::keyspace::Keyspace;
 use super::reply::Reply;
 use super::request::Request;
 use super::session::Session;
+use super::{channels, scripts};
 
 /// Maximum size of the commands of a transaction.
 const QUEUE_BYTES_MAX: usize = 16 << 20;
@@ -41,6 +41,7 @@ struct Queue {
     calls: Vec<Queued>,
     bytes: usize,
     charge: Charge,
+    colocated: bool,
 }
 
 /// A command with its arguments.
@@ -51,13 +52,14 @@ struct Queued {
 }
 
 impl Queued {
-    /// The call for the leader. `None` for commands on the session.
-    fn on_keys(&self) -> Option<Call> {
-        if let Run::Keys(command) = self.command.run {
-            Some(call_of(command, self.request.clone()))
-        } else {
-            None
-        }
+    /// The call for the leader of the shard of a key. `None` for commands on the session and the channels.
+    fn call(&self, session: &Session, key: &Bytes) -> Option<Result<Call, Reply>> {
+        let extension = match self.command.run {
+            Run::Keys(command) => return Some(Ok(call_of(command, self.request.clone()))),
+            Run::Script => return Some(scripts::call(session, &self.request, key.clone())),
+            _ => ringkeep_redis::find(self.command.name.as_bytes())?,
+        };
+        Some(Ok(extension.call(key.clone(), self.request.get(1..)?, session.has_resp3(), None)))
     }
 }
 
@@ -89,7 +91,13 @@ impl Queue {
                 "not executed, because MULTI was refused. End the transaction with DISCARD",
             ));
         }
-        if let Run::Store(_) = command.run {
+        let is_allowed = match command.run {
+            Run::Store(_) => self.colocated && ringkeep_redis::find(command.name.as_bytes()).is_some(),
+            Run::Alone(_) => command.name == "publish",
+            Run::Subscription(_) => false,
+            Run::Now(_) | Run::Keys(_) | Run::Extension(_) | Run::Script => true,
+        };
+        if !is_allowed {
             let name = command.name.to_uppercase();
             return Err(Reply::error(format!("{name} cannot be part of a transaction")));
         }
@@ -115,6 +123,11 @@ impl Transaction {
     /// Whether the client has sent `MULTI`.
     pub(super) fn has_begun(&self) -> bool {
         self.queue.is_some()
+    }
+
+    /// Whether the client has sent `MULTI` or watches keys.
+    pub(super) fn is_used(&self) -> bool {
+        self.has_begun() || !self.watched.is_empty()
     }
 
     /// Adds a command to the transaction and returns the reply. Returns `None` if the command runs now.
@@ -151,25 +164,6 @@ impl Transaction {
     }
 }
 
-/// Fails unless the bucket is strong.
-async fn check_kind(keyspace: &Keyspace, command: &str) -> Result<()> {
-    match keyspace.rules().await?.0 {
-        Kind::Strong => Ok(()),
-        Kind::Eventual => Err(keyspace.needs_strong(command)),
-    }
-}
-
-/// Whether the keys have one tag. Otherwise they may lie on different nodes.
-fn have_one_tag<'a>(mut keys: impl Iterator<Item = &'a Bytes>) -> bool {
-    let first = keys.next().map(|key| tag(key));
-    keys.all(|key| Some(tag(key)) == first)
-}
-
-/// The error of Redis Cluster for keys that do not lie together.
-fn cross_slot() -> Reply {
-    Reply::Error("CROSSSLOT Keys in request don't hash to the same slot".to_owned())
-}
-
 pub(super) fn multi<'a>(
     session: &'a mut Session,
     keyspace: &'a Keyspace,
@@ -179,12 +173,12 @@ pub(super) fn multi<'a>(
         if session.transaction.queue.is_some() {
             return Reply::error("MULTI calls can not be nested");
         }
-        let (state, reply) = match check_kind(keyspace, "MULTI").await {
-            Ok(()) => (State::Open, Reply::Ok),
-            Err(error) => (State::Refused, Reply::from(error)),
+        let (state, colocated, reply) = match keyspace.strong_rules("MULTI").await {
+            Ok(rules) => (State::Open, rules.colocated, Reply::Ok),
+            Err(error) => (State::Refused, false, Reply::from(error)),
         };
         let charge = keyspace.account.input();
-        session.transaction.queue = Some(Queue { state, calls: Vec::new(), bytes: 0, charge });
+        session.transaction.queue = Some(Queue { state, calls: Vec::new(), bytes: 0, charge, colocated });
         reply
     })
 }
@@ -217,10 +211,10 @@ pub(super) fn watch<'a>(
 
 async fn watch_all(transaction: &mut Transaction, keyspace: &Keyspace, request: &Request) -> Result<Reply> {
     let Transaction { watched, charges, .. } = transaction;
-    check_kind(keyspace, "WATCH").await?;
+    let colocated = keyspace.strong_rules("WATCH").await?.colocated;
     let keys = request.get(1..).unwrap_or_default();
-    if !have_one_tag(watched.keys().take(1).chain(keys)) {
-        return Ok(cross_slot());
+    if let Err(refusal) = shard_key(colocated, watched.keys().take(1).chain(keys)) {
+        return Ok(refusal);
     }
     if watched.len() + keys.len() > KEYS_MAX {
         return Ok(Reply::error(format!("at most {KEYS_MAX} keys can be watched")));
@@ -229,9 +223,9 @@ async fn watch_all(transaction: &mut Transaction, keyspace: &Keyspace, request: 
         if !watched.contains_key(key) {
             let mut charge = keyspace.account.input();
             charge.set(2 * ITEM_BYTES + key.len())?;
-            let version = keyspace.read(key.clone()).await?.version();
-            let expected =
-                version.map_or(Expected::Absent, |version| Expected::Version(Time(version.number())));
+            let read = [ringkeep_commands::Command::GetLatest.call([key.clone()])];
+            let found = keyspace.run(read.into()).await?.pop().and_then(Reply::into_found);
+            let expected = found.map_or(Expected::Absent, |found| Expected::Version(found.version));
             // Copy the key, because it shares its memory with other requests.
             watched.insert(Bytes::copy_from_slice(key), expected);
             charges.push(charge);
@@ -262,26 +256,40 @@ async fn run_queue(session: &mut Session, keyspace: &Keyspace) -> Result<Reply> 
         return Ok(refusal);
     }
     let keys = queue.calls.iter().flat_map(|call| call.command.keys_of(&call.request));
-    if !have_one_tag(watched.keys().chain(keys)) {
-        return Ok(cross_slot());
-    }
+    let key = match shard_key(queue.colocated, watched.keys().chain(keys)) {
+        Ok(key) => key,
+        Err(refusal) => return Ok(refusal),
+    };
     account::work(queue.bytes);
-    let checks = watched.into_iter().map(|(key, expected)| Call::check(key, expected));
-    let (checked, on_keys) = (checks.len(), queue.calls.iter().filter_map(Queued::on_keys));
-    let calls: Calls = checks.chain(on_keys).collect();
+    let mut calls: Vec<_> = watched.into_iter().map(|(key, expected)| Call::check(key, expected)).collect();
+    // For each command that has a call, whether the leader gets it.
+    let (checked, mut sent) = (calls.len(), Vec::with_capacity(queue.calls.len()));
+    for queued in &queue.calls {
+        account::turn().await;
+        sent.push(queued.call(session, &key).map(|call| call.map(|call| calls.push(call))));
+    }
+    let calls = Calls::from(calls);
     let writes = calls.iter().any(Call::writes);
     let mut done = match if calls.is_empty() { Ok(Replies::new()) } else { keyspace.run(calls).await } {
         Err(error) if error.kind() == ErrorKind::ConditionFailed => return Ok(Reply::NullArray),
         done => done?.into_iter().skip(checked),
     };
     let (mut replies, mut charge) = (Vec::with_capacity(queue.calls.len()), keyspace.account.results());
-    for Queued { command, request } in &queue.calls {
-        let Run::Now(run) = command.run else {
-            replies.extend(done.next());
-            continue;
+    for (Queued { command, request }, sent) in queue.calls.iter().zip(sent) {
+        let reply = match (sent, command.run) {
+            (Some(Ok(())), Run::Script) => {
+                replies.push(scripts::finish(session, keyspace, done.next().unwrap_or(Reply::Null)).await);
+                continue;
+            }
+            (Some(Ok(())), _) => {
+                replies.extend(done.next());
+                continue;
+            }
+            (Some(Err(refusal)), _) => refusal,
+            (None, Run::Now(run)) => run(session, request),
+            (None, _) => channels::publish(session, keyspace, request).await,
         };
         account::turn().await;
-        let reply = run(session, request);
         account::work(REQUEST_WORK + reply.byte_len());
         let (bytes, most) = (charge.bytes() + reply.byte_len(), keyspace.reply_bytes_max());
         let too_large =
@@ -299,14 +307,14 @@ async fn run_queue(session: &mut Session, keyspace: &Keyspace) -> Result<Reply> 
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::redis::command;
+    use crate::command;
     use ringkeep::{Env, Settings};
     use ringkeep_base::account::Accounts;
 
     fn queue() -> Queue {
         let env = Env::system(tokio::runtime::Handle::current()).unwrap();
         let charge = Accounts::new(&env, &Settings::default()).of_stranger().input();
-        Queue { state: State::Open, calls: Vec::new(), bytes: 0, charge }
+        Queue { state: State::Open, calls: Vec::new(), bytes: 0, charge, colocated: false }
     }
 
     #[tokio::test]

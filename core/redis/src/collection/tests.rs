@@ -1,0 +1,207 @@
+//! Tests large collections on a view in memory: their contents against a model, their costs, and their pages' end.
+
+use std::collections::VecDeque;
+use std::collections::BTreeMap;
+
+use proptest::prelude::*;
+
+use super::*;
+use crate::{Redis, find};
+use ringkeep_base::Env;
+use ringkeep_base::ids::Time;
+use ringkeep_commands::collections::anchor_due_ms;
+use ringkeep_commands::{Command, Extension, FoundValue, Lines, ShardRules, pack};
+
+/// A shard that counts its lookups and the bytes that it writes.
+#[derive(Default)]
+struct Shard {
+    records: BTreeMap<Bytes, Bytes>,
+    lines: Lines,
+    now_ms: u64,
+    lookups: usize,
+    written: usize,
+}
+
+fn found(value: &Bytes) -> FoundValue {
+    FoundValue { version: Time(1), expires: None, value: value.clone() }
+}
+
+impl View for Shard {
+    fn now_ms(&self) -> u64 {
+        self.now_ms
+    }
+
+    fn value_bytes_max(&self) -> usize {
+        8 << 20
+    }
+
+    fn get(&mut self, key: &Bytes) -> Result<Option<FoundValue>> {
+        self.lookups += 1;
+        Ok(self.records.get(key).map(found))
+    }
+
+    fn range(&mut self, from: &Bytes, to: &Bytes, limit: usize) -> Result<Vec<(Bytes, FoundValue)>> {
+        let records = self.records.range(from.clone()..to.clone()).take(limit);
+        Ok(records.map(|(key, value)| (key.clone(), found(value))).collect())
+    }
+
+    fn lines(&mut self) -> Result<&mut Lines> {
+        Ok(&mut self.lines)
+    }
+
+    fn put(&mut self, key: &Bytes, value: Bytes, _: Expiry) -> Result<()> {
+        self.written += key.len() + value.len();
+        self.records.insert(key.clone(), value);
+        Ok(())
+    }
+
+    fn delete(&mut self, key: &Bytes) -> Result<()> {
+        self.written += key.len();
+        self.records.remove(key);
+        Ok(())
+    }
+}
+
+impl Shard {
+    fn run(&mut self, line: &str) -> Reply {
+        let words: Vec<Bytes> = line.split(' ').map(|word| word.to_owned().into()).collect();
+        let Some(command) = find(&words[0]) else {
+            let basic = Command::ALL.iter().find(|command| command.spec().name == words[0]).unwrap();
+            return basic.call(words[1..].to_vec()).run(self).unwrap();
+        };
+        let runtime = tokio::runtime::Builder::new_current_thread().build().unwrap();
+        let env = &Env::system(runtime.handle().clone()).unwrap();
+        let rules = ShardRules { env, colocated: true, scripts: true, key_bytes_max: 99, has_key: &|_| true };
+        Redis::default().run(self, &command.call(words[1].clone(), &words[1..], false, None), rules).unwrap()
+    }
+
+    /// Does the work of the sweep until no anchor is due.
+    fn sweep(&mut self) {
+        let now_ms = self.now_ms;
+        let is_due = |(key, value): &(&Bytes, &Bytes)| anchor_due_ms(key, value).is_some_and(|due| due <= now_ms);
+        while let Some(anchor) = self.records.iter().find(is_due).map(|(key, _)| key.clone()) {
+            collect(self, &Command::Collect.call([anchor, pack([512])])).unwrap();
+        }
+    }
+
+    /// Appends the numbers of a range to the list `k`, each with this many digits.
+    fn push(&mut self, numbers: Range<usize>, digits: usize) {
+        let values: Vec<_> = numbers.map(|number| format!("{number:0digits$}")).collect();
+        self.run(&format!("rpush k {}", values.join(" ")));
+    }
+
+    /// The lookups and the written bytes of a command.
+    fn cost(&mut self, line: &str) -> (usize, usize) {
+        (self.lookups, self.written) = (0, 0);
+        self.run(line);
+        (self.lookups, self.written)
+    }
+}
+
+#[test]
+fn a_small_collection_is_one_record() {
+    let mut shard = Shard::default();
+    ["hset h a 1 b 2", "sadd s a b", "zadd z 1 a 2 b", "rpush l a b", "xadd x * a 1"].iter().for_each(|line| drop(shard.run(line)));
+    assert_eq!(shard.records.len(), 5);
+}
+
+#[test]
+fn the_ends_of_a_long_list_cost_a_few_pages_however_many_elements_have_passed() {
+    let mut shard = Shard::default();
+    for round in 0..3 {
+        shard.push(round * 20_000..(round + 1) * 20_000, 100);
+        for line in ["rpush k job", "lpop k", "lindex k 9000", "lset k 9000 job"] {
+            let (lookups, written) = shard.cost(line);
+            assert!(lookups <= 6 && written < 4_000, "{line}: {lookups} lookups, {written} bytes");
+        }
+        shard.run("lpop k 15000");
+    }
+}
+
+#[test]
+fn removing_many_elements_writes_little_and_frees_their_pages_later() {
+    for (line, left) in [("del k", 0), ("ltrim k 9000 9000", 1), ("pexpire k 0", 0), ("rename other k", 1)] {
+        let mut shard = Shard::default();
+        shard.push(0..20_000, 100);
+        if line.contains("other") {
+            shard.run("set other v");
+        }
+        assert!(shard.cost(line).1 < 10_000 && shard.records.len() > 1_000, "{line}");
+        shard.sweep();
+        assert_eq!(shard.records.len(), left, "{line}");
+    }
+}
+
+#[test]
+fn pages_stay_as_long_as_a_key_has_them() {
+    let mut shard = Shard::default();
+    shard.push(0..500, 100);
+    shard.run("rename k renamed");
+    // These get the same name in the same millisecond.
+    shard.push(500..1_000, 100);
+    shard.run("del k");
+    shard.push(1_000..1_500, 100);
+    shard.now_ms += CHECK_INTERVAL_MS;
+    shard.sweep();
+    for (key, number) in [("renamed", 250), ("k", 1_250)] {
+        assert_eq!(shard.run(&format!("lindex {key} 250")), Reply::bulk(format!("{number:0100}")));
+        shard.run(&format!("set {key} v"));
+    }
+    shard.now_ms += CHECK_INTERVAL_MS;
+    shard.sweep();
+    assert_eq!(shard.records.len(), 2);
+}
+
+proptest! {
+    #![proptest_config(ProptestConfig::with_cases(24))]
+
+    #[test]
+    fn a_list_of_any_height_has_the_elements_of_its_model(steps in prop::collection::vec((0..5, 0..3_000_usize, 1..900_usize), 1..25)) {
+        let (mut shard, mut model) = (Shard::default(), VecDeque::new());
+        for (kind, at, count) in steps {
+            match kind {
+                0 | 1 => {
+                    shard.push(at..at + count, at % 700);
+                    model.extend((at..at + count).map(|number| format!("{number:0digits$}", digits = at % 700)));
+                }
+                2 => {
+                    shard.run(&format!("ltrim k {} -{count}", at / 9));
+                    model.truncate((model.len() + 1).saturating_sub(count));
+                    model.drain(..model.len().min(at / 9));
+                }
+                3 if at < model.len() => {
+                    model[at] = "x".repeat(count * 9);
+                    shard.run(&format!("lset k {at} {}", model[at]));
+                }
+                _ => shard.sweep(),
+            }
+        }
+        shard.sweep();
+        prop_assert_eq!(shard.run("lpop k 99999"), match model.is_empty() {
+            true => Reply::NullArray,
+            false => Reply::Array(model.into_iter().map(Reply::bulk).collect()),
+        });
+        shard.sweep();
+        prop_assert_eq!(shard.records.len(), 0);
+    }
+
+    /// A writer can store any bytes with the command of a restore.
+    #[test]
+    fn damaged_pages_cause_errors_but_no_panic(which in 0..99_usize, at in 0..400_usize, byte: u8) {
+        let mut shard = Shard::default();
+        shard.push(0..300, 20);
+        let which = which % shard.records.len();
+        let value = shard.records.values_mut().nth(which).unwrap();
+        let mut bytes = value.to_vec();
+        bytes[at % value.len().min(60)] = byte;
+        *value = bytes.into();
+        let runtime = tokio::runtime::Builder::new_current_thread().build().unwrap();
+        let env = &Env::system(runtime.handle().clone()).unwrap();
+        let rules = ShardRules { env, colocated: true, scripts: true, key_bytes_max: 99, has_key: &|_| true };
+        for line in ["lrange k 0 -1", "lpush k a", "lset k 150 b", "lrem k 0 b", "rpop k 200"] {
+            let words: Vec<_> = line.split(' ').map(Bytes::from).collect();
+            let call = find(&words[0]).unwrap().call(words[1].clone(), &words[1..], false, None);
+            let _any = Redis::default().run(&mut shard, &call, rules);
+        }
+    }
+}

@@ -1,0 +1,149 @@
+//! The surroundings of a running command: its shard, the protocol of its client, and its places if it may block.
+
+use bytes::Bytes;
+
+use super::Attempt;
+use super::arguments::{Args, index};
+use super::collection::Collection;
+use super::float::format_float;
+use super::script::Compiled;
+use super::table::Command;
+use ringkeep_base::inner;
+use ringkeep_commands::collections::Type;
+use ringkeep_commands::{Done, Keys, Reply, ShardRules, Stop, Ticket, View, check_key};
+
+/// The state of a command that may block.
+pub(crate) struct Waiting {
+    pub(crate) attempt: Attempt,
+    /// The reply, once it has joined its lines.
+    pub(crate) blocked: Option<Reply>,
+}
+
+/// The surroundings of a command.
+pub(crate) struct Context<'a> {
+    pub(crate) view: &'a mut dyn View,
+    pub(crate) shard: ShardRules<'a>,
+    pub(crate) compiled: &'a Compiled,
+    pub(crate) resp3: bool,
+    /// The name of the command, for functions that serve several.
+    pub(crate) name: &'static str,
+    pub(crate) waiting: Option<Waiting>,
+}
+
+/// The name of the line for a key of this type. It differs from that of all locks and queues.
+pub(crate) fn topic(kind: Type, key: &[u8]) -> Vec<u8> {
+    [inner::MARK, b"w", &[kind as u8], key].concat()
+}
+
+impl Context<'_> {
+    /// Checks the keys of a command, and runs it.
+    pub(crate) fn run(&mut self, command: &Command, args: Args<'_>) -> Done {
+        // A script may be given keys that it does not use.
+        if !command.is_script() {
+            self.check_keys(command.keys, args)?;
+        }
+        self.name = command.name;
+        (command.run)(self, args)
+    }
+
+    /// Checks that the keys among some arguments are valid, and belong to the shard.
+    pub(crate) fn check_keys(&self, keys: Keys, args: Args<'_>) -> Result<(), Stop> {
+        if keys == Keys::Everything && !self.shard.colocated {
+            return Err(Reply::error("a command on all keys needs a colocated bucket here").into());
+        }
+        // The empty key never has a value, but scripts ask for it.
+        for key in keys.among(args.0).filter(|key| !key.is_empty()) {
+            check_key(key, self.shard.key_bytes_max).map_err(Reply::from)?;
+            if !self.shard.colocated && !(self.shard.has_key)(key) {
+                let text = "CROSSSLOT Keys in request don't hash to the same slot";
+                return Err(Reply::Error(text.to_owned()).into());
+            }
+        }
+        Ok(())
+    }
+
+    /// The reply for a score.
+    pub(crate) fn score(&self, score: f64) -> Reply {
+        let text = format_float(score, 17);
+        if self.resp3 { Reply::Double(text) } else { Reply::bulk(text) }
+    }
+
+    /// A list of pairs, which is flat in RESP2.
+    pub(crate) fn pairs(&self, pairs: impl Iterator<Item = [Reply; 2]>) -> Reply {
+        Reply::Array(match self.resp3 {
+            true => pairs.map(|pair| Reply::Array(pair.into())).collect(),
+            false => pairs.flatten().collect(),
+        })
+    }
+
+    fn ticket(&self, position: usize) -> Option<Ticket> {
+        self.waiting.as_ref()?.attempt.tickets.get(position).copied()
+    }
+
+    /// Opens a collection for a command that may block. A key that got another type meanwhile counts as empty.
+    pub(crate) fn open_awaited(&mut self, key: &Bytes, kind: Type) -> Result<Collection, Stop> {
+        match Collection::open(self, key, kind) {
+            Err(Stop::Error(_)) if self.ticket(0).is_some_and(|ticket| ticket.arrival > 0) => {
+                Ok(Collection::new(key, kind))
+            }
+            opened => opened,
+        }
+    }
+
+    /// Opens the first collection that has an element for this client. Earlier waiters come first. If there is none,
+    /// a command that may block joins the lines of all keys.
+    pub(crate) fn first_ready(
+        &mut self,
+        keys: &[Bytes],
+        kind: Type,
+        timeout_ms: u64,
+    ) -> Result<Option<Collection>, Stop> {
+        for (position, key) in keys.iter().enumerate() {
+            let collection = self.open_awaited(key, kind)?;
+            let length = index(collection.len());
+            match self.ticket(position) {
+                _ if length == 0 => {}
+                None => return Ok(Some(collection)),
+                Some(ticket) => {
+                    let (lines, topic) = (self.view.lines()?, topic(kind, key));
+                    if !lines.has_ahead(&topic, ticket, length) {
+                        lines.remove(ticket);
+                        return Ok(Some(collection));
+                    }
+                    // After an election, the earlier waiters have no signal yet.
+                    lines.signal_first(&topic, length);
+                }
+            }
+        }
+        self.block(keys, kind, timeout_ms, Vec::new()).map(|()| None)
+    }
+
+    /// Joins the lines of some keys, if the command may block. `arguments` are those of its later attempts.
+    pub(crate) fn block(
+        &mut self,
+        keys: &[Bytes],
+        kind: Type,
+        timeout_ms: u64,
+        arguments: Vec<Bytes>,
+    ) -> Result<(), Stop> {
+        let Some(waiting) = self.waiting.as_mut().filter(|waiting| waiting.attempt.waits) else { return Ok(()) };
+        let (now_ms, mut places) = (self.view.now_ms(), Vec::new());
+        for (key, ticket) in keys.iter().zip(&waiting.attempt.tickets) {
+            places.push(self.view.lines()?.join(&topic(kind, key), *ticket, true, now_ms)?);
+        }
+        let arguments = Reply::Array(arguments.into_iter().map(Reply::Bulk).collect());
+        waiting.blocked = Some(Reply::Array(vec![Reply::count(timeout_ms), Reply::Array(places), arguments]));
+        Ok(())
+    }
+
+    /// Wraps the reply of a command that may block, as `Blocked::of` expects it. Unless it waits, it leaves its lines.
+    pub(crate) fn end_attempt(self, done: Done) -> Done {
+        let Some(Waiting { attempt, blocked }) = self.waiting else { return done };
+        if let Some(blocked) = blocked {
+            return Ok(blocked);
+        }
+        let lines = self.view.lines()?;
+        attempt.tickets.into_iter().for_each(|ticket| lines.leave(ticket));
+        done.map(|reply| Reply::Array(vec![reply]))
+    }
+}

@@ -1,0 +1,106 @@
+//! The commands that move keys of any type, and those that list the keys of a colocated bucket within a transaction.
+
+use bytes::Bytes;
+
+use super::arguments::{Args, refusal, syntax_error};
+use super::collection::{Collection, delete};
+use super::context::Context;
+use super::{glob, members};
+use ringkeep_base::inner;
+use ringkeep_commands::collections::{Type, type_name};
+use ringkeep_commands::{Done, Expiry, FoundValue, Reply, Stop, put_string};
+
+/// The keys that a list reads at a time.
+const PAGE_KEYS: usize = 256;
+
+/// Writes a string with the expiry that it has.
+fn put_copy(cx: &mut Context<'_>, key: &Bytes, found: FoundValue) -> Result<(), Stop> {
+    Ok(put_string(cx.view, key, found.value, found.expires.map_or(Expiry::Never, Expiry::AtMs))?)
+}
+
+/// `RENAME` and `RENAMENX`.
+pub(crate) fn rename(cx: &mut Context<'_>, args: Args<'_>) -> Done {
+    let (source, target, replaces) = (args.at(0), args.at(1), cx.name == "rename");
+    let found = cx.view.get(source)?.ok_or_else(|| refusal("no such key"))?;
+    let moves = source != target && (replaces || cx.view.get(target)?.is_none());
+    if moves {
+        delete(cx.view, target)?;
+        match Type::of(&found.value) {
+            Some(kind) => Collection::open(cx, source, kind)?.rename(cx, target)?,
+            None => cx.view.delete(source).map_err(Stop::from).and_then(|()| put_copy(cx, target, found))?,
+        }
+    }
+    Ok(if replaces { Reply::Ok } else { Reply::Integer(moves.into()) })
+}
+
+pub(crate) fn copy(cx: &mut Context<'_>, args: Args<'_>) -> Done {
+    let (source, target) = (args.at(0), args.at(1));
+    for at in 2..args.len() {
+        match &args.word(at)[..] {
+            b"REPLACE" => {}
+            b"DB" if at + 1 < args.len() => return Err(refusal("COPY with DB is refused: each database is a bucket")),
+            _ => return Err(syntax_error()),
+        }
+    }
+    if source == target {
+        return Err(refusal("source and destination objects are the same"));
+    }
+    let is_free = args.len() > 2 || cx.view.get(target)?.is_none();
+    let Some(found) = cx.view.get(source)?.filter(|_| is_free) else { return Ok(Reply::Integer(0)) };
+    delete(cx.view, target)?;
+    match Type::of(&found.value) {
+        Some(kind) => {
+            let mut copy = Collection::new(target, kind);
+            Collection::open(cx, source, kind)?.copy_to(cx, &mut copy)?;
+            copy.save(cx)?;
+        }
+        None => put_copy(cx, target, found)?,
+    }
+    Ok(Reply::Integer(1))
+}
+
+pub(crate) fn msetnx(cx: &mut Context<'_>, args: Args<'_>) -> Done {
+    let (pairs, []) = args.0.as_chunks() else { return Err(Reply::wrong_arity("msetnx").into()) };
+    for [key, _] in pairs {
+        if cx.view.get(key)?.is_some() {
+            return Ok(Reply::Integer(0));
+        }
+    }
+    pairs.iter().try_for_each(|[key, value]| put_string(cx.view, key, value.clone(), Expiry::Bucket))?;
+    Ok(Reply::Integer(1))
+}
+
+/// All keys that match a pattern, and have this type if one is given.
+fn list(cx: &mut Context<'_>, pattern: &[u8], kind: Option<&Bytes>) -> Result<Vec<Reply>, Stop> {
+    glob::check(pattern)?;
+    let (prefix, mut keys) = (glob::prefix(pattern), Vec::new());
+    let (mut from, end) = (Bytes::copy_from_slice(prefix), Bytes::from_static(inner::MARK));
+    loop {
+        let page = cx.view.range(&from, &end, PAGE_KEYS)?;
+        for (key, found) in page.iter().filter(|(key, _)| key.starts_with(prefix)) {
+            let has_type = kind.is_none_or(|kind| kind.eq_ignore_ascii_case(type_name(&found.value).as_bytes()));
+            if has_type && members::matches(cx, pattern, key)? {
+                keys.push(Reply::Bulk(Bytes::copy_from_slice(key)));
+            }
+        }
+        match page.last() {
+            Some((last, _)) if page.len() == PAGE_KEYS && last.starts_with(prefix) => from = [&last[..], &[0]].concat().into(),
+            _ => return Ok(keys),
+        }
+    }
+}
+
+pub(crate) fn keys(cx: &mut Context<'_>, args: Args<'_>) -> Done {
+    list(cx, args.at(0), None).map(Reply::Array)
+}
+
+pub(crate) fn dbsize(cx: &mut Context<'_>, _: Args<'_>) -> Done {
+    Ok(Reply::count(list(cx, b"*", None)?.len()))
+}
+
+/// Returns all keys in one step, which the count of a scan allows.
+pub(crate) fn scan(cx: &mut Context<'_>, args: Args<'_>) -> Done {
+    members::cursor(args.at(0))?;
+    let (pattern, _, kind) = members::scan_options(args.from(1), true)?;
+    Ok(Reply::Array(vec![Reply::bulk("0"), Reply::Array(list(cx, pattern, kind)?)]))
+}

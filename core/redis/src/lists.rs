@@ -1,0 +1,220 @@
+//! The commands on lists, including those that block.
+
+use bytes::Bytes;
+
+use super::arguments::{Args, index, positions, refusal, syntax_error};
+use super::collection::Collection;
+use super::context::Context;
+use ringkeep_base::error::Result;
+use ringkeep_commands::collections::Type;
+use ringkeep_commands::{Done, Reply, Stop};
+
+/// The elements that a search reads at a time.
+const CHUNK: u64 = 64;
+/// The words for the ends of a list.
+const ENDS: [&[u8]; 2] = [b"LEFT", b"RIGHT"];
+
+fn open(cx: &mut Context<'_>, args: Args<'_>) -> Result<Collection, Stop> {
+    Collection::open(cx, args.at(0), Type::List)
+}
+
+fn array(values: impl IntoIterator<Item = Bytes>) -> Reply {
+    Reply::Array(values.into_iter().map(Reply::Bulk).collect())
+}
+
+fn insert(cx: &mut Context<'_>, list: &mut Collection, rank: u64, value: &Bytes) -> Result<()> {
+    list.insert(cx, Some(rank), (Bytes::new(), value.clone()))
+}
+
+fn push(cx: &mut Context<'_>, list: &mut Collection, at_right: bool, value: &Bytes) -> Result<()> {
+    let rank = if at_right { list.len() } else { 0 };
+    insert(cx, list, rank, value)
+}
+
+/// Removes elements from one end, and returns them in that order.
+fn pop(cx: &mut Context<'_>, list: &mut Collection, at_right: bool, count: u64) -> Result<Vec<Bytes>> {
+    let length = list.len();
+    let range = if at_right { length.saturating_sub(count)..length } else { 0..count.min(length) };
+    let values = list.read(cx, range.clone())?.into_iter().map(|(_, value)| value);
+    list.remove(cx, range)?;
+    Ok(if at_right { values.rev().collect() } else { values.collect() })
+}
+
+/// The positions of at most `most` elements that equal a value, among the first `within` from one end.
+fn search(
+    cx: &mut Context<'_>,
+    list: &mut Collection,
+    (value, from_right): (&Bytes, bool),
+    most: u64,
+    within: u64,
+) -> Result<Vec<u64>> {
+    let (length, mut found, mut seen) = (list.len(), Vec::new(), 0);
+    while seen < within.min(length) && (found.len() as u64) < most {
+        let end = (seen + CHUNK).min(within).min(length);
+        let range = if from_right { length - end..length - seen } else { seen..end };
+        let entries = list.read(cx, range.clone())?.into_iter().zip(range);
+        let mut equal: Vec<_> = entries.filter(|((_, other), _)| other == value).map(|(_, at)| at).collect();
+        if from_right {
+            equal.reverse();
+        }
+        found.append(&mut equal);
+        seen = end;
+    }
+    found.truncate(index(most));
+    Ok(found)
+}
+
+/// `LPUSH`, `RPUSH`, `LPUSHX` and `RPUSHX`.
+pub(crate) fn lpush(cx: &mut Context<'_>, args: Args<'_>) -> Done {
+    let (mut list, at_right) = (open(cx, args)?, cx.name.starts_with('r'));
+    if list.exists || !cx.name.ends_with('x') {
+        args.from(1).iter().try_for_each(|value| push(cx, &mut list, at_right, value))?;
+    }
+    let length = list.len();
+    list.save(cx)?;
+    Ok(Reply::count(length))
+}
+
+/// `LPOP` and `RPOP`.
+pub(crate) fn lpop(cx: &mut Context<'_>, args: Args<'_>) -> Done {
+    if args.len() > 2 {
+        return Err(Reply::wrong_arity(cx.name).into());
+    }
+    let (count, mut list) = (args.count(1)?, open(cx, args)?);
+    let (mut values, existed) = (pop(cx, &mut list, cx.name == "rpop", count.unwrap_or(1))?, list.exists);
+    list.save(cx)?;
+    Ok(match count {
+        None => Reply::value(values.pop()),
+        Some(_) if existed => array(values),
+        Some(_) => Reply::NullArray,
+    })
+}
+
+/// `BLPOP` and `BRPOP`.
+pub(crate) fn blpop(cx: &mut Context<'_>, args: Args<'_>) -> Done {
+    let (keys, timeout_ms) = (args.0.split_at(args.len() - 1).0, args.timeout_ms(args.len() - 1)?);
+    let Some(mut list) = cx.first_ready(keys, Type::List, timeout_ms)? else { return Ok(Reply::NullArray) };
+    let (values, key) = (pop(cx, &mut list, cx.name == "brpop", 1)?, list.key.clone());
+    list.save(cx)?;
+    Ok(array([key].into_iter().chain(values)))
+}
+
+/// `LMPOP` and `BLMPOP`.
+pub(crate) fn lmpop(cx: &mut Context<'_>, args: Args<'_>) -> Done {
+    let blocks = cx.name == "blmpop";
+    let (keys, at_right, count) = Args(args.from(blocks.into())).multi_pop(ENDS)?;
+    let timeout_ms = if blocks { args.timeout_ms(0)? } else { 0 };
+    let Some(mut list) = cx.first_ready(keys, Type::List, timeout_ms)? else { return Ok(Reply::NullArray) };
+    let (values, key) = (pop(cx, &mut list, at_right, count)?, list.key.clone());
+    list.save(cx)?;
+    Ok(Reply::Array(vec![Reply::Bulk(key), array(values)]))
+}
+
+/// `LMOVE`, `RPOPLPUSH`, `BLMOVE` and `BRPOPLPUSH`.
+pub(crate) fn lmove(cx: &mut Context<'_>, args: Args<'_>) -> Done {
+    let is_right = |at| ENDS.iter().position(|end| *end == args.word(at)).map(|end| end == 1).ok_or_else(syntax_error);
+    let (from_right, to_right) = if cx.name.ends_with("move") { (is_right(2)?, is_right(3)?) } else { (true, false) };
+    let timeout_ms = if cx.name.starts_with('b') { args.timeout_ms(args.len() - 1)? } else { 0 };
+    let Some(mut source) = cx.first_ready(std::slice::from_ref(args.at(0)), Type::List, timeout_ms)? else {
+        return Ok(if cx.waiting.is_some() { Reply::NullArray } else { Reply::Null });
+    };
+    let mut target = match Collection::open(cx, args.at(1), Type::List) {
+        Ok(target) => Some(target).filter(|target| target.key != source.key),
+        // The next waiter may have a better target.
+        Err(stop) => return source.signal(cx).map_err(Stop::from).and(Err(stop)),
+    };
+    let value = pop(cx, &mut source, from_right, 1)?.pop().unwrap_or_default();
+    push(cx, target.as_mut().unwrap_or(&mut source), to_right, &value)?;
+    [source].into_iter().chain(target).try_for_each(|list| list.save(cx))?;
+    Ok(Reply::Bulk(value))
+}
+
+pub(crate) fn llen(cx: &mut Context<'_>, args: Args<'_>) -> Done {
+    Ok(Reply::count(open(cx, args)?.len()))
+}
+
+pub(crate) fn lrange(cx: &mut Context<'_>, args: Args<'_>) -> Done {
+    let (first, last, mut list) = (args.integer(1)?, args.integer(2)?, open(cx, args)?);
+    Ok(array(list.read(cx, positions(first, last, list.len()))?.into_iter().map(|(_, value)| value)))
+}
+
+pub(crate) fn lindex(cx: &mut Context<'_>, args: Args<'_>) -> Done {
+    let mut list = open(cx, args)?;
+    let at = if list.exists { args.integer(1)? } else { 0 };
+    Ok(Reply::value(list.read(cx, positions(at, at, list.len()))?.pop().map(|(_, value)| value)))
+}
+
+pub(crate) fn lset(cx: &mut Context<'_>, args: Args<'_>) -> Done {
+    let mut list = open(cx, args)?;
+    if !list.exists {
+        return Err(refusal("no such key"));
+    }
+    let range = positions(args.integer(1)?, args.integer(1)?, list.len());
+    if range.is_empty() {
+        return Err(refusal("index out of range"));
+    }
+    list.remove(cx, range.clone())?;
+    insert(cx, &mut list, range.start, args.at(2))?;
+    list.save(cx)?;
+    Ok(Reply::Ok)
+}
+
+pub(crate) fn ltrim(cx: &mut Context<'_>, args: Args<'_>) -> Done {
+    let (first, last, mut list) = (args.integer(1)?, args.integer(2)?, open(cx, args)?);
+    let kept = positions(first, last, list.len());
+    list.remove(cx, kept.end..list.len())?;
+    list.remove(cx, 0..kept.start)?;
+    list.save(cx)?;
+    Ok(Reply::Ok)
+}
+
+pub(crate) fn linsert(cx: &mut Context<'_>, args: Args<'_>) -> Done {
+    let offset = match &args.word(1)[..] {
+        b"BEFORE" => 0,
+        b"AFTER" => 1,
+        _ => return Err(syntax_error()),
+    };
+    let mut list = open(cx, args)?;
+    let Some(at) = search(cx, &mut list, (args.at(2), false), 1, u64::MAX)?.pop() else {
+        return Ok(Reply::Integer(-i64::from(list.exists)));
+    };
+    insert(cx, &mut list, at + offset, args.at(3))?;
+    let length = list.len();
+    list.save(cx)?;
+    Ok(Reply::count(length))
+}
+
+pub(crate) fn lrem(cx: &mut Context<'_>, args: Args<'_>) -> Done {
+    let (count, mut list) = (args.integer(1)?, open(cx, args)?);
+    let most = if count == 0 { u64::MAX } else { count.unsigned_abs() };
+    let mut found = search(cx, &mut list, (args.at(2), count < 0), most, u64::MAX)?;
+    found.sort_unstable();
+    found.iter().rev().try_for_each(|at| list.remove(cx, *at..at + 1))?;
+    list.save(cx)?;
+    Ok(Reply::count(found.len()))
+}
+
+pub(crate) fn lpos(cx: &mut Context<'_>, args: Args<'_>) -> Done {
+    let (mut rank, mut count, mut within) = (1, None, 0);
+    for option in args.from(2).chunks(2).map(Args) {
+        match &option.word(0)[..] {
+            _ if option.len() < 2 => return Err(syntax_error()),
+            b"RANK" if option.integer(1)? == 0 => {
+                return Err(refusal(
+                    "RANK can't be zero: use 1 to start from the first match, 2 from the second ... or use \
+                    negative to start from the end of the list",
+                ));
+            }
+            b"RANK" => rank = option.integer(1)?,
+            b"COUNT" => count = Some(option.at_least(1, 0, "COUNT can't be negative")?),
+            b"MAXLEN" => within = option.at_least(1, 0, "MAXLEN can't be negative")?,
+            _ => return Err(syntax_error()),
+        }
+    }
+    let or_all = |number| if number == 0 { u64::MAX } else { number };
+    let (mut list, skipped) = (open(cx, args)?, rank.unsigned_abs() - 1);
+    let most = skipped.saturating_add(or_all(count.unwrap_or(1)));
+    let found = search(cx, &mut list, (args.at(1), rank < 0), most, or_all(within))?;
+    let mut found = found.into_iter().skip(index(skipped)).map(Reply::count);
+    Ok(if count.is_some() { Reply::Array(found.collect()) } else { found.next().unwrap_or(Reply::Null) })
+}

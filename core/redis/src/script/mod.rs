@@ -1,0 +1,246 @@
+//! Lua scripts. Each runs in an interpreter of its own, so it leaves nothing behind for the next. It has no access to
+//! files or bytecode. If it exceeds its budget, its transaction fails and changes nothing. See decision 0059.
+
+mod budget;
+mod json;
+mod msgpack;
+mod patterns;
+mod source;
+mod values;
+
+use std::cell::{Cell, RefCell};
+use std::collections::BTreeMap;
+use std::rc::Rc;
+use std::sync::Arc;
+
+use bytes::Bytes;
+use mlua::chunk::ChunkMode;
+use mlua::{Function, Lua, LuaOptions, LuaString, MultiValue, StdLib, Table, Value};
+use parking_lot::Mutex;
+
+use super::arguments::{Args, index, refusal};
+use super::context::Context;
+use super::float::format_float;
+use super::table::find;
+use budget::{Budget, MEMORY_BYTES_MAX};
+use ringkeep_base::error::Error;
+use ringkeep_base::hex;
+use ringkeep_commands::{Command as Basic, Done, Reply, Rights, Stop, takes};
+
+/// The most bytes of a script. Compiling cannot be interrupted.
+pub const SCRIPT_BYTES_MAX: usize = 1 << 20;
+/// The most bytes of the compiled scripts that a node keeps.
+const COMPILED_BYTES_MAX: usize = 8 << 20;
+/// Prepares the globals, and returns the function that runs a script.
+const PRELUDE: &str = include_str!("prelude.lua");
+/// The name of a script in error messages.
+const CHUNK_NAME: &str = "@user_script";
+
+/// The bytecode of recent scripts by their source, and the size of both.
+#[derive(Default, Debug)]
+pub(crate) struct Compiled(Mutex<(BTreeMap<Vec<u8>, Bytecode>, usize)>);
+
+/// Only this module produces bytecode. The interpreter does not check it.
+type Bytecode = Arc<[u8]>;
+
+/// The name by which Redis knows a script.
+#[must_use]
+pub fn sha1_hex(source: &[u8]) -> String {
+    hex::encode(ring::digest::digest(&ring::digest::SHA1_FOR_LEGACY_USE_ONLY, source).as_ref())
+}
+
+/// Checks the syntax of a script.
+///
+/// # Errors
+/// The error reply.
+pub fn check_script(source: &[u8]) -> Result<(), Reply> {
+    compile(source).map(drop)
+}
+
+fn compile(source: &[u8]) -> Result<Bytecode, Reply> {
+    if source.len() > SCRIPT_BYTES_MAX {
+        return Err(Reply::error(format!("a script has at most {SCRIPT_BYTES_MAX} bytes")));
+    }
+    let dump = || {
+        let lua = Lua::new_with(StdLib::NONE, LuaOptions::new())?;
+        lua.set_memory_limit(MEMORY_BYTES_MAX)?;
+        let (text, name) = match source == PRELUDE.as_bytes() {
+            true => (source.to_vec(), "=library"),
+            false => (source::adapt(source), CHUNK_NAME),
+        };
+        Ok(lua.load(text).set_name(name).set_mode(ChunkMode::Text).into_function()?.dump(false).into())
+    };
+    dump().map_err(|error| Reply::error(format!("Error compiling script (new function): {}", describe(&error))))
+}
+
+impl Compiled {
+    fn get(&self, source: &[u8]) -> Result<Bytecode, Reply> {
+        if let Some(known) = self.0.lock().0.get(source) {
+            return Ok(Arc::clone(known));
+        }
+        let (bytecode, (all, bytes)) = (compile(source)?, &mut *self.0.lock());
+        if *bytes > COMPILED_BYTES_MAX {
+            (*all, *bytes) = Default::default();
+        }
+        *bytes += source.len() + bytecode.len();
+        all.insert(source.to_vec(), Arc::clone(&bytecode));
+        Ok(bytecode)
+    }
+}
+
+/// The message of an error, without its backtrace.
+fn describe(error: &mlua::Error) -> String {
+    match error {
+        mlua::Error::CallbackError { cause, .. } => describe(cause),
+        mlua::Error::RuntimeError(message) | mlua::Error::SyntaxError { message, .. } | mlua::Error::MemoryError(message) => {
+            message.clone()
+        }
+        other => other.to_string(),
+    }
+}
+
+/// A script in progress.
+struct Run<'c, 'a> {
+    cx: &'c mut Context<'a>,
+    may_write: bool,
+    /// The channel and the content of each message that it has published. The Redis port sends them after the commit.
+    messages: Vec<Reply>,
+}
+
+impl Run<'_, '_> {
+    /// Runs a command of the script.
+    fn command(&mut self, words: &[Bytes]) -> Done {
+        let (name, args) = (Args(words).word(0).to_ascii_lowercase(), Args(Args(words).from(1)));
+        let check = |arity, writes| match takes(arity, words.len()) {
+            false => Err(refusal("Wrong number of args calling Redis command from script")),
+            true if writes && !self.may_write => Err(refusal("Write commands are not allowed from read-only scripts.")),
+            true => Ok(()),
+        };
+        let is_named = |basic: &&Basic| basic.spec().name.as_bytes() == name && !basic.spec().group.is_empty();
+        if let Some(command) = find(&name).filter(|command| !command.is_script()) {
+            check(command.arity, command.writes())?;
+            return self.cx.run(command, args);
+        } else if let Some(basic) = Basic::ALL.iter().find(is_named) {
+            check(basic.spec().arity, basic.spec().rights == Rights::Write)?;
+            self.cx.check_keys(basic.spec().keys, args)?;
+            return basic.call(args.0.iter().cloned()).run(self.cx.view);
+        }
+        let now_ms = self.cx.view.now_ms();
+        match (&name[..], args.0) {
+            (b"publish", [channel, message]) => {
+                self.cx.view.work(channel.len() + message.len() + (2 << 10))?;
+                self.messages.extend([channel, message].map(|part| Reply::Bulk(part.clone())));
+                Ok(Reply::Integer(0))
+            }
+            (b"time", []) => Ok(Reply::Array([now_ms / 1_000, now_ms % 1_000 * 1_000].map(|part| Reply::bulk(part.to_string())).into())),
+            (b"ping", []) => Ok(Reply::simple("PONG")),
+            (b"echo" | b"ping", [text]) => Ok(Reply::Bulk(text.clone())),
+            _ if words.is_empty() => Err(refusal("Please specify at least one argument for this redis lib call")),
+            _ => Err(refusal("Unknown Redis command called from script")),
+        }
+    }
+
+    /// `redis.pcall`.
+    fn call(&mut self, lua: &Lua, budget: &Budget, arguments: &MultiValue) -> mlua::Result<Value> {
+        let mut words = Vec::with_capacity(arguments.len());
+        budget.spend(100)?;
+        for argument in arguments {
+            words.push(match argument {
+                Value::String(text) => budget.copy(text)?,
+                Value::Integer(number) => number.to_string().into(),
+                Value::Number(number) => format_float(*number, 17).into(),
+                _ => {
+                    let refusal = Reply::error("Lua redis lib command arguments must be strings or integers");
+                    return values::to_lua(lua, refusal, false);
+                }
+            });
+        }
+        match self.command(&words) {
+            Ok(reply) | Err(Stop::Error(reply)) => values::to_lua(lua, reply, self.cx.resp3),
+            Err(Stop::Failed(error)) => Err(budget.fail(error)),
+            Err(Stop::Refused(_)) => Err(budget.fail(Error::invalid("a script cannot refuse its transaction"))),
+        }
+    }
+}
+
+/// The functions in Rust on which the prelude builds its libraries.
+fn natives(lua: &Lua, budget: &Rc<Budget>) -> mlua::Result<Table> {
+    type Native = fn(&Lua, &Budget, MultiValue) -> mlua::Result<MultiValue>;
+    let table = lua.create_table_with_capacity(0, 12)?;
+    let all: [(&str, Native); 8] = [
+        ("search", patterns::search),
+        ("encode", json::encode),
+        ("decode", json::decode),
+        ("pack", msgpack::pack),
+        ("unpack", msgpack::unpack),
+        ("caught", budget::caught),
+        ("sha1hex", |lua, budget, arguments| {
+            let text: LuaString = lua.unpack_multi(arguments)?;
+            budget.spend(text.as_bytes().len() / 8)?;
+            lua.pack_multi(sha1_hex(&text.as_bytes()))
+        }),
+        ("line", |lua, _, _| {
+            let line = |frame: &mlua::debug::Debug<'_>| frame.current_line().filter(|_| frame.source().source.as_deref() == Some(CHUNK_NAME));
+            lua.pack_multi((0..16).find_map(|level| lua.inspect_stack(level, line)?))
+        }),
+    ];
+    for (name, native) in all {
+        let budget = Rc::clone(budget);
+        table.raw_set(name, lua.create_function(move |lua, arguments| native(lua, &budget, arguments))?)?;
+    }
+    table.raw_set("null", Value::NULL).map(|()| table)
+}
+
+/// Runs compiled code. Returns the reply, or the error of the script with its line.
+fn interpret(
+    run: &RefCell<Run<'_, '_>>,
+    budget: &Rc<Budget>,
+    [prelude, script]: [&[u8]; 2],
+    [keys, arguments]: [&[Bytes]; 2],
+) -> mlua::Result<Result<Reply, (String, usize)>> {
+    let lua = Lua::new_with(StdLib::STRING | StdLib::TABLE | StdLib::MATH, LuaOptions::new())?;
+    budget.watch(&lua)?;
+    let load = |bytecode: &[u8]| lua.load(bytecode).set_mode(ChunkMode::Binary).into_function();
+    let list = |items: &[Bytes]| lua.create_sequence_from(items.iter().map(LuaString::wrap));
+    let (natives, protocol) = (natives(&lua, budget)?, Cell::new(false));
+    natives.raw_set("seed", run.borrow().cx.shard.env.random() >> 32)?;
+    let client_resp3 = run.borrow().cx.resp3;
+    lua.scope(|scope| {
+        let call = scope.create_function(|lua, arguments: MultiValue| {
+            // Converting a reply can start the collector, but no script has finalizers that could call again.
+            let mut run = run.try_borrow_mut().map_err(mlua::Error::external)?;
+            run.cx.resp3 = protocol.get();
+            run.call(lua, budget, &arguments)
+        })?;
+        natives.raw_set("call", call)?;
+        natives.raw_set("setresp", scope.create_function(|_, version: u8| Ok(protocol.replace(version == 3)))?)?;
+        let start: Function = load(prelude)?.call((&natives, list(keys)?, list(arguments)?))?;
+        Ok(match start.call::<(bool, Value, Option<usize>)>(load(script)?)? {
+            (true, value, _) => Ok(values::to_reply(&value, budget, client_resp3, 0)?),
+            (false, error, line) => Err((values::text_of(&error), line.unwrap_or(1))),
+        })
+    })
+}
+
+/// `EVAL` and `EVAL_RO`. The reply is a list of the published messages and then the result.
+pub(crate) fn eval(cx: &mut Context<'_>, args: Args<'_>) -> Done {
+    if !cx.shard.scripts {
+        return Err(refusal("this bucket does not allow scripts. Run `ringkeep buckets alter NAME --scripts true`"));
+    }
+    let count = u64::try_from(args.integer(1)?).map_err(|_| refusal("Number of keys can't be negative"))?;
+    let too_many = || refusal("Number of keys can't be greater than number of args");
+    let (keys, arguments) = args.from(2).split_at_checked(index(count)).ok_or_else(too_many)?;
+    // Many short scripts in one transaction must end, too.
+    cx.view.work((64 << 10) + args.at(0).len())?;
+    let (prelude, script) = (cx.compiled.get(PRELUDE.as_bytes())?, cx.compiled.get(args.at(0))?);
+    let (budget, may_write) = (Rc::new(Budget::new(cx.shard.env)), cx.name == "eval" && !source::has_no_writes(args.at(0)));
+    let run = RefCell::new(Run { cx, may_write, messages: Vec::new() });
+    let ended = interpret(&run, &budget, [&prelude, &script], [keys, arguments]);
+    let Run { cx, mut messages, .. } = run.into_inner();
+    cx.view.work(budget.end()?)?;
+    messages.push(match ended.map_err(|error| Error::invalid(format!("the script has failed: {}", describe(&error))))? {
+        Ok(reply) => reply,
+        Err((text, line)) => Reply::Error(format!("{text} script: {}, on {CHUNK_NAME}:{line}.", sha1_hex(args.at(0)))),
+    });
+    Ok(Reply::Array(messages))
+}

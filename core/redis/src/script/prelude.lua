@@ -1,0 +1,280 @@
+-- The globals of a script: the libraries of Redis, and those of Lua 5.1 on top of Lua 5.4.
+-- Functions in C cannot be interrupted. So those that could loop for long are replaced by ones whose steps count.
+local native, keys, arguments = ...
+local G = _G
+local error, next, pcall, rawget, rawlen = error, next, pcall, rawget, rawlen
+local select, setmetatable, tonumber, tostring, type, xpcall = select, setmetatable, tonumber, tostring, type, xpcall
+local concat, pack, sort, unpack = table.concat, table.pack, table.sort, table.unpack
+local format, rep, sub = string.format, string.rep, string.sub
+local floor, log, modf, number_type = math.floor, math.log, math.modf, math.type
+local call, caught, search = native.call, native.caught, native.search
+
+KEYS, ARGV = keys, arguments
+dofile, load, loadfile, print, require, warn, string.dump, table.move = nil
+_VERSION = 'Lua 5.1'
+math.randomseed(native.seed)
+
+-- Numbers
+
+local function text(value)
+  if number_type(value) == 'float' then return format('%.14g', value) end
+  return value
+end
+
+local function whole(value)
+  return (modf(tonumber(value) or error('number expected, got ' .. type(value), 3)))
+end
+
+function G.tostring(value) return tostring(text(value)) end
+
+-- `a .. __join .. b` first joins the marker and b. Nothing else runs until a follows.
+local join, right = {}, nil
+__join = setmetatable(join, {
+  __metatable = false,
+  __concat = function(left, other)
+    if left == join then
+      right = other
+      return join
+    end
+    return text(left) .. text(right)
+  end,
+})
+
+function math.pow(base, power) return base ^ power end
+function math.log10(value) return log(value, 10) end
+function math.ldexp(value, power) return value * 2.0 ^ power end
+math.mod, math.atan2 = math.fmod, math.atan
+
+-- Errors
+
+local function finish(ok, ...)
+  if ok then return true, ... end
+  local failure = caught((...))
+  return false, type(failure) == 'table' and rawget(failure, 'err') or failure
+end
+
+function G.pcall(...) return finish(pcall(...)) end
+
+function G.xpcall(body, handler)
+  local results = pack(finish(pcall(body)))
+  if results[1] then return unpack(results, 1, results.n) end
+  return false, handler(results[2])
+end
+
+-- Tables
+
+-- Finalizers would run without limits.
+function G.setmetatable(target, meta)
+  if type(meta) == 'table' and rawget(meta, '__gc') ~= nil then error('__gc is not available', 2) end
+  return setmetatable(target, meta)
+end
+
+function G.collectgarbage() return 0 end
+
+G.unpack, table.getn = unpack, rawlen
+
+function table.maxn(list)
+  local highest = 0
+  for key in next, list do
+    if type(key) == 'number' and key > highest then highest = key end
+  end
+  return highest
+end
+
+function table.insert(list, ...)
+  local length, at, value = rawlen(list), ...
+  if select('#', ...) == 1 then at, value = length + 1, at end
+  for from = length, at, -1 do list[from + 1] = list[from] end
+  list[at] = value
+end
+
+function table.remove(list, at)
+  local length = rawlen(list)
+  at = at or length
+  if at < 1 or at > length then return end
+  local value = list[at]
+  for to = at, length - 1 do list[to] = list[to + 1] end
+  list[length] = nil
+  return value
+end
+
+function table.concat(list, separator, first, last)
+  local parts, count = {}, 0
+  for at = first or 1, last or rawlen(list) do
+    count = count + 1
+    parts[count] = text(rawget(list, at))
+  end
+  return concat(parts, separator, 1, count)
+end
+
+function table.sort(list, before)
+  sort(setmetatable({}, { __index = list, __newindex = list, __len = function() return rawlen(list) end }),
+    function(one, other)
+      if before then return before(one, other) end
+      return one < other
+    end)
+end
+
+-- Strings
+
+function string.rep(part, count)
+  if part == '' then return '' end
+  return rep(text(part), whole(count))
+end
+
+function string.sub(subject, first, last) return sub(text(subject), whole(first), last and whole(last)) end
+
+function string.find(subject, pattern, first, plain) return search(text(subject), pattern, first, plain) end
+
+local function captures(subject, first, last, ...)
+  if not first then return nil end
+  if select('#', ...) == 0 then return sub(subject, first, last) end
+  return ...
+end
+
+function string.match(subject, pattern, first)
+  subject = text(subject)
+  return captures(subject, search(subject, pattern, first))
+end
+
+function string.gmatch(subject, pattern)
+  subject = tostring(text(subject))
+  if sub(pattern, 1, 1) == '^' then pattern = '%' .. pattern end
+  local at = 1
+  local function advance(first, last, ...)
+    at = first and (last < first and first or last) + 1 or #subject + 2
+    return captures(subject, first, last, ...)
+  end
+  return function()
+    if at <= #subject + 1 then return advance(search(subject, pattern, at)) end
+  end
+end
+
+local function expand(template, matched, ...)
+  local parts, at = {}, 1
+  while true do
+    local percent = search(template, '%', at, true)
+    if not percent or percent == #template then return concat(parts) .. sub(template, at) end
+    local escaped = sub(template, percent + 1, percent + 1)
+    local number = tonumber(escaped)
+    if number and number > select('#', ...) then error('invalid capture index', 3) end
+    parts[#parts + 1] = sub(template, at, percent - 1) .. (number and select(number + 1, matched, ...) or escaped)
+    at = percent + 2
+  end
+end
+
+local function replace(replacement, matched, ...)
+  if type(replacement) == 'table' then return text(replacement[(...)]) or matched end
+  if type(replacement) == 'function' then return text((replacement(...))) or matched end
+  return expand(tostring(text(replacement)), matched, ...)
+end
+
+function string.gsub(subject, pattern, replacement, most)
+  subject = tostring(text(subject))
+  if sub(pattern, 1, 1) == '^' and (not most or most > 1) then most = 1 end
+  local parts, copied, at, count = {}, 0, 1, 0
+  while at <= #subject + 1 and (not most or count < most) do
+    local found = pack(search(subject, pattern, at))
+    local first, last = found[1], found[2]
+    if not first then break end
+    local new = replace(replacement, sub(subject, first, last), captures(subject, unpack(found, 1, found.n)))
+    parts[#parts + 1] = sub(subject, copied + 1, first - 1) .. new
+    copied, at, count = last, (last < first and first or last) + 1, count + 1
+  end
+  return concat(parts) .. sub(subject, copied + 1), count
+end
+
+function string.format(template, ...)
+  local values, at, from = pack(...), 0, 1
+  while true do
+    local _, last, kind = search(template, '%%[^%a%%]*(.)', from)
+    if not last then return format(template, unpack(values, 1, values.n)) end
+    from = last + 1
+    if kind ~= '%' then
+      at = at + 1
+      if kind == 's' then values[at] = text(values[at]) end
+      if search('cdiouxX', kind, 1, true) then values[at] = whole(values[at]) end
+    end
+  end
+end
+
+-- The libraries of Redis
+
+local function tobit(value)
+  return ((floor(value + 0.5) & 0xFFFFFFFF) ~ 0x80000000) - 0x80000000
+end
+
+local function unsigned(value) return tobit(value) & 0xFFFFFFFF end
+
+local function folding(combine)
+  return function(result, ...)
+    for _, value in next, { ... } do result = combine(tobit(result), tobit(value)) end
+    return tobit(result)
+  end
+end
+
+local function rotate(value, count)
+  return tobit((unsigned(value) << (count & 31) | unsigned(value) >> (-count & 31)) & 0xFFFFFFFF)
+end
+
+bit = {
+  tobit = tobit,
+  band = folding(function(one, other) return one & other end),
+  bor = folding(function(one, other) return one | other end),
+  bxor = folding(function(one, other) return one ~ other end),
+  bnot = function(value) return ~tobit(value) end,
+  lshift = function(value, count) return tobit(unsigned(value) << (tobit(count) & 31) & 0xFFFFFFFF) end,
+  rshift = function(value, count) return tobit(unsigned(value) >> (tobit(count) & 31)) end,
+  arshift = function(value, count) return tobit(value) // (1 << (tobit(count) & 31)) end,
+  rol = function(value, count) return rotate(value, tobit(count)) end,
+  ror = function(value, count) return rotate(value, -tobit(count)) end,
+  tohex = function(value, digits) return sub(format('%08x', unsigned(value)), -(digits or 8)) end,
+}
+
+cjson = { encode = native.encode, decode = native.decode, null = native.null }
+cmsgpack = { pack = native.pack, unpack = native.unpack }
+
+redis = {
+  pcall = call,
+  sha1hex = native.sha1hex,
+  setresp = function(version) native.setresp(version) end,
+  status_reply = function(status) return { ok = status } end,
+  log = function() end,
+  set_repl = function() end,
+  replicate_commands = function() return true end,
+  LOG_DEBUG = 0, LOG_VERBOSE = 1, LOG_NOTICE = 2, LOG_WARNING = 3,
+  REPL_NONE = 0, REPL_AOF = 1, REPL_SLAVE = 2, REPL_REPLICA = 2, REPL_ALL = 3,
+  REDIS_VERSION = '7.0.15', REDIS_VERSION_NUM = 0x07000F,
+}
+
+function redis.call(...)
+  local reply = call(...)
+  if type(reply) == 'table' and reply.err then error(reply) end
+  return reply
+end
+
+function redis.error_reply(message)
+  if sub(message, 1, 1) == '-' then message = sub(message, 2) end
+  return { err = search(message, ' ', 1, true) and message or 'ERR ' .. message }
+end
+
+setmetatable(G, {
+  __metatable = false,
+  __index = function(_, name)
+    error("Script attempted to access nonexistent global variable '" .. tostring(name) .. "'", 2)
+  end,
+  __newindex = function() error('Attempt to modify a readonly table', 2) end,
+})
+
+-- Returns whether the script has ended well, its result or its error, and the line of that.
+return function(script)
+  local line
+  local ok, result = xpcall(script, function(failure)
+    line = native.line()
+    return failure
+  end)
+  if ok then return true, result end
+  result = caught(result)
+  if type(result) == 'table' and type(rawget(result, 'err')) == 'string' then return false, rawget(result, 'err'), line end
+  return false, 'ERR ' .. (type(result) == 'table' and 'unknown error' or tostring(text(result))), line
+end

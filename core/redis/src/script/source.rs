@@ -1,0 +1,90 @@
+//! Adapts the text of a script for Lua 5.1 to Lua 5.4. Lines keep their numbers.
+//!
+//! Lua 5.4 joins the result of `10 / 2` to a string as `5.0`, which would change keys. So each `..` gets an operand
+//! in between, whose metamethod formats numbers as Lua 5.1 does. Lua 5.1 also accepts unknown escapes in strings.
+
+/// Replaces `..`. The prelude defines the name.
+const JOIN: &[u8] = b" .. __join .. ";
+
+/// The first line of a script, if that has its flags, and the rest.
+fn split_flags(source: &[u8]) -> (&[u8], &[u8]) {
+    let length = if source.starts_with(b"#!lua") { line_length(source) } else { 0 };
+    source.split_at(length)
+}
+
+/// Whether a script declares that it only reads.
+pub(super) fn has_no_writes(source: &[u8]) -> bool {
+    split_flags(source).0.split(|byte| b" =,".contains(byte)).any(|flag| flag == b"no-writes")
+}
+
+fn line_length(text: &[u8]) -> usize {
+    text.iter().position(|byte| b"\r\n".contains(byte)).unwrap_or(text.len())
+}
+
+/// The length of the long string at the start of a text, such as `[==[a]==]`.
+fn long_length(text: &[u8]) -> Option<usize> {
+    let level = |text: &[u8]| text.iter().skip(1).take_while(|byte| **byte == b'=').count();
+    let wanted = level(text);
+    if text.first() != Some(&b'[') || text.get(wanted + 1) != Some(&b'[') {
+        return None;
+    }
+    let closes = |rest: &[u8]| rest.first() == Some(&b']') && level(rest) == wanted && rest.get(wanted + 1) == Some(&b']');
+    Some((0..text.len()).find(|at| text.get(*at..).is_some_and(closes)).map_or(text.len(), |at| at + wanted + 2))
+}
+
+/// Copies the quoted string at the start of a text. Returns the rest.
+fn copy_quoted<'a>(quote: u8, mut rest: &'a [u8], out: &mut Vec<u8>) -> &'a [u8] {
+    out.push(quote);
+    while let Some(&byte) = rest.split_off_first() {
+        if byte == b'\\' && let Some(&escaped) = rest.split_off_first() {
+            if escaped.is_ascii_digit() || b"abfnrtv\\\"'\r\n".contains(&escaped) {
+                out.push(byte);
+            }
+            out.push(escaped);
+            continue;
+        }
+        out.push(byte);
+        if byte == quote {
+            break;
+        }
+    }
+    rest
+}
+
+/// Rewrites a script.
+pub(super) fn adapt(source: &[u8]) -> Vec<u8> {
+    let (mut rest, mut out) = (split_flags(source).1, Vec::with_capacity(source.len() + 256));
+    loop {
+        let length = match rest {
+            [] => return out,
+            [quote @ (b'"' | b'\''), after @ ..] => {
+                rest = copy_quoted(*quote, after, &mut out);
+                continue;
+            }
+            [b'.', b'.', b'.', ..] => 3,
+            [b'.', b'.', after @ ..] => {
+                out.extend_from_slice(JOIN);
+                rest = after;
+                continue;
+            }
+            [b'-', b'-', after @ ..] => 2 + long_length(after).unwrap_or_else(|| line_length(after)),
+            _ => long_length(rest).unwrap_or(1),
+        };
+        out.extend_from_slice(rest.split_off(..length).unwrap_or_default());
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn only_operators_and_unknown_escapes_change() {
+        let adapted = |text: &str| String::from_utf8(adapt(text.as_bytes())).unwrap();
+        for same in ["f(...)", "'a..b'", r#""\"..\\" -- it's .."#, "[=[ ]] .. ]=]", "--[[ '\n.. ]] a[b[1]]", "'a"] {
+            assert_eq!(adapted(same), same);
+        }
+        assert_eq!(adapted("#!lua flags=no-writes\n'\\.'..a"), "\n'.' .. __join .. a");
+        assert!(has_no_writes(b"#!lua flags=a,no-writes\n") && !has_no_writes(b"-- no-writes"));
+    }
+}

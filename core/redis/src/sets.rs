@@ -1,0 +1,126 @@
+//! The commands on sets.
+
+use std::collections::BTreeSet;
+
+use bytes::Bytes;
+
+use super::arguments::{Args, index, refusal, syntax_error};
+use super::collection::Collection;
+use super::context::Context;
+use super::members;
+use super::tree::Entry;
+use ringkeep_base::error::Result;
+use ringkeep_commands::collections::Type;
+use ringkeep_commands::{Done, Reply, Stop};
+
+fn open(cx: &mut Context<'_>, key: &Bytes) -> Result<Collection, Stop> {
+    Collection::open(cx, key, Type::Set)
+}
+
+/// Adds a member. Returns whether it is new.
+fn add(cx: &mut Context<'_>, set: &mut Collection, member: &[u8]) -> Result<bool> {
+    Ok(set.get(cx, member)?.is_none() && set.set(cx, member, Bytes::new()).map(|()| true)?)
+}
+
+fn reply(mut entries: Vec<Entry>) -> Reply {
+    members::sort(Type::Set, &mut entries);
+    Reply::Set(entries.into_iter().map(|(member, _)| Reply::Bulk(member)).collect())
+}
+
+pub(crate) fn sadd(cx: &mut Context<'_>, args: Args<'_>) -> Done {
+    let (mut set, mut added) = (open(cx, args.at(0))?, 0);
+    for member in args.from(1) {
+        added += i64::from(add(cx, &mut set, member)?);
+    }
+    set.save(cx)?;
+    Ok(Reply::Integer(added))
+}
+
+pub(crate) fn smembers(cx: &mut Context<'_>, args: Args<'_>) -> Done {
+    Ok(reply(open(cx, args.at(0))?.names(cx, 0..u64::MAX)?))
+}
+
+pub(crate) fn smismember(cx: &mut Context<'_>, args: Args<'_>) -> Done {
+    let mut set = open(cx, args.at(0))?;
+    let found = args.from(1).iter().map(|member| Ok(Reply::Integer(set.get(cx, member)?.is_some().into())));
+    Ok(Reply::Array(found.collect::<Result<_>>()?))
+}
+
+pub(crate) fn smove(cx: &mut Context<'_>, args: Args<'_>) -> Done {
+    let (mut source, member) = (open(cx, args.at(0))?, args.at(2));
+    if !source.exists {
+        return Ok(Reply::Integer(0));
+    }
+    let mut target = open(cx, args.at(1))?;
+    let is_member = source.unset(cx, member)?.is_some();
+    if is_member && source.key != target.key {
+        add(cx, &mut target, member)?;
+        source.save(cx)?;
+        target.save(cx)?;
+    }
+    Ok(Reply::Integer(is_member.into()))
+}
+
+pub(crate) fn spop(cx: &mut Context<'_>, args: Args<'_>) -> Done {
+    if args.len() > 2 {
+        return Err(syntax_error());
+    }
+    let (count, mut set) = (args.count(1)?, open(cx, args.at(0))?);
+    let mut chosen = members::choose(cx, &mut set, count.unwrap_or(1).cast_signed())?;
+    chosen.iter().try_for_each(|(member, _)| set.unset(cx, member).map(drop))?;
+    set.save(cx)?;
+    Ok(if count.is_some() { reply(chosen) } else { Reply::value(chosen.pop().map(|(member, _)| member)) })
+}
+
+/// The union, intersection or difference of sets, as the name of the command says.
+fn combine(cx: &mut Context<'_>, keys: &[Bytes]) -> Result<Vec<Entry>, Stop> {
+    let mut sets = keys.iter().map(|key| open(cx, key)).collect::<Result<Vec<_>, _>>()?;
+    if cx.name.starts_with("sunion") {
+        let mut all = BTreeSet::new();
+        for mut set in sets {
+            all.extend(set.names(cx, 0..u64::MAX)?);
+        }
+        return Ok(all.into_iter().collect());
+    }
+    let is_intersection = cx.name.starts_with("sinter");
+    if is_intersection {
+        sets.sort_by_key(Collection::len);
+    }
+    let mut sets = sets.into_iter();
+    let mut entries = sets.next().map(|mut first| first.names(cx, 0..u64::MAX)).transpose()?.unwrap_or_default();
+    for mut other in sets {
+        for entry in std::mem::take(&mut entries) {
+            if other.get(cx, &entry.0)?.is_some() == is_intersection {
+                entries.push(entry);
+            }
+        }
+    }
+    Ok(entries)
+}
+
+/// `SUNION`, `SINTER` and `SDIFF`.
+pub(crate) fn combined(cx: &mut Context<'_>, args: Args<'_>) -> Done {
+    combine(cx, args.0).map(reply)
+}
+
+/// `SUNIONSTORE`, `SINTERSTORE` and `SDIFFSTORE`.
+pub(crate) fn store(cx: &mut Context<'_>, args: Args<'_>) -> Done {
+    let (entries, mut set) = (combine(cx, args.from(1))?, Collection::replacing(cx, args.at(0), Type::Set)?);
+    entries.iter().try_for_each(|(member, _)| set.set(cx, member, Bytes::new()))?;
+    set.save(cx)?;
+    Ok(Reply::count(entries.len()))
+}
+
+pub(crate) fn sintercard(cx: &mut Context<'_>, args: Args<'_>) -> Done {
+    let count = index(args.at_least(0, 1, "numkeys should be greater than 0")?);
+    let too_many = || refusal("Number of keys can't be greater than number of args");
+    let ((keys, options), mut limit) = (args.from(1).split_at_checked(count).ok_or_else(too_many)?, 0);
+    for option in options.chunks(2).map(Args) {
+        if option.len() < 2 || option.word(0) != b"LIMIT" {
+            return Err(syntax_error());
+        }
+        limit = index(option.at_least(1, 0, "LIMIT can't be negative")?);
+    }
+    let found = combine(cx, keys)?.len();
+    Ok(Reply::count(if limit == 0 { found } else { found.min(limit) }))
+}

@@ -1,0 +1,414 @@
+//! The commands on sorted sets. The names give the score of each member, and the sequence has each score followed by
+//! its member. So all ranges become ranges of ranks.
+
+use std::collections::BTreeMap;
+use std::ops::Range;
+
+use bytes::Bytes;
+
+use super::arguments::{Args, index, positions, refusal, syntax_error};
+use super::collection::{Collection, delete};
+use super::context::Context;
+use super::float::{parse_float, score_of, sortable};
+use ringkeep_base::error::Result;
+use ringkeep_commands::collections::Type;
+use ringkeep_commands::{Done, Reply, Stop};
+
+/// A member with its score.
+type Scored = (Bytes, f64);
+
+fn open(cx: &mut Context<'_>, key: &Bytes) -> Result<Collection, Stop> {
+    Collection::open(cx, key, Type::SortedSet)
+}
+
+fn key_of(score: f64, member: &[u8]) -> Bytes {
+    [&sortable(score).to_be_bytes(), member].concat().into()
+}
+
+fn score(cx: &mut Context<'_>, set: &mut Collection, member: &[u8]) -> Result<Option<f64>> {
+    Ok(set.get(cx, member)?.map(|stored| score_of(&stored)))
+}
+
+/// Removes a member with this score from the sequence.
+fn unlink(cx: &mut Context<'_>, set: &mut Collection, member: &[u8], score: f64) -> Result<()> {
+    let (rank, _) = set.find(cx, &key_of(score, member))?;
+    set.remove(cx, rank..rank + 1)
+}
+
+/// Sets the score of a member that is not in the sequence.
+fn link(cx: &mut Context<'_>, set: &mut Collection, member: &[u8], score: f64) -> Result<()> {
+    let key = key_of(score, member);
+    set.set(cx, member, key.slice(..8))?;
+    set.insert(cx, None, (key, Bytes::new()))
+}
+
+fn read(cx: &mut Context<'_>, set: &mut Collection, range: Range<u64>, reversed: bool) -> Result<Vec<Scored>> {
+    let entries = set.read(cx, range)?.into_iter().map(|(key, _)| (key.slice(key.len().min(8)..), score_of(&key)));
+    Ok(if reversed { entries.rev().collect() } else { entries.collect() })
+}
+
+/// Removes the members with these ranks, and returns them.
+fn take(cx: &mut Context<'_>, set: &mut Collection, range: Range<u64>, reversed: bool) -> Result<Vec<Scored>> {
+    let taken = read(cx, set, range.clone(), reversed)?;
+    taken.iter().try_for_each(|(member, _)| set.unset(cx, member).map(drop))?;
+    set.remove(cx, range).map(|()| taken)
+}
+
+/// Replaces a key with a sorted set, and replies its size.
+fn store(cx: &mut Context<'_>, key: &Bytes, members: &[Scored]) -> Done {
+    let mut set = Collection::replacing(cx, key, Type::SortedSet)?;
+    members.iter().try_for_each(|(member, score)| link(cx, &mut set, member, *score))?;
+    set.save(cx)?;
+    Ok(Reply::count(members.len()))
+}
+
+fn with_scores(cx: &Context<'_>, members: Vec<Scored>) -> impl Iterator<Item = [Reply; 2]> {
+    members.into_iter().map(|(member, score)| [Reply::Bulk(member), cx.score(score)])
+}
+
+fn reply(cx: &Context<'_>, members: Vec<Scored>, has_scores: bool) -> Reply {
+    match has_scores {
+        true => cx.pairs(with_scores(cx, members)),
+        false => Reply::Array(members.into_iter().map(|(member, _)| Reply::Bulk(member)).collect()),
+    }
+}
+
+/// `ZADD` and `ZINCRBY`.
+pub(crate) fn zadd(cx: &mut Context<'_>, args: Args<'_>) -> Done {
+    const OPTIONS: [&[u8]; 6] = [b"NX", b"XX", b"GT", b"LT", b"CH", b"INCR"];
+    let given = |at: &usize| OPTIONS.iter().any(|option| args.at(*at).eq_ignore_ascii_case(option));
+    let first = 1 + (1..args.len()).take_while(given).count();
+    let [nx, xx, gt, lt, ch, incr] = OPTIONS.map(|option| (1..first).any(|at| args.word(at) == option));
+    let incr = incr || cx.name == "zincrby";
+    let (pairs @ [_, ..], []) = args.from(first).as_chunks::<2>() else { return Err(syntax_error()) };
+    if nx && xx {
+        return Err(refusal("XX and NX options at the same time are not compatible"));
+    } else if nx && (gt || lt) || gt && lt {
+        return Err(refusal("GT, LT, and/or NX options at the same time are not compatible"));
+    } else if incr && pairs.len() > 1 {
+        return Err(refusal("INCR option supports a single increment-element pair"));
+    }
+    let scores = pairs.iter().map(|pair| Args(pair).float(0)).collect::<Result<Vec<_>, _>>()?;
+    let (mut set, mut count, mut last) = (open(cx, args.at(0))?, 0, None);
+    for ([_, member], mut new) in pairs.iter().zip(scores) {
+        let before = score(cx, &mut set, member)?;
+        if if before.is_some() { nx } else { xx } {
+            continue;
+        }
+        new += before.filter(|_| incr).unwrap_or(0.0);
+        if new.is_nan() {
+            return Err(refusal("resulting score is not a number (NaN)"));
+        }
+        if before.is_some_and(|before| gt && new <= before || lt && new >= before) {
+            continue;
+        }
+        last = Some(new);
+        if before != last {
+            before.into_iter().try_for_each(|before| unlink(cx, &mut set, member, before))?;
+            link(cx, &mut set, member, new)?;
+            count += i64::from(ch || before.is_none());
+        }
+    }
+    set.save(cx)?;
+    Ok(if incr { last.map_or(Reply::Null, |score| cx.score(score)) } else { Reply::Integer(count) })
+}
+
+pub(crate) fn zrem(cx: &mut Context<'_>, args: Args<'_>) -> Done {
+    let (mut set, mut removed) = (open(cx, args.at(0))?, 0);
+    for member in args.from(1) {
+        if let Some(stored) = set.unset(cx, member)? {
+            unlink(cx, &mut set, member, score_of(&stored))?;
+            removed += 1;
+        }
+    }
+    set.save(cx)?;
+    Ok(Reply::Integer(removed))
+}
+
+/// `ZSCORE` and `ZMSCORE`.
+pub(crate) fn zscore(cx: &mut Context<'_>, args: Args<'_>) -> Done {
+    let (mut set, mut scores) = (open(cx, args.at(0))?, Vec::new());
+    for member in args.from(1) {
+        scores.push(score(cx, &mut set, member)?.map_or(Reply::Null, |score| cx.score(score)));
+    }
+    Ok(if cx.name == "zscore" { scores.pop().unwrap_or(Reply::Null) } else { Reply::Array(scores) })
+}
+
+/// `ZRANK` and `ZREVRANK`.
+pub(crate) fn zrank(cx: &mut Context<'_>, args: Args<'_>) -> Done {
+    let mut set = open(cx, args.at(0))?;
+    let Some(score) = score(cx, &mut set, args.at(1))? else { return Ok(Reply::Null) };
+    let (rank, _) = set.find(cx, &key_of(score, args.at(1)))?;
+    Ok(Reply::count(if cx.name == "zrank" { rank } else { set.len().saturating_sub(rank + 1) }))
+}
+
+/// The unit of a range.
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum By {
+    Rank,
+    Score,
+    Member,
+}
+
+/// A range as its command gives it.
+enum Span {
+    Ranks(i64, i64),
+    /// The first key of the sequence, and the one after the last.
+    Scores([u64; 2]),
+    /// The same without their score. `None` lies after all members.
+    Members([Option<Vec<u8>>; 2]),
+}
+
+impl By {
+    /// The unit in the name of a command.
+    fn of(name: &str) -> Self {
+        match name {
+            _ if name.contains("lex") => Self::Member,
+            _ if name.ends_with("score") || name == "zcount" => Self::Score,
+            _ => Self::Rank,
+        }
+    }
+
+    /// Parses the lower and the upper end of a range.
+    fn parse(self, ends: [&Bytes; 2]) -> Result<Span, Stop> {
+        let score = |text: &[u8], is_upper: bool| {
+            let (text, is_open) = text.strip_prefix(b"(").map_or((text, false), |rest| (rest, true));
+            let score = if text.is_empty() { Some(0.0) } else { parse_float(text) };
+            let key = score.map(|score| sortable(score) + u64::from(is_open != is_upper));
+            key.ok_or_else(|| refusal("min or max is not a float"))
+        };
+        let member = |text: &[u8], is_upper: bool| match text {
+            b"-" => Ok(Some(Vec::new())),
+            b"+" => Ok(None),
+            [kind @ (b'(' | b'['), member @ ..] => {
+                Ok(Some([member, if (*kind == b'(') == is_upper { b"" } else { b"\0" }].concat()))
+            }
+            _ => Err(refusal("min or max not valid string range item")),
+        };
+        let integer = |text| Args(std::slice::from_ref(text)).integer(0);
+        let [lower, upper] = ends;
+        Ok(match self {
+            Self::Rank => Span::Ranks(integer(lower)?, integer(upper)?),
+            Self::Score => Span::Scores([score(lower, false)?, score(upper, true)?]),
+            Self::Member => Span::Members([member(lower, false)?, member(upper, true)?]),
+        })
+    }
+}
+
+impl Span {
+    /// The ranks of the members in the range.
+    fn ranks(&self, cx: &mut Context<'_>, set: &mut Collection) -> Result<Range<u64>> {
+        let keys = match self {
+            Self::Ranks(first, last) => return Ok(positions(*first, *last, set.len())),
+            Self::Scores(ends) => ends.map(|end| Some(Bytes::copy_from_slice(&end.to_be_bytes()))),
+            Self::Members(ends) => {
+                // Redis defines such a range only if all scores are equal.
+                let score = read(cx, set, 0..1, false)?.pop().map_or(0.0, |(_, score)| score);
+                ends.each_ref().map(|end| end.as_ref().map(|member| key_of(score, member)))
+            }
+        };
+        let [start, end] = keys.map(|key| key.map_or(Ok(set.len()), |key| set.find(cx, &key).map(|(rank, _)| rank)));
+        let (start, end) = (start?, end?);
+        Ok(start..end.max(start))
+    }
+}
+
+/// `ZCOUNT` and `ZLEXCOUNT`.
+pub(crate) fn zcount(cx: &mut Context<'_>, args: Args<'_>) -> Done {
+    let (span, mut set) = (By::of(cx.name).parse([args.at(1), args.at(2)])?, open(cx, args.at(0))?);
+    let ranks = span.ranks(cx, &mut set)?;
+    Ok(Reply::count(ranks.end - ranks.start))
+}
+
+/// `ZREMRANGEBYRANK`, `ZREMRANGEBYSCORE` and `ZREMRANGEBYLEX`.
+pub(crate) fn zremrange(cx: &mut Context<'_>, args: Args<'_>) -> Done {
+    let (span, mut set) = (By::of(cx.name).parse([args.at(1), args.at(2)])?, open(cx, args.at(0))?);
+    let ranks = span.ranks(cx, &mut set)?;
+    if ranks == (0..set.len()) {
+        delete(cx.view, args.at(0))?;
+    } else {
+        take(cx, &mut set, ranks.clone(), false)?;
+        set.save(cx)?;
+    }
+    Ok(Reply::count(ranks.end - ranks.start))
+}
+
+/// `ZRANGE`, its variants by score, by member and in reverse, and `ZRANGESTORE`.
+pub(crate) fn zrange(cx: &mut Context<'_>, all: Args<'_>) -> Done {
+    let stores = cx.name == "zrangestore";
+    let (args, is_general) = (Args(all.from(stores.into())), stores || cx.name == "zrange");
+    let (mut by, mut reversed) = (if is_general { By::Rank } else { By::of(cx.name) }, cx.name.starts_with("zrev"));
+    let (mut has_scores, mut offset, mut limit, mut at) = (false, 0, -1, 3);
+    while at < args.len() {
+        match &args.word(at)[..] {
+            b"WITHSCORES" if !stores => has_scores = true,
+            b"LIMIT" if at + 2 < args.len() => (offset, limit, at) = (args.integer(at + 1)?, args.integer(at + 2)?, at + 2),
+            b"REV" if is_general && !reversed => reversed = true,
+            b"BYSCORE" if is_general && by == By::Rank => by = By::Score,
+            b"BYLEX" if is_general && by == By::Rank => by = By::Member,
+            _ => return Err(syntax_error()),
+        }
+        at += 1;
+    }
+    if limit != -1 && by == By::Rank {
+        return Err(refusal("syntax error, LIMIT is only supported in combination with either BYSCORE or BYLEX"));
+    } else if has_scores && by == By::Member {
+        return Err(refusal("syntax error, WITHSCORES not supported in combination with BYLEX"));
+    }
+    let ends = if reversed && by != By::Rank { [args.at(2), args.at(1)] } else { [args.at(1), args.at(2)] };
+    let (span, mut set) = (by.parse(ends)?, open(cx, args.at(0))?);
+    let (ranks, length) = (span.ranks(cx, &mut set)?, set.len());
+    let [offset, limit] = [offset, limit].map(|number| u64::try_from(number).unwrap_or(u64::MAX));
+    let size = ranks.end - ranks.start;
+    let (skipped, taken) = (offset.min(size), limit.min(size.saturating_sub(offset)));
+    let ranks = match (by, reversed) {
+        (By::Rank, false) => ranks,
+        (By::Rank, true) => length - ranks.end..length - ranks.start,
+        (_, false) => ranks.start + skipped..ranks.start + skipped + taken,
+        (_, true) => ranks.end - skipped - taken..ranks.end - skipped,
+    };
+    let members = read(cx, &mut set, ranks, reversed)?;
+    if stores { store(cx, all.at(0), &members) } else { Ok(reply(cx, members, has_scores)) }
+}
+
+/// Removes the members with the lowest or the highest scores, and saves the set.
+fn pop(cx: &mut Context<'_>, mut set: Collection, highest: bool, count: u64) -> Result<Vec<Scored>> {
+    let length = set.len();
+    let ranks = if highest { length.saturating_sub(count)..length } else { 0..count.min(length) };
+    let taken = take(cx, &mut set, ranks, highest)?;
+    set.save(cx).map(|()| taken)
+}
+
+/// `ZPOPMIN` and `ZPOPMAX`.
+pub(crate) fn zpop(cx: &mut Context<'_>, args: Args<'_>) -> Done {
+    if args.len() > 2 {
+        return Err(syntax_error());
+    }
+    let (count, set) = (args.count(1)?, open(cx, args.at(0))?);
+    let taken = pop(cx, set, cx.name == "zpopmax", count.unwrap_or(1))?;
+    let pairs = with_scores(cx, taken);
+    Ok(if count.is_some() { cx.pairs(pairs) } else { Reply::Array(pairs.flatten().collect()) })
+}
+
+/// `BZPOPMIN` and `BZPOPMAX`.
+pub(crate) fn bzpop(cx: &mut Context<'_>, args: Args<'_>) -> Done {
+    let (keys, timeout_ms) = (args.0.split_at(args.len() - 1).0, args.timeout_ms(args.len() - 1)?);
+    let Some(set) = cx.first_ready(keys, Type::SortedSet, timeout_ms)? else { return Ok(Reply::NullArray) };
+    let (key, taken) = (Reply::Bulk(set.key.clone()), pop(cx, set, cx.name == "bzpopmax", 1)?);
+    Ok(Reply::Array([key].into_iter().chain(with_scores(cx, taken).flatten()).collect()))
+}
+
+/// `ZMPOP` and `BZMPOP`.
+pub(crate) fn zmpop(cx: &mut Context<'_>, args: Args<'_>) -> Done {
+    let blocks = cx.name == "bzmpop";
+    let (keys, highest, count) = Args(args.from(blocks.into())).multi_pop([b"MIN", b"MAX"])?;
+    let timeout_ms = if blocks { args.timeout_ms(0)? } else { 0 };
+    let Some(set) = cx.first_ready(keys, Type::SortedSet, timeout_ms)? else { return Ok(Reply::NullArray) };
+    let (key, taken) = (Reply::Bulk(set.key.clone()), pop(cx, set, highest, count)?);
+    let pairs = with_scores(cx, taken).map(|pair| Reply::Array(pair.into()));
+    Ok(Reply::Array(vec![key, Reply::Array(pairs.collect())]))
+}
+
+/// The options of `ZUNION` and its relatives.
+struct Combination {
+    weights: Vec<f64>,
+    aggregate: fn(f64, f64) -> f64,
+    has_scores: bool,
+    limit: u64,
+}
+
+/// Sums and products of infinities count as 0.
+fn or_zero(score: f64) -> f64 {
+    if score.is_nan() { 0.0 } else { score }
+}
+
+impl Combination {
+    fn parse(name: &str, keys: usize, options: Args<'_>) -> Result<Self, Stop> {
+        let mut parsed = Self { weights: vec![1.0; keys], aggregate: |a, b| or_zero(a + b), has_scores: false, limit: 0 };
+        let (counts, mut at) = (name == "zintercard", 0);
+        let weighs = !counts && !name.starts_with("zdiff");
+        while at < options.len() {
+            let left = options.len() - at - 1;
+            at += match &options.word(at)[..] {
+                b"WEIGHTS" if weighs && left >= keys => {
+                    let weights = options.from(at + 1).iter().take(keys).map(|text| parse_float(text));
+                    parsed.weights = weights.collect::<Option<_>>().ok_or_else(|| refusal("weight value is not a float"))?;
+                    keys + 1
+                }
+                b"AGGREGATE" if weighs && left > 0 => {
+                    parsed.aggregate = match &options.word(at + 1)[..] {
+                        b"SUM" => |a, b| or_zero(a + b),
+                        b"MIN" => f64::min,
+                        b"MAX" => f64::max,
+                        _ => return Err(syntax_error()),
+                    };
+                    2
+                }
+                b"WITHSCORES" if !counts && !name.ends_with("store") => {
+                    parsed.has_scores = true;
+                    1
+                }
+                b"LIMIT" if counts && left > 0 => {
+                    parsed.limit = options.at_least(at + 1, 0, "LIMIT can't be negative")?;
+                    2
+                }
+                _ => return Err(syntax_error()),
+            };
+        }
+        Ok(parsed)
+    }
+
+    /// Combines sets and sorted sets. The members of a set have the score 1.
+    fn apply(&self, cx: &mut Context<'_>, sets: Vec<Collection>) -> Result<Vec<Scored>> {
+        let (is_union, is_difference) = (cx.name.starts_with("zunion"), cx.name.starts_with("zdiff"));
+        let score = |stored: &[u8], weight: f64| weight * if stored.is_empty() { 1.0 } else { score_of(stored) };
+        let mut sets: Vec<_> = sets.into_iter().zip(self.weights.iter().copied()).collect();
+        if !is_difference {
+            sets.sort_by_key(|(set, _)| set.len());
+        }
+        let mut all = BTreeMap::<Bytes, f64>::new();
+        for (position, (mut set, weight)) in sets.into_iter().enumerate() {
+            if position == 0 || is_union {
+                for (member, stored) in set.names(cx, 0..u64::MAX)? {
+                    let new = or_zero(score(&stored, weight));
+                    all.entry(member).and_modify(|old| *old = (self.aggregate)(*old, new)).or_insert(new);
+                }
+                continue;
+            }
+            for (member, old) in std::mem::take(&mut all) {
+                let kept = match set.get(cx, &member)? {
+                    None => is_difference.then_some(old),
+                    Some(stored) => (!is_difference).then(|| (self.aggregate)(old, score(&stored, weight))),
+                };
+                all.extend(kept.map(|score| (member, score)));
+            }
+        }
+        let mut members: Vec<_> = all.into_iter().collect();
+        members.sort_by_key(|(_, score)| sortable(*score));
+        Ok(members)
+    }
+}
+
+/// `ZUNION`, `ZINTER` and `ZDIFF`, each also with `STORE`, and `ZINTERCARD`.
+pub(crate) fn combine(cx: &mut Context<'_>, all: Args<'_>) -> Done {
+    let stores = cx.name.ends_with("store");
+    let args = Args(all.from(stores.into()));
+    if args.integer(0)? < 1 {
+        return Err(refusal(format!("at least 1 input key is needed for '{}' command", cx.name)));
+    }
+    let count = index(args.integer(0)?.unsigned_abs());
+    let (keys, options) = args.from(1).split_at_checked(count).ok_or_else(syntax_error)?;
+    let either = |key| match open(cx, key) {
+        Err(Stop::Error(_)) => Collection::open(cx, key, Type::Set),
+        opened => opened,
+    };
+    let sets = keys.iter().map(either).collect::<Result<_, _>>()?;
+    let combination = Combination::parse(cx.name, count, Args(options))?;
+    let members = combination.apply(cx, sets)?;
+    match index(combination.limit) {
+        _ if stores => store(cx, all.at(0), &members),
+        0 if cx.name == "zintercard" => Ok(Reply::count(members.len())),
+        0 => Ok(reply(cx, members, combination.has_scores)),
+        limit => Ok(Reply::count(members.len().min(limit))),
+    }
+}

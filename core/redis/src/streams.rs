@@ -1,0 +1,290 @@
+//! The commands on streams. The sequence has the fields of each entry under its id, which is two numbers.
+
+use std::ops::Range;
+
+use bytes::Bytes;
+
+use super::arguments::{Args, refusal, syntax_error};
+use super::collection::Collection;
+use super::context::Context;
+use super::tree::{Entry, Reader, put_bytes};
+use ringkeep_base::error::Result;
+use ringkeep_commands::collections::Type;
+use ringkeep_commands::{Done, Reply, Stop, number};
+
+/// Redis trims approximately by removing whole blocks of this many entries.
+const BLOCK: u64 = 100;
+
+/// The milliseconds of an id in the upper half, and its sequence number in the lower one.
+type Id = u128;
+
+fn id_of(ms: u64, sequence: u64) -> Id {
+    Id::from(ms) << 64 | Id::from(sequence)
+}
+
+fn parts(id: Id) -> [u64; 2] {
+    [id >> 64, id & Id::from(u64::MAX)].map(|part| u64::try_from(part).unwrap_or(0))
+}
+
+fn text_of(id: Id) -> Bytes {
+    let [ms, sequence] = parts(id);
+    format!("{ms}-{sequence}").into()
+}
+
+/// Parses an id. `sequence` applies if it has none.
+fn parse_id(text: &[u8], sequence: u64) -> Result<Id, Stop> {
+    let parse = || {
+        let text = std::str::from_utf8(Some(text).filter(|text| text.len() < 128)?).ok()?;
+        Some(match text.split_once('-') {
+            Some((ms, sequence)) => id_of(ms.parse().ok()?, sequence.parse().ok()?),
+            None => id_of(text.parse().ok()?, sequence),
+        })
+    };
+    parse().ok_or_else(|| refusal("Invalid stream ID specified as stream command argument"))
+}
+
+fn open(cx: &mut Context<'_>, key: &Bytes) -> Result<Collection, Stop> {
+    Collection::open(cx, key, Type::Stream)
+}
+
+fn last_id(stream: &Collection) -> Id {
+    id_of(stream.numbers[0], stream.numbers[1])
+}
+
+/// The number of entries up to an id, including its own.
+fn rank_after(cx: &mut Context<'_>, stream: &mut Collection, id: Id) -> Result<u64> {
+    stream.find(cx, &id.to_be_bytes()).map(|(rank, found)| rank + u64::from(found.is_some()))
+}
+
+fn entries(cx: &mut Context<'_>, stream: &mut Collection, ranks: Range<u64>) -> Result<Vec<Reply>> {
+    let entries = stream.read(cx, ranks)?;
+    let reply = |(key, fields): Entry| {
+        let (mut reader, mut replies) = (Reader::new(&fields), Vec::new());
+        while !reader.is_empty() {
+            cx.view.work(size_of::<Reply>())?;
+            replies.push(Reply::Bulk(reader.bytes()?));
+        }
+        let id = key.first_chunk().copied().map_or(0, Id::from_be_bytes);
+        Ok(Reply::Array(vec![Reply::Bulk(text_of(id)), Reply::Array(replies)]))
+    };
+    entries.into_iter().map(reply).collect()
+}
+
+/// The options of `XADD` and `XTRIM`.
+#[derive(Default)]
+struct Trim {
+    length: Option<u64>,
+    least: Option<Id>,
+    is_approximate: bool,
+    limit: Option<u64>,
+    must_exist: bool,
+    /// The index of the first argument that is no option.
+    end: usize,
+}
+
+impl Trim {
+    fn parse(args: Args<'_>, adds: bool) -> Result<Self, Stop> {
+        let mut trim = Self { end: 1, ..Self::default() };
+        while trim.end < args.len() {
+            let (word, left) = (args.word(trim.end), args.len() - trim.end - 1);
+            match &word[..] {
+                b"MAXLEN" | b"MINID" if left > 0 => {
+                    if trim.length.is_some() || trim.least.is_some() {
+                        return Err(refusal("syntax error, MAXLEN and MINID options at the same time are not compatible"));
+                    }
+                    let sign = Some(&args.at(trim.end + 1)[..]).filter(|sign| left > 1 && matches!(*sign, b"~" | b"="));
+                    (trim.is_approximate, trim.end) = (sign == Some(b"~"), trim.end + 1 + usize::from(sign.is_some()));
+                    if word == b"MINID" {
+                        trim.least = Some(parse_id(args.at(trim.end), 0)?);
+                    } else {
+                        args.integer(trim.end)?;
+                        trim.length = Some(args.at_least(trim.end, 0, "The MAXLEN argument must be >= 0.")?);
+                    }
+                }
+                b"LIMIT" if left > 0 => {
+                    trim.end += 1;
+                    args.integer(trim.end)?;
+                    trim.limit = Some(args.at_least(trim.end, 0, "The LIMIT argument must be >= 0.")?);
+                }
+                b"NOMKSTREAM" if adds => trim.must_exist = true,
+                _ if adds => {
+                    parse_new_id(args.at(trim.end))?;
+                    break;
+                }
+                _ => return Err(syntax_error()),
+            }
+            trim.end += 1;
+        }
+        let trims = trim.length.is_some() || trim.least.is_some();
+        match trim.limit {
+            Some(1..) if !trims => Err(refusal("syntax error, LIMIT cannot be used without specifying a trimming strategy")),
+            _ if !adds && !trims => Err(refusal("syntax error, XTRIM must be called with a trimming strategy")),
+            Some(_) if !trim.is_approximate => {
+                Err(refusal("syntax error, LIMIT cannot be used without the special ~ option"))
+            }
+            _ => Ok(trim),
+        }
+    }
+
+    /// Removes the oldest entries. Returns their number.
+    fn apply(&self, cx: &mut Context<'_>, stream: &mut Collection) -> Result<u64> {
+        let mut count = match (self.length, self.least) {
+            (Some(length), _) => stream.len().saturating_sub(length),
+            (_, Some(least)) => stream.find(cx, &least.to_be_bytes())?.0,
+            _ => 0,
+        };
+        if self.is_approximate {
+            count = count.min(self.limit.map_or(100 * BLOCK, |limit| if limit == 0 { u64::MAX } else { limit }));
+            count -= if count < stream.len() { count % BLOCK } else { 0 };
+        }
+        stream.remove(cx, 0..count).map(|()| count)
+    }
+}
+
+/// Parses the id of `XADD`: its milliseconds and its sequence number, each unless it is `*`.
+fn parse_new_id(text: &[u8]) -> Result<[Option<u64>; 2], Stop> {
+    Ok(match text.strip_suffix(b"-*").filter(|ms| !ms.contains(&b'-')) {
+        _ if text == b"*" => [None, None],
+        Some(ms) => [Some(parts(parse_id(ms, 0)?)[0]), None],
+        None => parts(parse_id(text, 0)?).map(Some),
+    })
+}
+
+pub(crate) fn xadd(cx: &mut Context<'_>, args: Args<'_>) -> Done {
+    let trim = Trim::parse(args, true)?;
+    let fields = args.from(trim.end + 1);
+    if fields.is_empty() || fields.len() % 2 == 1 {
+        return Err(Reply::wrong_arity("xadd").into());
+    }
+    let wanted = parse_new_id(args.at(trim.end))?;
+    if wanted == [Some(0); 2] {
+        return Err(refusal("The ID specified in XADD must be greater than 0-0"));
+    }
+    let mut stream = open(cx, args.at(0))?;
+    if !stream.exists && trim.must_exist {
+        return Ok(Reply::Null);
+    }
+    let exhausted = || refusal("The stream has exhausted the last possible ID, unable to add more items");
+    let next = last_id(&stream).checked_add(1).ok_or_else(exhausted)?;
+    let id = match wanted {
+        [None, _] => next.max(id_of(cx.view.now_ms(), 0)),
+        [Some(ms), None] if ms == parts(next)[0] => next,
+        [Some(ms), sequence] => id_of(ms, sequence.unwrap_or(0)),
+    };
+    if id < next {
+        return Err(refusal("The ID specified in XADD is equal or smaller than the target stream top item"));
+    }
+    let mut value = Vec::new();
+    fields.iter().for_each(|field| put_bytes(&mut value, field));
+    stream.insert(cx, None, (Bytes::copy_from_slice(&id.to_be_bytes()), value.into()))?;
+    stream.numbers = parts(id);
+    trim.apply(cx, &mut stream)?;
+    stream.save(cx)?;
+    Ok(Reply::Bulk(text_of(id)))
+}
+
+pub(crate) fn xtrim(cx: &mut Context<'_>, args: Args<'_>) -> Done {
+    let (trim, mut stream) = (Trim::parse(args, false)?, open(cx, args.at(0))?);
+    let count = trim.apply(cx, &mut stream)?;
+    stream.save(cx)?;
+    Ok(Reply::count(count))
+}
+
+pub(crate) fn xlen(cx: &mut Context<'_>, args: Args<'_>) -> Done {
+    Ok(Reply::count(open(cx, args.at(0))?.len()))
+}
+
+pub(crate) fn xdel(cx: &mut Context<'_>, args: Args<'_>) -> Done {
+    let (mut stream, mut removed) = (open(cx, args.at(0))?, 0);
+    for text in if stream.exists { args.from(1) } else { &[] } {
+        if let (rank, Some(_)) = stream.find(cx, &parse_id(text, 0)?.to_be_bytes())? {
+            stream.remove(cx, rank..rank + 1)?;
+            removed += 1;
+        }
+    }
+    stream.save(cx)?;
+    Ok(Reply::Integer(removed))
+}
+
+/// Parses an end of a range. Returns the first or the last id that it includes.
+fn parse_end(text: &[u8], is_upper: bool) -> Result<Id, Stop> {
+    let sequence = if is_upper { u64::MAX } else { 0 };
+    match text {
+        b"-" => Ok(0),
+        b"+" => Ok(Id::MAX),
+        [b'(', id @ ..] if is_upper => {
+            parse_id(id, sequence)?.checked_sub(1).ok_or_else(|| refusal("invalid end ID for the interval"))
+        }
+        [b'(', id @ ..] => parse_id(id, sequence)?.checked_add(1).ok_or_else(|| refusal("invalid start ID for the interval")),
+        id => parse_id(id, sequence),
+    }
+}
+
+/// `XRANGE` and `XREVRANGE`.
+pub(crate) fn xrange(cx: &mut Context<'_>, args: Args<'_>) -> Done {
+    let (reversed, mut count) = (cx.name == "xrevrange", u64::MAX);
+    let (lower, upper) = if reversed { (2, 1) } else { (1, 2) };
+    let (first, last) = (parse_end(args.at(lower), false)?, parse_end(args.at(upper), true)?);
+    for option in args.from(3).chunks(2).map(Args) {
+        if option.len() < 2 || option.word(0) != b"COUNT" {
+            return Err(syntax_error());
+        }
+        count = option.integer(1)?.max(0).unsigned_abs();
+    }
+    let mut stream = open(cx, args.at(0))?;
+    if count == 0 && stream.exists {
+        return Ok(Reply::NullArray);
+    }
+    let (start, end) = (stream.find(cx, &first.to_be_bytes())?.0, rank_after(cx, &mut stream, last)?);
+    let count = count.min(end.saturating_sub(start));
+    let mut replies = entries(cx, &mut stream, if reversed { end - count..end } else { start..start + count })?;
+    if reversed {
+        replies.reverse();
+    }
+    Ok(Reply::Array(replies))
+}
+
+/// The options of `XREAD`: its count, its timeout if it blocks, and the index of its first key.
+fn read_options(args: Args<'_>) -> Result<(u64, Option<u64>, usize), Stop> {
+    let (mut count, mut timeout_ms) = (0, None);
+    for at in (0..args.len().saturating_sub(1)).step_by(2) {
+        match &args.word(at)[..] {
+            b"COUNT" => count = args.integer(at + 1)?.max(0).unsigned_abs(),
+            b"BLOCK" => {
+                number(args.at(at + 1)).ok_or_else(|| refusal("timeout is not an integer or out of range"))?;
+                timeout_ms = Some(args.at_least(at + 1, 0, "timeout is negative")?);
+            }
+            b"STREAMS" if (args.len() - at) % 2 == 1 => return Ok((if count == 0 { u64::MAX } else { count }, timeout_ms, at + 1)),
+            b"STREAMS" => {
+                return Err(refusal("Unbalanced XREAD list of streams: for each stream key an ID or '$' must be specified."));
+            }
+            _ => break,
+        }
+    }
+    Err(syntax_error())
+}
+
+pub(crate) fn xread(cx: &mut Context<'_>, args: Args<'_>) -> Done {
+    let (count, timeout_ms, first) = read_options(args)?;
+    let (keys, ids) = args.from(first).split_at((args.len() - first) / 2);
+    let (mut found, mut later) = (Vec::new(), args.0.split_at(first + keys.len()).0.to_vec());
+    for (key, id) in keys.iter().zip(ids) {
+        let mut stream = cx.open_awaited(key, Type::Stream)?;
+        let after = if id == "$" { last_id(&stream) } else { parse_id(id, 0)? };
+        later.push(text_of(after));
+        let start = rank_after(cx, &mut stream, after)?;
+        let replies = entries(cx, &mut stream, start..start.saturating_add(count))?;
+        if !replies.is_empty() {
+            found.push((Reply::Bulk(key.clone()), Reply::Array(replies)));
+        }
+    }
+    if found.is_empty() {
+        // Later attempts have the id in place of each `$`.
+        timeout_ms.map(|timeout_ms| cx.block(keys, Type::Stream, timeout_ms, later)).transpose()?;
+        return Ok(Reply::NullArray);
+    }
+    Ok(match cx.resp3 {
+        true => Reply::Map(found),
+        false => Reply::Array(found.into_iter().map(|(key, entries)| Reply::Array(vec![key, entries])).collect()),
+    })
+}

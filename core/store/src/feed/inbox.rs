@@ -1,0 +1,124 @@
+//! The subscriptions of one client of the Redis port. They share a queue, so that messages keep their order across
+//! channels. The queue is charged to the client, and ends if that reads too slowly.
+
+use std::sync::Arc;
+
+use bytes::Bytes;
+use tokio::time::Instant;
+
+use super::mailbox::Mailbox;
+use super::{Listener, Message, Registration, closed};
+use crate::Bucket;
+use ringkeep_base::account::{Account, Charge, ITEM_BYTES};
+use ringkeep_base::error::{Error, ErrorKind, Result};
+use ringkeep_base::ids::Time;
+use ringkeep_wire::feed::Topic;
+
+/// The messages for one client. Only for the crates of Ringkeep.
+#[doc(hidden)]
+#[derive(Debug)]
+pub struct Inbox {
+    bucket: Bucket,
+    queue: Arc<Mailbox<Delivery>>,
+}
+
+/// A message in an inbox.
+#[doc(hidden)]
+#[derive(Debug)]
+pub struct Delivery {
+    /// The label of the subscription that it has reached.
+    pub label: Option<Bytes>,
+    /// The channel.
+    pub channel: Bytes,
+    /// The content.
+    pub value: Bytes,
+    _charge: Charge,
+}
+
+/// A subscription of an inbox. Dropping it ends the subscription.
+#[doc(hidden)]
+#[derive(Debug)]
+pub struct Listening(Registration);
+
+#[derive(Debug)]
+struct Slot {
+    label: Option<Bytes>,
+    account: Arc<Account>,
+    queue: Arc<Mailbox<Delivery>>,
+}
+
+impl Inbox {
+    /// Creates an inbox for the channels of a bucket.
+    #[must_use]
+    pub fn new(bucket: Bucket) -> Self {
+        Self { bucket, queue: Arc::default() }
+    }
+
+    /// Subscribes to a channel. With a label, it subscribes to all channels with this prefix.
+    ///
+    /// # Errors
+    /// As for `Bucket::subscribe`.
+    pub async fn listen(&self, name: Bytes, label: Option<Bytes>, account: &Arc<Account>) -> Result<Listening> {
+        let topic = Topic { is_channel: true, is_prefix: label.is_some(), name };
+        let slot = Slot { label, account: Arc::clone(account), queue: Arc::clone(&self.queue) };
+        self.bucket.listen(topic, Arc::new(slot), self.bucket.deadline(None)?).await.map(Listening)
+    }
+
+    /// Waits until later messages reach this subscription and all earlier ones.
+    ///
+    /// # Errors
+    /// As for `Bucket::subscribe`.
+    pub async fn confirm(&self, Listening(last): &Listening) -> Result<()> {
+        last.feed.confirm(last.revision, self.bucket.deadline(None)?).await
+    }
+
+    /// Returns the next message if it has already arrived.
+    #[must_use]
+    pub fn buffered(&self) -> Option<Delivery> {
+        self.queue.pop()
+    }
+
+    /// Waits for the next message. A dropped call loses none.
+    ///
+    /// # Errors
+    /// `Overloaded` after the client's account was full, and `NoSuchBucket`. Both are final.
+    pub async fn next(&self) -> Result<Delivery> {
+        self.queue.next(self.bucket.env(), None).await?.ok_or_else(|| closed("inbox"))
+    }
+}
+
+impl Drop for Listening {
+    fn drop(&mut self) {
+        self.0.leave(&closed("subscription"));
+    }
+}
+
+impl Listener for Slot {
+    fn changed(&self, _: &Bytes, _: Time, _: Instant) {}
+
+    fn received(&self, Message { channel, value, .. }: &Message) {
+        let (mut charge, bytes) = (self.account.results(), 2 * ITEM_BYTES + channel.len() + value.len());
+        let mut fits = charge.try_set(bytes);
+        self.queue.fill(|queue| {
+            // One slow connection must leave room for the others of its account.
+            fits &= queue.bytes + bytes <= self.account.bytes_max() / 4;
+            if fits {
+                // A slice would keep its whole page in memory.
+                let (channel, value) = (Bytes::copy_from_slice(channel), Bytes::copy_from_slice(value));
+                queue.push(Delivery { label: self.label.clone(), channel, value, _charge: charge }, bytes);
+            }
+        });
+        if !fits {
+            self.queue.end(&Error::new(ErrorKind::Overloaded, "the subscriber reads too slowly"));
+        }
+    }
+
+    fn missed(&self, _: Instant) {}
+
+    fn ended(&self, reason: &Error) {
+        // The other subscriptions go on after one has ended. If the store closes, so does the port.
+        if reason.kind() != ErrorKind::Closed {
+            self.queue.end(reason);
+        }
+    }
+}

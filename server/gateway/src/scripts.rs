@@ -1,0 +1,116 @@
+//! `EVAL`, `EVALSHA` and `SCRIPT`. The port remembers scripts in memory, and sends the source with each call. So a new
+//! leader needs to know nothing. After `NOSCRIPT`, clients send the script again.
+
+use std::collections::{BTreeMap, VecDeque};
+
+use bytes::Bytes;
+use parking_lot::Mutex;
+use ringkeep_base::account::{self, ITEM_BYTES};
+use ringkeep_base::env::BoxFuture;
+use ringkeep_commands::Call;
+use ringkeep_redis::{SCRIPT_BYTES_MAX, check_script, sha1_hex, split_script_reply};
+
+use super::channels;
+use super::command::argument;
+use super::help::{self, other_subcommand};
+use super::keys::shard_key;
+use super::keyspace::Keyspace;
+use super::reply::Reply;
+use super::request::Request;
+use super::session::Session;
+
+/// The most bytes of the scripts that a port remembers. It forgets the oldest ones first.
+const BYTES_MAX: usize = 16 << 20;
+
+/// The scripts that a port knows.
+#[derive(Default, Debug)]
+pub(super) struct Scripts(Mutex<Known>);
+
+#[derive(Default, Debug)]
+struct Known {
+    by_hash: BTreeMap<Vec<u8>, Bytes>,
+    order: VecDeque<Vec<u8>>,
+    bytes: usize,
+}
+
+impl Scripts {
+    fn get(&self, hash: &[u8]) -> Option<Bytes> {
+        self.0.lock().by_hash.get(&hash.get(..41).unwrap_or(hash).to_ascii_lowercase()).cloned()
+    }
+
+    /// Remembers a script if it is valid. Returns its hash.
+    fn load(&self, source: &[u8]) -> Result<String, Reply> {
+        account::work(source.len());
+        let hash = sha1_hex(source.get(..=SCRIPT_BYTES_MAX).unwrap_or(source));
+        if self.get(hash.as_bytes()).is_some() {
+            return Ok(hash);
+        }
+        account::work(64 * source.len());
+        check_script(source)?;
+        let known = &mut *self.0.lock();
+        if known.by_hash.insert(hash.clone().into(), Bytes::copy_from_slice(source)).is_none() {
+            known.order.push_back(hash.clone().into());
+            known.bytes += 2 * ITEM_BYTES + source.len();
+        }
+        while known.bytes > BYTES_MAX && let Some(oldest) = known.order.pop_front() {
+            known.bytes -= 2 * ITEM_BYTES + known.by_hash.remove(&oldest).map_or(0, |source| source.len());
+        }
+        Ok(hash)
+    }
+}
+
+/// The call for `EVAL`, `EVALSHA` or their variants with `_RO`, in the shard of a key.
+///
+/// # Errors
+/// The error reply if the script is unknown or invalid.
+pub(super) fn call(session: &Session, request: &Request, key: Bytes) -> Result<Call, Reply> {
+    let (name, scripts) = (argument(request, 0).to_ascii_lowercase(), &session.shared.scripts);
+    let mut arguments = request.get(1..).unwrap_or_default().to_vec();
+    let unknown = || Reply::Error("NOSCRIPT No matching script. Please use EVAL.".to_owned());
+    match arguments.first_mut() {
+        Some(hash) if name.starts_with(b"evalsha") => *hash = scripts.get(hash).ok_or_else(unknown)?,
+        _ => drop(scripts.load(&argument(request, 1))?),
+    }
+    let command = ringkeep_redis::find(if name.ends_with(b"_ro") { b"eval_ro" } else { b"eval" }).ok_or_else(unknown)?;
+    Ok(command.call(key, &arguments, session.has_resp3(), None))
+}
+
+/// Publishes the messages of a script that has run, and returns its reply.
+pub(super) async fn finish(session: &Session, keyspace: &Keyspace, reply: Reply) -> Reply {
+    let (reply, messages) = split_script_reply(reply);
+    for [channel, message] in messages.into_iter().filter(|_| session.may_use(0)) {
+        // The script has taken effect, and a message arrives at most once.
+        let _lost = channels::send(keyspace, channel, message).await;
+    }
+    reply
+}
+
+pub(super) fn eval<'a>(session: &'a mut Session, keyspace: &'a Keyspace, request: &'a Request) -> BoxFuture<'a, Reply> {
+    let run = async move {
+        let keys = ringkeep_commands::Keys::LaterCounted.among(request.get(1..).unwrap_or_default());
+        let key = shard_key(keyspace.strong_rules("EVAL").await?.colocated, keys)?;
+        let reply = keyspace.run([call(session, request, key)?].into()).await?.pop().unwrap_or(Reply::Null);
+        Ok(finish(session, keyspace, reply).await)
+    };
+    Box::pin(async move { run.await.unwrap_or_else(|refusal: Reply| refusal) })
+}
+
+pub(super) fn script(session: &mut Session, request: &Request) -> Reply {
+    let (subcommand, scripts) = (argument(request, 1).to_ascii_lowercase(), &session.shared.scripts);
+    let is_mode = |word: &Bytes| word.eq_ignore_ascii_case(b"sync") || word.eq_ignore_ascii_case(b"async");
+    match (subcommand.as_slice(), request.get(2..).unwrap_or_default()) {
+        (b"load", [source]) => scripts.load(source).map_or_else(|refusal| refusal, Reply::bulk),
+        (b"exists", hashes @ [_, ..]) => {
+            Reply::Array(hashes.iter().map(|hash| Reply::Integer(scripts.get(hash).is_some().into())).collect())
+        }
+        (b"flush", modes) if modes.len() < 2 && modes.iter().all(is_mode) => {
+            *scripts.0.lock() = Known::default();
+            Reply::Ok
+        }
+        (b"flush", _) => Reply::error("SCRIPT FLUSH only support SYNC|ASYNC option"),
+        // A script ends at its limits.
+        (b"kill", []) => Reply::Error("NOTBUSY No scripts in execution right now.".to_owned()),
+        (b"load" | b"exists" | b"kill", _) => Reply::wrong_arity(&format!("script|{}", String::from_utf8_lossy(&subcommand))),
+        _ => other_subcommand("SCRIPT", help::SCRIPT, request),
+    }
+}
