@@ -5,7 +5,7 @@
 import type { ClusterAdmin } from './lib/admin.js'
 import type { Change, FeedOptions, FeedPromise, Message, Mirror, MirrorOptions, WatchOptions } from './lib/feed.js'
 import type { Queue, QueueOptions } from './lib/queue.js'
-import type { Settings, TlsConfig } from './lib/settings.js'
+import type { RedisSettings, Settings, TlsConfig } from './lib/settings.js'
 import type {
   AtomicOptions,
   ChangeOptions,
@@ -383,6 +383,8 @@ export interface OpenOptions extends Abortable {
   location?: string | undefined
   /** Address of the web page, metrics and JSON API, such as `127.0.0.1:7480`. */
   admin?: string | undefined
+  /** The port for Redis clients, such as `{ listen: '127.0.0.1:6379' }`. */
+  redis?: RedisSettings | undefined
   /** Share of partitions relative to other members. */
   capacity?: number | undefined
   /** When writes are acknowledged: after an fdatasync, or immediately with an fdatasync every second. */

@@ -65,6 +65,8 @@ export interface BucketSettings {
   resolver?: Resolver | undefined
   /** The default time to live of values. Without it, or with 0, they never expire. */
   ttl?: number | null | undefined
+  /** Whether Redis clients may run Lua scripts in a strong bucket. */
+  scripts?: boolean | undefined
   /** Whether each owner of a strong bucket answers reads itself. Writes then wait for all owners that read. */
   localReads?: boolean | undefined
 }
@@ -87,6 +89,10 @@ export interface BucketInfo {
   resolver: Resolver
   /** The default time to live of values. Without it, or with 0, they never expire. */
   ttl: number | undefined
+  /** Whether a strong bucket is one shard, so that a transaction can use any keys. It cannot change later. */
+  colocated: boolean
+  /** Whether Redis clients may run Lua scripts in a strong bucket. */
+  scripts: boolean
   /** Whether each owner of a strong bucket answers reads itself. Writes then wait for all owners that read. */
   localReads: boolean
 }

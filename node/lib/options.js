@@ -54,6 +54,8 @@ const BUCKET = {
   sloppy: ['sloppy', 'a boolean', flag],
   resolver: ['resolver', 'a string', text],
   ttl: ['ttl_ms', 'a number of milliseconds or null', removable, Number],
+  colocated: ['colocated', 'a boolean', flag],
+  scripts: ['scripts', 'a boolean', flag],
   localReads: ['local_reads', 'a boolean', flag],
   // End of the generated settings.
 }

@@ -109,7 +109,7 @@ const client = (_, id) => new Client(INTERNAL, loop.takeStore(id))
 
 const OPEN = [
   ...['listen', 'advertise', 'seeds', 'clusterName', 'create', 'replace', 'attach', 'location', 'admin', 'capacity', 'durability'],
-  ...['partitions', 'secret', 'tls', 'insecure', 'config', 'signal']
+  ...['partitions', 'secret', 'tls', 'insecure', 'redis', 'config', 'signal']
 ]
 
 async function open(path, o = {}) {

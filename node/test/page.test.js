@@ -1,5 +1,5 @@
 'use strict'
-// Tests of the web page of a node opened from JavaScript.
+// Tests of the web page and the Redis port of a node opened from JavaScript.
 
 const assert = require('node:assert/strict')
 const net = require('node:net')
@@ -28,4 +28,17 @@ test('a_node_serves_its_page_until_it_is_closed', async () => {
     await node.close()
   }
   await assert.rejects(fetch(`http://${admin}/health`))
+})
+
+test('a_node_serves_redis_clients', async () => {
+  const port = await freePort()
+  const node = await open(undefined, { redis: { listen: `127.0.0.1:${port}` } })
+  try {
+    const socket = net.connect(port, '127.0.0.1')
+    socket.write('SET k v\r\nQUIT\r\n')
+    assert.equal((await socket.toArray()).join(''), '+OK\r\n+OK\r\n')
+    assert.equal(String(await node.bucket('redis0').get('k')), 'v')
+  } finally {
+    await node.close()
+  }
 })

@@ -142,6 +142,9 @@ class BucketSettings(TypedDict, total=False):
     - `sloppy`: Whether fallback nodes replace unavailable owners by default. Only in eventual buckets.
     - `resolver`: Selects the value of a key with several siblings. Only in eventual buckets.
     - `ttl`: The default time to live of values. Without it, or with 0, they never expire.
+    - `colocated`: Whether a strong bucket is one shard, so that a transaction can use any keys. It cannot
+      change later.
+    - `scripts`: Whether Redis clients may run Lua scripts in a strong bucket.
     - `local_reads`: Whether each owner of a strong bucket answers reads itself. Writes then wait for all owners
       that read.
     """
@@ -153,6 +156,8 @@ class BucketSettings(TypedDict, total=False):
     sloppy: bool
     resolver: Resolver
     ttl: float | timedelta | None
+    colocated: bool
+    scripts: bool
     local_reads: bool
 
 
@@ -168,13 +173,15 @@ class BucketInfo:
     sloppy: bool
     resolver: Resolver
     ttl: float | None
+    colocated: bool
+    scripts: bool
     local_reads: bool
 
 
 # The settings that are times. The core has them in milliseconds, with the suffix `_ms`.
 _TIMES = ["ttl"]
 # The settings that a bucket always has.
-_REQUIRED = ["kind", "n", "r", "w", "sloppy", "resolver", "local_reads"]
+_REQUIRED = ["kind", "n", "r", "w", "sloppy", "resolver", "colocated", "scripts", "local_reads"]
 # End of the generated settings.
 
 

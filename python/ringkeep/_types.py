@@ -111,6 +111,20 @@ class WriteOptions(TypedDict, total=False):
 
 
 # Start of the types that scripts/generate writes. Do not edit.
+class RedisSettings(TypedDict, total=False):
+    """The port for Redis clients. In Rust, open the node with `ringkeep_gateway::open`.
+
+    - `listen`: Listen address for Redis clients, such as `127.0.0.1:6379`.
+    - `bucket`: The only bucket that they use. Without it, their databases are the colocated buckets `redis0` to
+      `redis15`, which are created on first use.
+    - `tls`: Encrypts their connections with the certificates in `tls`.
+    """
+
+    listen: str
+    bucket: str
+    tls: bool
+
+
 class TimeoutSettings(TypedDict, total=False):
     """How long a node waits for others, and how often it contacts them.
 
@@ -259,6 +273,7 @@ class Settings(TypedDict, total=False):
     - `limits`: Limits of data, requests and clocks.
     - `repair`: Repair of replicas.
     - `storage`: Data on disk.
+    - `redis`: The port for Redis clients.
     """
 
     expect: int
@@ -275,6 +290,7 @@ class Settings(TypedDict, total=False):
     limits: LimitSettings
     repair: RepairSettings
     storage: StorageSettings
+    redis: RedisSettings
 
 
 class RateLimit(NamedTuple):

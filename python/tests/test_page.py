@@ -1,8 +1,9 @@
-"""Tests of the web page of a node opened from Python."""
+"""Tests of the web page and the Redis port of a node opened from Python."""
 
 from __future__ import annotations
 
 import http.client
+import socket
 from pathlib import Path
 
 import pytest
@@ -35,3 +36,19 @@ def test_an_attached_client_starts_no_page(tmp_path: Path) -> None:
     with ringkeep.open(tmp_path, attach=True, admin=admin) as first, ringkeep.open(tmp_path, attach=True, admin=admin) as second:
         first.put("k", b"v")
         assert second.get("k") == b"v"
+
+
+def test_the_redis_port_moves_with_a_shared_node(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+    port = free_port()
+
+    def ask(command: bytes) -> bytes:
+        with socket.create_connection(("127.0.0.1", port), timeout=TIMEOUT) as connection, connection.makefile("rb") as stream:
+            connection.sendall(command + b"\r\n")
+            return stream.readline()
+
+    monkeypatch.setenv("RINGKEEP_REDIS_LISTEN", f"127.0.0.1:{port}")
+    with ringkeep.from_env(tmp_path) as first, ringkeep.open(tmp_path, attach=True, redis={"listen": f"127.0.0.1:{port}"}) as second:
+        assert ask(b"RPUSH jobs a b") == b":2\r\n"
+        first.close()
+        second.put("k", b"v", timeout=TIMEOUT)
+        assert ask(b"LLEN jobs") == b":2\r\n"

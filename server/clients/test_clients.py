@@ -53,7 +53,7 @@ def test_atomic_changes(client):
     assert client.incrbyfloat("py:n", 0.5) == 9.5 and client.append("py:n", "x") == 4 and client.getdel("py:n") == b"9.5x"
 
 
-def test_a_pipeline_is_a_transaction_on_one_tag(client):
+def test_a_pipeline_is_a_transaction_on_any_keys(client):
     with client.pipeline() as pipeline:
         assert pipeline.set("py:{t}a", 1).incr("py:{t}a").expire("py:{t}a", 100).mget("py:{t}a", "py:{t}b").execute() == [
             True,
@@ -61,11 +61,10 @@ def test_a_pipeline_is_a_transaction_on_one_tag(client):
             True,
             [b"2", None],
         ]
-        with pytest.raises(redis.ResponseError, match="same slot"):
-            pipeline.set("py:a", 1).set("py:b", 1).execute()
+        assert pipeline.set("py:a", 1).set("py:b", 1).execute() == [True, True]
         with pytest.raises(redis.ResponseError, match="not an integer"):
             pipeline.set("py:{t}a", "x").incr("py:{t}a").execute()
-    assert client.get("py:{t}a") == b"x" and not client.exists("py:a", "py:b")
+    assert client.get("py:{t}a") == b"x" and client.exists("py:a", "py:b") == 2
 
 
 def test_optimistic_locking(client):
@@ -131,5 +130,5 @@ def test_redis_cli():
 
 @pytest.mark.parametrize("more", [[], ["-P", "16"], ["-3"]], ids=" ".join)
 def test_redis_benchmark(more):
-    done = run("redis-benchmark", "-c", "8", "-n", "2000", "-r", "100", "-t", "ping,set,get,incr,mset", "--csv", *more)
-    assert sum(f'"{name}"' in done for name in ("SET", "GET", "INCR")) == 3
+    done = run("redis-benchmark", "-c", "8", "-n", "2000", "-r", "100", "-t", "ping,set,get,incr,mset,lpush,lpop,hset", "--csv", *more)
+    assert sum(f'"{name}"' in done for name in ("SET", "GET", "INCR", "LPUSH", "LPOP", "HSET")) == 6

@@ -1,4 +1,4 @@
-"""Runs redis-py's own tests of string and key commands on the gateway, from its source package.
+"""Runs redis-py's own tests of the commands on keys of all types and of scripts on the gateway, from its source package.
 
 All of them pass, except those that need commands which the gateway lacks (see docs/REDIS.md).
 """
@@ -16,10 +16,12 @@ import redis
 
 GROUPS = """append copy dbsize decr decrby delete dump echo exists expire expireat expiretime flushdb get getdel getex getrange getset incr
 incrby incrbyfloat keys mget move mset msetnx object persist pexpire pexpireat pexpiretime ping psetex pttl randomkey rename renamenx restore
-scan set setex setnx setrange strlen substr time touch ttl type unlink""".split()
-#: Errors of the gateway that explain a failed test: missing commands and databases.
+scan set setex setnx setrange strlen substr time touch ttl type unlink
+bitcount bitfield bitop bitpos getbit setbit h(?!ello|ex|p|ttl|getdel|getex|setex)\\w+ hexists b?l(?:index|insert|len|move|mpop|pop|pos|push|pushx|range|rem|set|trim)
+b?r(?:pop|poplpush|push|pushx) s(?:add|card|diff|inter|is|m|pop|rand|rem|scan|union)\\w* b?z\\w+ x(?:add|del|len|range|read|revrange|trim)""".split()
+#: Errors of the gateway that explain a failed test: missing commands.
 MISSING = re.compile(
-    r"unknown command '(COPY|DUMP|GETBIT|HSET|KEYS|LPUSH|MOVE|MSETNX|OBJECT|RANDOMKEY|RENAME|RENAMENX|SADD|ZADD)'|DB index is out of range"
+    r"unknown command '(DUMP|MOVE|OBJECT|RANDOMKEY)'|COPY with DB is refused"
 )
 CASE = "tests/test_commands.py::TestRedisCommands"
 
@@ -53,14 +55,14 @@ def failures(report: Path) -> dict[str, str]:
     return {name: f"{fault.get('message', '')}\n{fault.text}" for name, fault in faults}
 
 
-def test_redis_py_s_own_tests_of_strings_and_keys_pass(suite: Path, tmp_path: Path) -> None:
+def test_redis_py_s_own_tests_pass(suite: Path, tmp_path: Path) -> None:
     listed = re.findall(rf"{CASE}::(test_(\w+))", run(suite, "--collect-only", CASE))
     wanted = [f"{CASE}::{name}" for name, rest in listed if re.match(rf"({'|'.join(GROUPS)})(_|$)", rest)]
     assert len(wanted) > 80, listed
     # The tests expect an empty database. They clear it only after each test.
     redis.Redis.from_url(f"redis://{os.environ['GATEWAY']}/0").flushdb()
     report = tmp_path / "report.xml"
-    told = run(suite, f"--junit-xml={report}", *wanted)
+    told = run(suite, f"--junit-xml={report}", *wanted, "tests/test_scripting.py")
     unexplained = {name: text[-600:] for name, text in failures(report).items() if not MISSING.search(text)}
     assert not unexplained, "\n\n".join(f"{name}: {text}" for name, text in unexplained.items())
     passed = re.search(r"(\d+) passed", told)

@@ -8,7 +8,7 @@ use std::path::Path;
 use std::process::{Child, Command, Stdio};
 use std::time::Duration;
 
-use crate::serving::{Serving, command};
+use crate::serving::{PROGRAM, Serving, command};
 
 fn top() -> &'static Path {
     Path::new(env!("CARGO_MANIFEST_DIR")).parent().unwrap()
@@ -46,6 +46,14 @@ fn redis_py_redis_cli_and_redis_benchmark_work_unchanged() {
         pytest.env("REDIS", format!("127.0.0.1:{port}"));
     }
     assert!(pytest.status().unwrap().success());
+}
+
+#[test]
+#[ignore = "needs redis-py, Django and limits"]
+fn programs_for_redis_survive_the_loss_of_their_leader() {
+    let mut pytest = Command::new(top().join("build/.venv/bin/python"));
+    pytest.args(["-m", "pytest", "-q", "-p", "no:cacheprovider", "-k", "sample", "server/programs/test_programs.py"]);
+    assert!(pytest.current_dir(top()).env("PROGRAM", PROGRAM).status().unwrap().success());
 }
 
 #[test]

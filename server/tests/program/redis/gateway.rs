@@ -68,6 +68,12 @@ impl Talk {
         String::from_utf8_lossy(&heard).lines().map(str::to_owned).collect()
     }
 
+    /// Closes the sending side, and waits until the gateway has closed the connection without a reply.
+    pub(super) async fn hang_up(mut self) {
+        self.0.shutdown().await.unwrap();
+        assert_eq!(self.rest().await, "");
+    }
+
     /// Reads until the connection closes.
     pub(super) async fn rest(mut self) -> String {
         let mut heard = Vec::new();

@@ -1,5 +1,6 @@
 //! Tests the Redis protocol parser with arbitrary input, and the gateway with real nodes.
 
+mod databases;
 mod gateway;
 mod limits;
 mod refusals;
