@@ -90,7 +90,9 @@ def leaves(told):
 
 
 def normal(command, told):
-    """Removes the order where Redis promises none, and the sign of a zero."""
+    """Removes random choices, the order where Redis promises none, and the sign of a zero."""
+    if "RAND" in command[0] and len(command) == 2:
+        return []
     told = [leaf.replace(b",-0\r", b",0\r").replace(b"$2\r\n-0\r", b"$1\r\n0\r") for leaf in leaves(told)]
     return sorted(told) if command[0] in UNORDERED else told
 
@@ -147,7 +149,7 @@ SCRIPTS = [
     "redis.call('del', 'z') redis.call('zadd', 'z', 3 / 2, 'a', 4 / 2, 6 / 2) return redis.call('ZRANGE', 'z', 0, -1, 'withscores')",
     "redis.call('hset', 'h', 'b', 1, 'a', 2) return {redis.call('hgetall', 'h'), redis.call('get', 'none'), redis.call('type', 'h')}",
     "redis.setresp(3) return {redis.call('hgetall', 'h').map.a, redis.call('zscore', 'z', 'a')}", "return redis.call('keys', 'h*')",
-    "return redis.pcall('get', 'h')", "\nreturn redis.call('get', 'h')", "return {pcall(redis.call, 'get', 'h')}", "return redis.call('nope')",
+    "return redis.pcall('get', 'h')", "\nredis.call('get', 'h')", "return {pcall(redis.call, 'get', 'h')}", "return redis.call('nope')",
     "return redis.call('get')", "return redis.call('get', {})", "error('own')", "error({err='MY own'})", "return missing", "made = 1",
     "redis.call('set', 'kept', 1) error('later')", "return redis.call('getdel', 'kept')", "return redis.call('blpop', 'none', 0)",
     "#!lua flags=no-writes\nreturn redis.pcall('del', 'h')", "return redis.call('publish', 'c', 1)",

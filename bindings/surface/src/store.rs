@@ -237,7 +237,9 @@ impl StoreHandle {
     pub fn page(&self) -> Option<String> {
         match &self.0.opened {
             Some(Opened::Node(_, ports)) => ports.page.as_ref().map(|page| page.address().to_owned()),
-            Some(Opened::Attached(_, ports)) => ports.lock().page.as_ref().map(|page| page.address().to_owned()),
+            Some(Opened::Attached(_, ports)) => {
+                ports.lock().page.as_ref().map(|page| page.address().to_owned())
+            }
             _ => None,
         }
     }

@@ -265,9 +265,12 @@ impl Settings {
     }
 
     fn check_network(&self, faults: &mut Vec<String>) {
-        for (name, address) in
-            [("listen", &self.listen), ("advertise", &self.advertise), ("admin", &self.admin), ("redis.listen", &self.redis.listen)]
-        {
+        for (name, address) in [
+            ("listen", &self.listen),
+            ("advertise", &self.advertise),
+            ("admin", &self.admin),
+            ("redis.listen", &self.redis.listen),
+        ] {
             if let Some(address) = address
                 && let Err(error) = parse_address(address)
             {

@@ -77,9 +77,8 @@ pub fn takes(arity: i64, arguments: usize) -> bool {
 impl Keys {
     /// Selects the keys among the arguments of a command, which do not include its name.
     pub fn among(self, arguments: &[Bytes]) -> impl Iterator<Item = &Bytes> {
-        let count = |at: usize| {
-            arguments.get(at).and_then(|text| usize::try_from(number(text)?).ok()).unwrap_or(0)
-        };
+        let count =
+            |at: usize| arguments.get(at).and_then(|text| usize::try_from(number(text)?).ok()).unwrap_or(0);
         let (from, most, step) = match self {
             Self::None | Self::Everything => (0, 0, 1),
             Self::First => (0, 1, 1),

@@ -64,7 +64,8 @@ impl<'a> Args<'a> {
 
     /// The timeout of a blocking command. Converts seconds to milliseconds.
     pub(crate) fn timeout_ms(self, index: usize) -> Result<u64, Stop> {
-        let seconds = parse_float(self.at(index)).ok_or_else(|| refusal("timeout is not a float or out of range"))?;
+        let seconds =
+            parse_float(self.at(index)).ok_or_else(|| refusal("timeout is not a float or out of range"))?;
         if seconds < 0.0 {
             return Err(refusal("timeout is negative"));
         }

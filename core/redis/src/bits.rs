@@ -35,7 +35,8 @@ fn set_bit(bytes: &mut [u8], at: u64, is_set: bool) {
 
 /// A copy of a value with at least this many bits, and the expiry that it keeps.
 fn grown(cx: &Context<'_>, before: Option<&FoundValue>, bits: u64) -> Result<(Vec<u8>, Expiry), Stop> {
-    let (length, mut bytes) = (index(bits.div_ceil(8)), before.map(|found| found.value.to_vec()).unwrap_or_default());
+    let (length, mut bytes) =
+        (index(bits.div_ceil(8)), before.map(|found| found.value.to_vec()).unwrap_or_default());
     if length > cx.view.value_bytes_max() {
         return Err(refusal(TOO_LONG));
     }
@@ -50,7 +51,9 @@ pub(crate) fn getbit(cx: &mut Context<'_>, args: Args<'_>) -> Done {
 
 pub(crate) fn setbit(cx: &mut Context<'_>, args: Args<'_>) -> Done {
     let at = offset(args.at(1), 1)?;
-    let Some(new @ 0..=1) = number(args.at(2)) else { return Err(refusal("bit is not an integer or out of range")) };
+    let Some(new @ 0..=1) = number(args.at(2)) else {
+        return Err(refusal("bit is not an integer or out of range"));
+    };
     let before = get_string(cx.view, args.at(0))?;
     let (mut bytes, expiry) = grown(cx, before.as_ref(), at + 1)?;
     let old = bit(&bytes, at);
@@ -180,7 +183,10 @@ impl Field {
                 ));
             }
         };
-        let start = args.at(2).strip_prefix(b"#").map_or_else(|| offset(args.at(2), 1), |count| offset(count, width))?;
+        let start = args
+            .at(2)
+            .strip_prefix(b"#")
+            .map_or_else(|| offset(args.at(2), 1), |count| offset(count, width))?;
         let operand = (args.word(0) != b"GET").then(|| args.integer(3)).transpose()?;
         Ok(Self { bits: start..start + width, is_signed, operand, adds: args.word(0) == b"INCRBY", overflow })
     }
@@ -249,7 +255,8 @@ pub(crate) fn bitfield(cx: &mut Context<'_>, args: Args<'_>) -> Done {
         return Ok(Reply::Array(fields.iter().map(|field| Reply::count(field.read(&bytes))).collect()));
     };
     let (mut bytes, expiry) = grown(cx, before.as_ref(), end)?;
-    let replies = fields.iter().map(|field| field.apply(&mut bytes).map_or(Reply::Null, Reply::count)).collect();
+    let replies =
+        fields.iter().map(|field| field.apply(&mut bytes).map_or(Reply::Null, Reply::count)).collect();
     put_string(cx.view, args.at(0), bytes.into(), expiry)?;
     Ok(Reply::Array(replies))
 }

@@ -126,7 +126,9 @@ impl Context<'_> {
         timeout_ms: u64,
         arguments: Vec<Bytes>,
     ) -> Result<(), Stop> {
-        let Some(waiting) = self.waiting.as_mut().filter(|waiting| waiting.attempt.waits) else { return Ok(()) };
+        let Some(waiting) = self.waiting.as_mut().filter(|waiting| waiting.attempt.waits) else {
+            return Ok(());
+        };
         let (now_ms, mut places) = (self.view.now_ms(), Vec::new());
         for (key, ticket) in keys.iter().zip(&waiting.attempt.tickets) {
             places.push(self.view.lines()?.join(&topic(kind, key), *ticket, true, now_ms)?);

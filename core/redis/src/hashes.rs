@@ -96,9 +96,11 @@ pub(crate) fn hincrbyfloat(cx: &mut Context<'_>, args: Args<'_>) -> Done {
     }
     let by = Decimal::parse(args.at(2)).ok_or_else(|| refusal("value is not a valid float"))?;
     let mut hash = open(cx, args)?;
-    let before = get(cx, &mut hash, args.at(1))?.map_or(Some(Decimal::default()), |value| Decimal::parse(&value));
+    let before =
+        get(cx, &mut hash, args.at(1))?.map_or(Some(Decimal::default()), |value| Decimal::parse(&value));
     let before = before.ok_or_else(|| refusal("hash value is not a float"))?;
-    let sum = before.checked_add(by).ok_or_else(|| refusal("increment would produce NaN or Infinity"))?.to_string();
+    let sum =
+        before.checked_add(by).ok_or_else(|| refusal("increment would produce NaN or Infinity"))?.to_string();
     set(cx, &mut hash, args.at(1), sum.as_bytes())?;
     hash.save(cx)?;
     Ok(Reply::bulk(sum))

@@ -38,7 +38,9 @@ pub(crate) fn copy(cx: &mut Context<'_>, args: Args<'_>) -> Done {
     for at in 2..args.len() {
         match &args.word(at)[..] {
             b"REPLACE" => {}
-            b"DB" if at + 1 < args.len() => return Err(refusal("COPY with DB is refused: each database is a bucket")),
+            b"DB" if at + 1 < args.len() => {
+                return Err(refusal("COPY with DB is refused: each database is a bucket"));
+            }
             _ => return Err(syntax_error()),
         }
     }
@@ -78,13 +80,16 @@ fn list(cx: &mut Context<'_>, pattern: &[u8], kind: Option<&Bytes>) -> Result<Ve
     loop {
         let page = cx.view.range(&from, &end, PAGE_KEYS)?;
         for (key, found) in page.iter().filter(|(key, _)| key.starts_with(prefix)) {
-            let has_type = kind.is_none_or(|kind| kind.eq_ignore_ascii_case(type_name(&found.value).as_bytes()));
+            let has_type =
+                kind.is_none_or(|kind| kind.eq_ignore_ascii_case(type_name(&found.value).as_bytes()));
             if has_type && members::matches(cx, pattern, key)? {
                 keys.push(Reply::Bulk(Bytes::copy_from_slice(key)));
             }
         }
         match page.last() {
-            Some((last, _)) if page.len() == PAGE_KEYS && last.starts_with(prefix) => from = [&last[..], &[0]].concat().into(),
+            Some((last, _)) if page.len() == PAGE_KEYS && last.starts_with(prefix) => {
+                from = [&last[..], &[0]].concat().into()
+            }
             _ => return Ok(keys),
         }
     }

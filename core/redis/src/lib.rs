@@ -26,7 +26,9 @@ use bytes::Bytes;
 use arguments::Args;
 use context::{Context, Waiting};
 use ringkeep_base::error::Error;
-use ringkeep_commands::{Call, Command as Carrier, Done, Extension, Reply, Rights, ShardRules, Ticket, View, takes};
+use ringkeep_commands::{
+    Call, Command as Carrier, Done, Extension, Reply, Rights, ShardRules, Ticket, View, takes,
+};
 pub use script::{SCRIPT_BYTES_MAX, check_script, sha1_hex};
 pub use table::{COMMANDS, Command, find};
 

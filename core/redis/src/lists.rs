@@ -112,8 +112,10 @@ pub(crate) fn lmpop(cx: &mut Context<'_>, args: Args<'_>) -> Done {
 
 /// `LMOVE`, `RPOPLPUSH`, `BLMOVE` and `BRPOPLPUSH`.
 pub(crate) fn lmove(cx: &mut Context<'_>, args: Args<'_>) -> Done {
-    let is_right = |at| ENDS.iter().position(|end| *end == args.word(at)).map(|end| end == 1).ok_or_else(syntax_error);
-    let (from_right, to_right) = if cx.name.ends_with("move") { (is_right(2)?, is_right(3)?) } else { (true, false) };
+    let is_right =
+        |at| ENDS.iter().position(|end| *end == args.word(at)).map(|end| end == 1).ok_or_else(syntax_error);
+    let (from_right, to_right) =
+        if cx.name.ends_with("move") { (is_right(2)?, is_right(3)?) } else { (true, false) };
     let timeout_ms = if cx.name.starts_with('b') { args.timeout_ms(args.len() - 1)? } else { 0 };
     let Some(mut source) = cx.first_ready(std::slice::from_ref(args.at(0)), Type::List, timeout_ms)? else {
         return Ok(if cx.waiting.is_some() { Reply::NullArray } else { Reply::Null });

@@ -142,7 +142,9 @@ pub(crate) fn choose(cx: &mut Context<'_>, collection: &mut Collection, count: i
         let rank = if count < 0 || taken.insert(rank) { rank } else { last };
         taken.insert(rank);
         let chosen = collection.names(cx, rank..rank + 1)?;
-        cx.view.work(chosen.iter().map(|(name, value)| 4 * ENTRY_WORK + name.len() + value.len()).sum::<usize>())?;
+        cx.view.work(
+            chosen.iter().map(|(name, value)| 4 * ENTRY_WORK + name.len() + value.len()).sum::<usize>(),
+        )?;
         entries.extend(chosen);
     }
     Ok(entries)

@@ -87,7 +87,8 @@ fn combine(cx: &mut Context<'_>, keys: &[Bytes]) -> Result<Vec<Entry>, Stop> {
         sets.sort_by_key(Collection::len);
     }
     let mut sets = sets.into_iter();
-    let mut entries = sets.next().map(|mut first| first.names(cx, 0..u64::MAX)).transpose()?.unwrap_or_default();
+    let mut entries =
+        sets.next().map(|mut first| first.names(cx, 0..u64::MAX)).transpose()?.unwrap_or_default();
     for mut other in sets {
         for entry in std::mem::take(&mut entries) {
             if other.get(cx, &entry.0)?.is_some() == is_intersection {

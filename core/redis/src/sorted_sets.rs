@@ -42,13 +42,24 @@ fn link(cx: &mut Context<'_>, set: &mut Collection, member: &[u8], score: f64) -
     set.insert(cx, None, (key, Bytes::new()))
 }
 
-fn read(cx: &mut Context<'_>, set: &mut Collection, range: Range<u64>, reversed: bool) -> Result<Vec<Scored>> {
-    let entries = set.read(cx, range)?.into_iter().map(|(key, _)| (key.slice(key.len().min(8)..), score_of(&key)));
+fn read(
+    cx: &mut Context<'_>,
+    set: &mut Collection,
+    range: Range<u64>,
+    reversed: bool,
+) -> Result<Vec<Scored>> {
+    let entries =
+        set.read(cx, range)?.into_iter().map(|(key, _)| (key.slice(key.len().min(8)..), score_of(&key)));
     Ok(if reversed { entries.rev().collect() } else { entries.collect() })
 }
 
 /// Removes the members with these ranks, and returns them.
-fn take(cx: &mut Context<'_>, set: &mut Collection, range: Range<u64>, reversed: bool) -> Result<Vec<Scored>> {
+fn take(
+    cx: &mut Context<'_>,
+    set: &mut Collection,
+    range: Range<u64>,
+    reversed: bool,
+) -> Result<Vec<Scored>> {
     let taken = read(cx, set, range.clone(), reversed)?;
     taken.iter().try_for_each(|(member, _)| set.unset(cx, member).map(drop))?;
     set.remove(cx, range).map(|()| taken)
@@ -195,19 +206,30 @@ impl By {
     }
 }
 
+/// The number of members that are less. Their order must be that of their scores, as it is if all are equal.
+fn rank_by_member(cx: &mut Context<'_>, set: &mut Collection, member: &[u8]) -> Result<u64> {
+    let (mut low, mut high) = (0, set.len());
+    while low < high {
+        let middle = low.midpoint(high);
+        match read(cx, set, middle..middle + 1, false)?.pop() {
+            Some((other, _)) if *other < *member => low = middle + 1,
+            _ => high = middle,
+        }
+    }
+    Ok(low)
+}
+
 impl Span {
     /// The ranks of the members in the range.
     fn ranks(&self, cx: &mut Context<'_>, set: &mut Collection) -> Result<Range<u64>> {
-        let keys = match self {
+        let [start, end] = match self {
             Self::Ranks(first, last) => return Ok(positions(*first, *last, set.len())),
-            Self::Scores(ends) => ends.map(|end| Some(Bytes::copy_from_slice(&end.to_be_bytes()))),
-            Self::Members(ends) => {
-                // Redis defines such a range only if all scores are equal.
-                let score = read(cx, set, 0..1, false)?.pop().map_or(0.0, |(_, score)| score);
-                ends.each_ref().map(|end| end.as_ref().map(|member| key_of(score, member)))
-            }
+            Self::Scores(ends) => ends.map(|end| set.find(cx, &end.to_be_bytes()).map(|(rank, _)| rank)),
+            Self::Members(ends) => ends.each_ref().map(|end| match end {
+                Some(member) => rank_by_member(cx, set, member),
+                None => Ok(set.len()),
+            }),
         };
-        let [start, end] = keys.map(|key| key.map_or(Ok(set.len()), |key| set.find(cx, &key).map(|(rank, _)| rank)));
         let (start, end) = (start?, end?);
         Ok(start..end.max(start))
     }
@@ -237,12 +259,15 @@ pub(crate) fn zremrange(cx: &mut Context<'_>, args: Args<'_>) -> Done {
 pub(crate) fn zrange(cx: &mut Context<'_>, all: Args<'_>) -> Done {
     let stores = cx.name == "zrangestore";
     let (args, is_general) = (Args(all.from(stores.into())), stores || cx.name == "zrange");
-    let (mut by, mut reversed) = (if is_general { By::Rank } else { By::of(cx.name) }, cx.name.starts_with("zrev"));
+    let (mut by, mut reversed) =
+        (if is_general { By::Rank } else { By::of(cx.name) }, cx.name.starts_with("zrev"));
     let (mut has_scores, mut offset, mut limit, mut at) = (false, 0, -1, 3);
     while at < args.len() {
         match &args.word(at)[..] {
             b"WITHSCORES" if !stores => has_scores = true,
-            b"LIMIT" if at + 2 < args.len() => (offset, limit, at) = (args.integer(at + 1)?, args.integer(at + 2)?, at + 2),
+            b"LIMIT" if at + 2 < args.len() => {
+                (offset, limit, at) = (args.integer(at + 1)?, args.integer(at + 2)?, at + 2)
+            }
             b"REV" if is_general && !reversed => reversed = true,
             b"BYSCORE" if is_general && by == By::Rank => by = By::Score,
             b"BYLEX" if is_general && by == By::Rank => by = By::Member,
@@ -251,7 +276,9 @@ pub(crate) fn zrange(cx: &mut Context<'_>, all: Args<'_>) -> Done {
         at += 1;
     }
     if limit != -1 && by == By::Rank {
-        return Err(refusal("syntax error, LIMIT is only supported in combination with either BYSCORE or BYLEX"));
+        return Err(refusal(
+            "syntax error, LIMIT is only supported in combination with either BYSCORE or BYLEX",
+        ));
     } else if has_scores && by == By::Member {
         return Err(refusal("syntax error, WITHSCORES not supported in combination with BYLEX"));
     }
@@ -324,7 +351,8 @@ fn or_zero(score: f64) -> f64 {
 
 impl Combination {
     fn parse(name: &str, keys: usize, options: Args<'_>) -> Result<Self, Stop> {
-        let mut parsed = Self { weights: vec![1.0; keys], aggregate: |a, b| or_zero(a + b), has_scores: false, limit: 0 };
+        let mut parsed =
+            Self { weights: vec![1.0; keys], aggregate: |a, b| or_zero(a + b), has_scores: false, limit: 0 };
         let (counts, mut at) = (name == "zintercard", 0);
         let weighs = !counts && !name.starts_with("zdiff");
         while at < options.len() {
@@ -332,7 +360,9 @@ impl Combination {
             at += match &options.word(at)[..] {
                 b"WEIGHTS" if weighs && left >= keys => {
                     let weights = options.from(at + 1).iter().take(keys).map(|text| parse_float(text));
-                    parsed.weights = weights.collect::<Option<_>>().ok_or_else(|| refusal("weight value is not a float"))?;
+                    parsed.weights = weights
+                        .collect::<Option<_>>()
+                        .ok_or_else(|| refusal("weight value is not a float"))?;
                     keys + 1
                 }
                 b"AGGREGATE" if weighs && left > 0 => {
@@ -361,7 +391,8 @@ impl Combination {
     /// Combines sets and sorted sets. The members of a set have the score 1.
     fn apply(&self, cx: &mut Context<'_>, sets: Vec<Collection>) -> Result<Vec<Scored>> {
         let (is_union, is_difference) = (cx.name.starts_with("zunion"), cx.name.starts_with("zdiff"));
-        let score = |stored: &[u8], weight: f64| weight * if stored.is_empty() { 1.0 } else { score_of(stored) };
+        let score =
+            |stored: &[u8], weight: f64| weight * if stored.is_empty() { 1.0 } else { score_of(stored) };
         let mut sets: Vec<_> = sets.into_iter().zip(self.weights.iter().copied()).collect();
         if !is_difference {
             sets.sort_by_key(|(set, _)| set.len());

@@ -90,15 +90,20 @@ impl Trim {
             match &word[..] {
                 b"MAXLEN" | b"MINID" if left > 0 => {
                     if trim.length.is_some() || trim.least.is_some() {
-                        return Err(refusal("syntax error, MAXLEN and MINID options at the same time are not compatible"));
+                        return Err(refusal(
+                            "syntax error, MAXLEN and MINID options at the same time are not compatible",
+                        ));
                     }
-                    let sign = Some(&args.at(trim.end + 1)[..]).filter(|sign| left > 1 && matches!(*sign, b"~" | b"="));
-                    (trim.is_approximate, trim.end) = (sign == Some(b"~"), trim.end + 1 + usize::from(sign.is_some()));
+                    let sign = Some(&args.at(trim.end + 1)[..])
+                        .filter(|sign| left > 1 && matches!(*sign, b"~" | b"="));
+                    (trim.is_approximate, trim.end) =
+                        (sign == Some(b"~"), trim.end + 1 + usize::from(sign.is_some()));
                     if word == b"MINID" {
                         trim.least = Some(parse_id(args.at(trim.end), 0)?);
                     } else {
                         args.integer(trim.end)?;
-                        trim.length = Some(args.at_least(trim.end, 0, "The MAXLEN argument must be >= 0.")?);
+                        trim.length =
+                            Some(args.at_least(trim.end, 0, "The MAXLEN argument must be >= 0.")?);
                     }
                 }
                 b"LIMIT" if left > 0 => {
@@ -117,8 +122,12 @@ impl Trim {
         }
         let trims = trim.length.is_some() || trim.least.is_some();
         match trim.limit {
-            Some(1..) if !trims => Err(refusal("syntax error, LIMIT cannot be used without specifying a trimming strategy")),
-            _ if !adds && !trims => Err(refusal("syntax error, XTRIM must be called with a trimming strategy")),
+            Some(1..) if !trims => {
+                Err(refusal("syntax error, LIMIT cannot be used without specifying a trimming strategy"))
+            }
+            _ if !adds && !trims => {
+                Err(refusal("syntax error, XTRIM must be called with a trimming strategy"))
+            }
             Some(_) if !trim.is_approximate => {
                 Err(refusal("syntax error, LIMIT cannot be used without the special ~ option"))
             }
@@ -134,7 +143,8 @@ impl Trim {
             _ => 0,
         };
         if self.is_approximate {
-            count = count.min(self.limit.map_or(100 * BLOCK, |limit| if limit == 0 { u64::MAX } else { limit }));
+            count =
+                count.min(self.limit.map_or(100 * BLOCK, |limit| if limit == 0 { u64::MAX } else { limit }));
             count -= if count < stream.len() { count % BLOCK } else { 0 };
         }
         stream.remove(cx, 0..count).map(|()| count)
@@ -215,7 +225,9 @@ fn parse_end(text: &[u8], is_upper: bool) -> Result<Id, Stop> {
         [b'(', id @ ..] if is_upper => {
             parse_id(id, sequence)?.checked_sub(1).ok_or_else(|| refusal("invalid end ID for the interval"))
         }
-        [b'(', id @ ..] => parse_id(id, sequence)?.checked_add(1).ok_or_else(|| refusal("invalid start ID for the interval")),
+        [b'(', id @ ..] => {
+            parse_id(id, sequence)?.checked_add(1).ok_or_else(|| refusal("invalid start ID for the interval"))
+        }
         id => parse_id(id, sequence),
     }
 }
@@ -237,7 +249,8 @@ pub(crate) fn xrange(cx: &mut Context<'_>, args: Args<'_>) -> Done {
     }
     let (start, end) = (stream.find(cx, &first.to_be_bytes())?.0, rank_after(cx, &mut stream, last)?);
     let count = count.min(end.saturating_sub(start));
-    let mut replies = entries(cx, &mut stream, if reversed { end - count..end } else { start..start + count })?;
+    let mut replies =
+        entries(cx, &mut stream, if reversed { end - count..end } else { start..start + count })?;
     if reversed {
         replies.reverse();
     }
@@ -251,12 +264,17 @@ fn read_options(args: Args<'_>) -> Result<(u64, Option<u64>, usize), Stop> {
         match &args.word(at)[..] {
             b"COUNT" => count = args.integer(at + 1)?.max(0).unsigned_abs(),
             b"BLOCK" => {
-                number(args.at(at + 1)).ok_or_else(|| refusal("timeout is not an integer or out of range"))?;
+                number(args.at(at + 1))
+                    .ok_or_else(|| refusal("timeout is not an integer or out of range"))?;
                 timeout_ms = Some(args.at_least(at + 1, 0, "timeout is negative")?);
             }
-            b"STREAMS" if (args.len() - at) % 2 == 1 => return Ok((if count == 0 { u64::MAX } else { count }, timeout_ms, at + 1)),
+            b"STREAMS" if (args.len() - at) % 2 == 1 => {
+                return Ok((if count == 0 { u64::MAX } else { count }, timeout_ms, at + 1));
+            }
             b"STREAMS" => {
-                return Err(refusal("Unbalanced XREAD list of streams: for each stream key an ID or '$' must be specified."));
+                return Err(refusal(
+                    "Unbalanced XREAD list of streams: for each stream key an ID or '$' must be specified.",
+                ));
             }
             _ => break,
         }
@@ -285,6 +303,8 @@ pub(crate) fn xread(cx: &mut Context<'_>, args: Args<'_>) -> Done {
     }
     Ok(match cx.resp3 {
         true => Reply::Map(found),
-        false => Reply::Array(found.into_iter().map(|(key, entries)| Reply::Array(vec![key, entries])).collect()),
+        false => {
+            Reply::Array(found.into_iter().map(|(key, entries)| Reply::Array(vec![key, entries])).collect())
+        }
     })
 }

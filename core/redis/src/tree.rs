@@ -151,7 +151,12 @@ impl Page {
             slots.push(match height {
                 0 => Slot { key, value: reader.bytes()?, child: 0, count: 1 },
                 // The limit keeps all sums in range.
-                _ => Slot { key, value: Bytes::new(), child: reader.number()?, count: reader.number()?.min(1 << 48) },
+                _ => Slot {
+                    key,
+                    value: Bytes::new(),
+                    child: reader.number()?,
+                    count: reader.number()?.min(1 << 48),
+                },
             });
         }
         Ok(Self { height, slots })
@@ -224,7 +229,12 @@ impl Pager {
     }
 
     /// The number of entries whose keys are less, and the value of the key.
-    pub(crate) fn find(&mut self, view: &mut dyn View, page: &Page, key: &[u8]) -> Result<(u64, Option<Bytes>)> {
+    pub(crate) fn find(
+        &mut self,
+        view: &mut dyn View,
+        page: &Page,
+        key: &[u8],
+    ) -> Result<(u64, Option<Bytes>)> {
         if page.is_leaf() {
             let at = page.slots.partition_point(|slot| *slot.key < *key);
             let found = page.slots.get(at).filter(|slot| slot.key == key);
@@ -261,7 +271,10 @@ impl Pager {
                 let child = self.take(view, slot.child, page.height)?;
                 self.read(view, &child, &part, out)?;
                 // A long read does not come back to the leaves that it has passed.
-                if part.end - part.start < slot.count || !child.is_leaf() || self.changed.contains(&slot.child) {
+                if part.end - part.start < slot.count
+                    || !child.is_leaf()
+                    || self.changed.contains(&slot.child)
+                {
                     self.loaded.insert(slot.child, child);
                 }
             }
@@ -270,7 +283,13 @@ impl Pager {
     }
 
     /// Inserts an entry at a rank. Without one, it goes to the place of its key, and replaces an entry with that key.
-    pub(crate) fn insert(&mut self, view: &mut dyn View, root: &mut Page, rank: Option<u64>, entry: Entry) -> Result<()> {
+    pub(crate) fn insert(
+        &mut self,
+        view: &mut dyn View,
+        root: &mut Page,
+        rank: Option<u64>,
+        entry: Entry,
+    ) -> Result<()> {
         self.insert_below(view, root, rank, entry)?;
         while !root.fits_into_head() {
             let (page, child) = (std::mem::take(root), self.allocate());
@@ -280,7 +299,13 @@ impl Pager {
         Ok(())
     }
 
-    fn insert_below(&mut self, view: &mut dyn View, page: &mut Page, rank: Option<u64>, entry: Entry) -> Result<()> {
+    fn insert_below(
+        &mut self,
+        view: &mut dyn View,
+        page: &mut Page,
+        rank: Option<u64>,
+        entry: Entry,
+    ) -> Result<()> {
         if page.is_leaf() {
             let (key, value) = entry;
             let at = rank.map_or_else(|| page.slots.partition_point(|slot| slot.key < key), index);
@@ -387,7 +412,8 @@ impl Pager {
     pub(crate) fn free_detached(view: &mut dyn View, pages: &Pages, number: u64) -> Result<()> {
         let mut pager = Self::default();
         let found = view.get(&pages.page(number)?)?;
-        let page = found.and_then(|found| Page::decode(&mut Reader::new(&found.value)).ok()).unwrap_or_default();
+        let page =
+            found.and_then(|found| Page::decode(&mut Reader::new(&found.value)).ok()).unwrap_or_default();
         for slot in &page.slots {
             match page.height {
                 0 => {}

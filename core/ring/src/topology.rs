@@ -254,7 +254,8 @@ impl Topology {
     /// Returns the partition of all keys with a prefix, if the prefix contains a whole tag or the bucket is colocated.
     #[must_use]
     pub fn partition_of_prefix(&self, bucket: BucketId, prefix: &[u8]) -> Option<PartitionId> {
-        (tag(prefix).len() < prefix.len() || self.is_colocated(bucket)).then(|| self.partition_of(bucket, prefix))
+        (tag(prefix).len() < prefix.len() || self.is_colocated(bucket))
+            .then(|| self.partition_of(bucket, prefix))
     }
 
     /// Returns the partitions that can have keys with a prefix.

@@ -43,7 +43,8 @@ pub use count::Count;
 pub use entry::{Entry, Receipt, Value};
 pub use export::Imported;
 pub use feed::{
-    Change, Delivery, Inbox, Listening, Message, Mirror, MirrorOptions, Publish, Subscribe, Subscription, Watch, WatchOptions,
+    Change, Delivery, Inbox, Listening, Message, Mirror, MirrorOptions, Publish, Subscribe, Subscription,
+    Watch, WatchOptions,
 };
 pub use handle::{Defaults, Store};
 pub use inquiry::ClusterEvents;

@@ -281,7 +281,12 @@ impl Scan {
 }
 
 /// Fetches a page.
-async fn fetch(bucket: &Bucket, resolved: &Resolved, request: ScanRequest, with_collections: bool) -> Result<Page> {
+async fn fetch(
+    bucket: &Bucket,
+    resolved: &Resolved,
+    request: ScanRequest,
+    with_collections: bool,
+) -> Result<Page> {
     let span = tracing::debug_span!("scan", trace = %request.trace, bucket = bucket.name());
     let measured = (request.trace, request.deadline);
     let scanning = Arc::clone(&bucket.store.backend).scan(request).instrument(span);
@@ -290,7 +295,9 @@ async fn fetch(bucket: &Bucket, resolved: &Resolved, request: ScanRequest, with_
             // The position outlives the page, and a slice would keep it in memory.
             let last = items.last().map(|(key, _)| Bytes::copy_from_slice(key)).unwrap_or_default();
             let listed = items.len();
-            items.retain(|(_, found)| found.version > Time(0) && (with_collections || !is_collection(&found.value)));
+            items.retain(|(_, found)| {
+                found.version > Time(0) && (with_collections || !is_collection(&found.value))
+            });
             (listed, Items::Strong(items.into_iter()), more, last)
         }
         Scanned::Eventual(ScannedPage { mut items, more, last, now }) => {

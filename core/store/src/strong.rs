@@ -304,7 +304,8 @@ impl Bucket {
         let topology = self.store.backend.topology()?;
         let bucket = self.find(&topology).ok().filter(|bucket| bucket.kind == Kind::Strong)?;
         self.check_key(key).ok()?;
-        let found = self.store.backend.read_now(&topology, bucket, key, caller(event_loop)).filter(is_string)?;
+        let found =
+            self.store.backend.read_now(&topology, bucket, key, caller(event_loop)).filter(is_string)?;
         Some(found.map(|found| found.value))
     }
 

@@ -304,8 +304,11 @@ impl View for ShardView<'_> {
             return Ok(());
         };
         let policy = (self.policy)();
-        self.writes
-            .insert(key, Some(Record { expiry: Some(policy.countdown(policy.left_ms(expiry))), ..lock }), self.rules)
+        self.writes.insert(
+            key,
+            Some(Record { expiry: Some(policy.countdown(policy.left_ms(expiry))), ..lock }),
+            self.rules,
+        )
     }
 }
 
@@ -316,7 +319,8 @@ mod tests {
     use ringkeep_commands::{Command, Expected, NOT_AN_INTEGER, OVERFLOW, TOO_LONG};
 
     const POLICY: ExpiryPolicy = ExpiryPolicy { now_ms: 1_000, timer: 1, uptime_ms: 50, elected_ms: 0 };
-    const RULES: Rules = Rules { ttl_ms: None, value_bytes_max: 8, update_bytes_max: 1 << 20, colocated: false };
+    const RULES: Rules =
+        Rules { ttl_ms: None, value_bytes_max: 8, update_bytes_max: 1 << 20, colocated: false };
 
     /// A store with `a` = 1 at version 5, `soon` = 1 for 50 ms, a lock, and `old`, which has expired.
     fn stored(name: &[u8]) -> Option<Record> {

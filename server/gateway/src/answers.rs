@@ -34,7 +34,8 @@ pub(super) fn config(session: &mut Session, request: &Request) -> Reply {
             let patterns: Vec<_> = patterns.iter().map(|pattern| pattern.to_ascii_lowercase()).collect();
             let wanted = |name: &str| patterns.iter().any(|pattern| glob::matches(pattern, name.as_bytes()));
             let databases = session.shared.buckets.len().to_string();
-            let found = CONFIG.into_iter().chain([("databases", &*databases)]).filter(|(name, _)| wanted(name));
+            let found =
+                CONFIG.into_iter().chain([("databases", &*databases)]).filter(|(name, _)| wanted(name));
             Reply::Map(found.map(|(name, value)| (Reply::bulk(name), Reply::bulk(value))).collect())
         }
         (b"set", _) => Reply::error("CONFIG SET is refused: a node's settings are given to `ringkeep serve`"),

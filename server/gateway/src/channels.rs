@@ -67,8 +67,13 @@ impl Subscribers {
     /// The patterns that pass a test, with their numbers of subscribers.
     fn patterns(&self, keeps: impl Fn(&[u8]) -> bool) -> Vec<(Bytes, usize)> {
         let all = self.0.lock();
-        let patterns = all.range(Topic { is_pattern: true, name: Bytes::new() }..).inspect(|_| account::work(ITEM_BYTES));
-        patterns.filter(|(topic, _)| keeps(&topic.name)).map(|(topic, count)| (topic.name.clone(), *count)).collect()
+        let patterns = all
+            .range(Topic { is_pattern: true, name: Bytes::new() }..)
+            .inspect(|_| account::work(ITEM_BYTES));
+        patterns
+            .filter(|(topic, _)| keeps(&topic.name))
+            .map(|(topic, count)| (topic.name.clone(), *count))
+            .collect()
     }
 
     fn channels(&self, pattern: &[u8]) -> Result<Reply, Reply> {
@@ -76,7 +81,9 @@ impl Subscribers {
         let (all, prefix, mut work) = (self.0.lock(), glob::prefix(pattern), 0);
         let topics = all.range(Topic { is_pattern: false, name: Bytes::copy_from_slice(prefix) }..);
         let mut names = Vec::new();
-        for (Topic { name, .. }, _) in topics.take_while(|(topic, _)| !topic.is_pattern && topic.name.starts_with(prefix)) {
+        for (Topic { name, .. }, _) in
+            topics.take_while(|(topic, _)| !topic.is_pattern && topic.name.starts_with(prefix))
+        {
             let steps = 16 + name.len() * (pattern.len() - prefix.len());
             account::work(steps);
             work += steps;
@@ -109,19 +116,31 @@ impl Subscriptions {
 
     /// The parts of a message for the client. `None` if it does not match its pattern, or the client has unsubscribed.
     pub(super) fn parts(&self, Delivery { label, channel, value, .. }: Delivery) -> Option<Vec<Reply>> {
-        let topic = Topic { is_pattern: label.is_some(), name: label.clone().unwrap_or_else(|| channel.clone()) };
+        let topic =
+            Topic { is_pattern: label.is_some(), name: label.clone().unwrap_or_else(|| channel.clone()) };
         account::work(REQUEST_WORK + label.as_ref().map_or(0, |pattern| pattern.len() * channel.len()));
-        let fits = self.topics.contains_key(&topic) && label.as_ref().is_none_or(|pattern| glob::matches(pattern, &channel));
+        let fits = self.topics.contains_key(&topic)
+            && label.as_ref().is_none_or(|pattern| glob::matches(pattern, &channel));
         let kind = Bytes::from_static(if topic.is_pattern { b"pmessage" } else { b"message" });
         fits.then(|| [kind].into_iter().chain(label).chain([channel, value]).map(Reply::Bulk).collect())
     }
 
     fn confirmation(&self, command: &[u8], name: Option<Bytes>) -> Reply {
-        Reply::Array(vec![Reply::Bulk(Bytes::copy_from_slice(command)), Reply::value(name), Reply::count(self.topics.len())])
+        Reply::Array(vec![
+            Reply::Bulk(Bytes::copy_from_slice(command)),
+            Reply::value(name),
+            Reply::count(self.topics.len()),
+        ])
     }
 
     /// Subscribes to the topics of a request. Notes the new ones in `added`.
-    async fn add(&mut self, shared: &Arc<Shared>, keyspace: &Keyspace, request: &Request, added: &mut Vec<Topic>) -> Result<Reply, Reply> {
+    async fn add(
+        &mut self,
+        shared: &Arc<Shared>,
+        keyspace: &Keyspace,
+        request: &Request,
+        added: &mut Vec<Topic>,
+    ) -> Result<Reply, Reply> {
         let (command, mut replies) = (argument(request, 0).to_ascii_lowercase(), Vec::new());
         let (is_pattern, channels) = (command.starts_with(b"p"), keyspace.database(0));
         channels.rules().await?;
@@ -135,16 +154,25 @@ impl Subscriptions {
                 charge.set(16 * (ITEM_BYTES + name.len()))?;
                 let topic = Topic { is_pattern, name: Bytes::copy_from_slice(name) };
                 let label = is_pattern.then(|| topic.name.clone());
-                let start = if is_pattern { topic.name.slice(..glob::prefix(name).len()) } else { topic.name.clone() };
+                let start = if is_pattern {
+                    topic.name.slice(..glob::prefix(name).len())
+                } else {
+                    topic.name.clone()
+                };
                 let inbox = self.inbox.get_or_insert_with(|| Inbox::new(ringkeep::Bucket::clone(&channels)));
                 let listening = inbox.listen(start, label, &keyspace.account).await?;
                 *shared.subscribers.0.lock().entry(topic.clone()).or_default() += 1;
                 added.push(topic.clone());
-                self.topics.insert(topic.clone(), Subscription { shared: Arc::clone(shared), topic, listening, _charge: charge });
+                self.topics.insert(
+                    topic.clone(),
+                    Subscription { shared: Arc::clone(shared), topic, listening, _charge: charge },
+                );
             }
             replies.push(self.confirmation(&command, Some(name.clone())));
         }
-        if let Some((inbox, last)) = self.inbox.as_ref().zip(added.last().and_then(|last| self.topics.get(last))) {
+        if let Some((inbox, last)) =
+            self.inbox.as_ref().zip(added.last().and_then(|last| self.topics.get(last)))
+        {
             inbox.confirm(&last.listening).await?;
         }
         Ok(Reply::Array(replies))
@@ -157,7 +185,11 @@ impl Subscriptions {
 }
 
 /// `SUBSCRIBE` and `PSUBSCRIBE`. Returns the list of all confirmations, or an error. Then nothing has changed.
-pub(super) fn subscribe<'a>(session: &'a mut Session, keyspace: &'a Keyspace, request: &'a Request) -> BoxFuture<'a, Reply> {
+pub(super) fn subscribe<'a>(
+    session: &'a mut Session,
+    keyspace: &'a Keyspace,
+    request: &'a Request,
+) -> BoxFuture<'a, Reply> {
     Box::pin(async move {
         let (Session { shared, subscriptions, .. }, mut added) = (session, Vec::new());
         subscriptions.add(shared, keyspace, request, &mut added).await.unwrap_or_else(|refusal| {
@@ -168,12 +200,19 @@ pub(super) fn subscribe<'a>(session: &'a mut Session, keyspace: &'a Keyspace, re
 }
 
 /// `UNSUBSCRIBE` and `PUNSUBSCRIBE`. Returns the list of all confirmations.
-pub(super) fn unsubscribe<'a>(session: &'a mut Session, _: &'a Keyspace, request: &'a Request) -> BoxFuture<'a, Reply> {
+pub(super) fn unsubscribe<'a>(
+    session: &'a mut Session,
+    _: &'a Keyspace,
+    request: &'a Request,
+) -> BoxFuture<'a, Reply> {
     Box::pin(async move {
-        let (command, subscriptions) = (argument(request, 0).to_ascii_lowercase(), &mut session.subscriptions);
+        let (command, subscriptions) =
+            (argument(request, 0).to_ascii_lowercase(), &mut session.subscriptions);
         let (is_pattern, mut replies) = (command.starts_with(b"p"), Vec::new());
         let topics: Vec<_> = match request.len() {
-            1 => subscriptions.topics.keys().filter(|topic| topic.is_pattern == is_pattern).cloned().collect(),
+            1 => {
+                subscriptions.topics.keys().filter(|topic| topic.is_pattern == is_pattern).cloned().collect()
+            }
             _ => request.iter().skip(1).map(|name| Topic { is_pattern, name: name.clone() }).collect(),
         };
         for topic in topics {
@@ -194,7 +233,11 @@ pub(super) async fn send(keyspace: &Keyspace, channel: Bytes, message: Bytes) ->
     channels.publish(channel, message).await
 }
 
-pub(super) fn publish<'a>(session: &'a mut Session, keyspace: &'a Keyspace, request: &'a Request) -> BoxFuture<'a, Reply> {
+pub(super) fn publish<'a>(
+    session: &'a mut Session,
+    keyspace: &'a Keyspace,
+    request: &'a Request,
+) -> BoxFuture<'a, Reply> {
     Box::pin(async move {
         let (channel, subscribers) = (argument(request, 1), &session.shared.subscribers);
         // Count first, because a subscriber may leave as soon as it has the message.
@@ -216,12 +259,14 @@ pub(super) fn pubsub(session: &mut Session, request: &Request) -> Reply {
     let (subcommand, subscribers) = (argument(request, 1).to_ascii_lowercase(), &session.shared.subscribers);
     let counted = |name: &Bytes| [Reply::Bulk(name.clone()), Reply::count(subscribers.of_channel(name))];
     match (subcommand.as_slice(), request.get(2..).unwrap_or_default()) {
-        (b"channels", pattern @ ([] | [_])) => {
-            subscribers.channels(pattern.first().map_or(b"*", |pattern| pattern)).unwrap_or_else(|refusal| refusal)
-        }
+        (b"channels", pattern @ ([] | [_])) => subscribers
+            .channels(pattern.first().map_or(b"*", |pattern| pattern))
+            .unwrap_or_else(|refusal| refusal),
         (b"numsub", names) => Reply::Array(names.iter().flat_map(counted).collect()),
         (b"numpat", []) => Reply::count(subscribers.patterns(|_| true).len()),
-        (b"channels" | b"numpat", _) => Reply::wrong_arity(&format!("pubsub|{}", String::from_utf8_lossy(&subcommand))),
+        (b"channels" | b"numpat", _) => {
+            Reply::wrong_arity(&format!("pubsub|{}", String::from_utf8_lossy(&subcommand)))
+        }
         _ => other_subcommand("PUBSUB", help::PUBSUB, request),
     }
 }

@@ -385,7 +385,8 @@ impl Connection {
             match has_company.then(|| self.batchable(&request, &mut is_strong)).flatten() {
                 Some(Run::Keys(command)) => calls.push(call_of(command, request)),
                 Some(Run::Extension(command)) => {
-                    let (key, arguments) = (command::argument(&request, 1), request.get(1..).unwrap_or_default());
+                    let (key, arguments) =
+                        (command::argument(&request, 1), request.get(1..).unwrap_or_default());
                     calls.push(command.call(key, arguments, self.session.has_resp3(), None));
                 }
                 _ => break Some(Queued::Request(request)),
@@ -406,11 +407,7 @@ impl Connection {
     }
 
     /// The command of a request, if it can be part of a batch. `is_strong` remembers the kind of the bucket.
-    fn batchable(
-        &mut self,
-        request: &Request,
-        is_strong: &mut Option<bool>,
-    ) -> Option<Run> {
+    fn batchable(&mut self, request: &Request, is_strong: &mut Option<bool>) -> Option<Run> {
         let command = command::find(request.first()?).filter(|command| command.takes(request.len()))?;
         let run = Some(command.run).filter(|run| matches!(run, Run::Keys(_) | Run::Extension(_)))?;
         let has_one_key = command.keys == Keys::First || command.keys == Keys::All && request.len() == 2;
@@ -501,7 +498,9 @@ impl Connection {
         let mut running = match command.run {
             Run::Keys(command) => keys::start(&self.keyspace, call_of(command, request)),
             Run::Store(run) => run(&self.keyspace, &request),
-            Run::Extension(command) => keys::start_extension(&self.keyspace, command, request, self.session.has_resp3()),
+            Run::Extension(command) => {
+                keys::start_extension(&self.keyspace, command, request, self.session.has_resp3())
+            }
             _ => return,
         };
         match poll_once(Pin::new(&mut running)).await {

@@ -20,7 +20,9 @@ const fn docs(name: &'static str, group: &'static str, flags: &'static str, summ
 
 /// Returns the description of a command.
 pub(super) fn of(command: &Command) -> Option<Docs> {
-    if let Some(&ringkeep_redis::Command { name, group, flags, summary, .. }) = ringkeep_redis::find(command.name.as_bytes()) {
+    if let Some(&ringkeep_redis::Command { name, group, flags, summary, .. }) =
+        ringkeep_redis::find(command.name.as_bytes())
+    {
         return Some(Docs { name, group, flags, summary });
     }
     let Run::Keys(command) = command.run else {
@@ -49,8 +51,18 @@ const DOCS: [Docs; 34] = [
         "noscript loading stale skip_slowlog",
         "Runs the commands of a transaction.",
     ),
-    docs("evalsha", "scripting", "noscript stale skip_monitor no_mandatory_keys movablekeys", "Runs a known script."),
-    docs("evalsha_ro", "scripting", "readonly noscript stale skip_monitor no_mandatory_keys movablekeys", "Runs a known script that only reads."),
+    docs(
+        "evalsha",
+        "scripting",
+        "noscript stale skip_monitor no_mandatory_keys movablekeys",
+        "Runs a known script.",
+    ),
+    docs(
+        "evalsha_ro",
+        "scripting",
+        "readonly noscript stale skip_monitor no_mandatory_keys movablekeys",
+        "Runs a known script that only reads.",
+    ),
     docs("flushall", "server", "write", "Deletes all keys, one by one."),
     docs("flushdb", "server", "write", "Deletes all keys, one by one."),
     docs("hello", "connection", SESSION, "Selects the protocol version, and can authenticate."),
@@ -58,7 +70,12 @@ const DOCS: [Docs; 34] = [
     docs("multi", "transactions", TRANSACTION, "Begins a transaction."),
     docs("ping", "connection", "fast", "Returns PONG, or its argument."),
     docs("psubscribe", "pubsub", SUBSCRIPTION, "Subscribes to patterns."),
-    docs("publish", "pubsub", "pubsub loading stale fast", "Sends a message to the subscribers of a channel."),
+    docs(
+        "publish",
+        "pubsub",
+        "pubsub loading stale fast",
+        "Sends a message to the subscribers of a channel.",
+    ),
     docs("pubsub", "pubsub", "", "Describes the subscriptions on this node."),
     docs("punsubscribe", "pubsub", SUBSCRIPTION, "Ends subscriptions to patterns."),
     docs("quit", "connection", SESSION, "Closes the connection."),
@@ -86,7 +103,8 @@ mod tests {
     fn every_command_is_described() {
         for command in COMMANDS.iter() {
             let Docs { flags, group, .. } = of(command).unwrap();
-            let needs_writer = flags.starts_with("write") || group == "scripting" || command.name == "publish";
+            let needs_writer =
+                flags.starts_with("write") || group == "scripting" || command.name == "publish";
             assert_eq!(needs_writer, command.writes, "{}", command.name);
         }
     }

@@ -18,8 +18,8 @@ use ringkeep_base::settings::{TlsSettings, is_loopback, parse_address};
 use ringkeep_node as node;
 use ringkeep_ring::majority;
 use ringkeep_wire::{
-    ConnectionLimit, ConnectionPermit, Limits, SecurePort, Tokens, close_in_children, configure, leaves_descriptors,
-    principal_at,
+    ConnectionLimit, ConnectionPermit, Limits, SecurePort, Tokens, close_in_children, configure,
+    leaves_descriptors, principal_at,
 };
 use tokio::io::AsyncWriteExt;
 use tokio::net::{TcpListener, TcpStream};
@@ -86,7 +86,9 @@ async fn listen(env: &Env, address: &str) -> std::io::Result<TcpListener> {
     let deadline = env.deadline(TAKEOVER_TIMEOUT);
     loop {
         match TcpListener::bind(address).await {
-            Err(error) if error.kind() == ErrorKind::AddrInUse && !deadline.passed() => env.sleep(PAUSE).await,
+            Err(error) if error.kind() == ErrorKind::AddrInUse && !deadline.passed() => {
+                env.sleep(PAUSE).await
+            }
             bound => return bound.inspect(close_in_children),
         }
     }
@@ -195,8 +197,12 @@ impl Shared {
     pub(super) fn confirming_replicas(&self, database: usize) -> usize {
         let count = || {
             let topology = self.node.topology()?;
-            let bucket = topology.bucket_named(self.buckets.get(database)?).filter(|bucket| bucket.kind == Kind::Strong)?;
-            Some(majority(topology.replica_set(topology.partition_of(bucket.id, b""), bucket).present().len()))
+            let bucket = topology
+                .bucket_named(self.buckets.get(database)?)
+                .filter(|bucket| bucket.kind == Kind::Strong)?;
+            Some(majority(
+                topology.replica_set(topology.partition_of(bucket.id, b""), bucket).present().len(),
+            ))
         };
         count().unwrap_or(0).saturating_sub(1)
     }
@@ -266,7 +272,10 @@ impl Gateway {
             secure,
             room_wait_max: settings.room_wait_max,
             handshake: settings.handshake,
-            buckets: settings.bucket.map_or_else(|| (0..DATABASES).map(|index| format!("redis{index}")).collect(), |only| vec![only]),
+            buckets: settings.bucket.map_or_else(
+                || (0..DATABASES).map(|index| format!("redis{index}")).collect(),
+                |only| vec![only],
+            ),
             scripts: Scripts::default(),
             subscribers: Subscribers::default(),
             descriptions: Mutex::default(),

@@ -161,7 +161,11 @@ pub(super) fn dbsize(bucket: &Keyspace, _: &Request) -> Running {
 }
 
 /// `FLUSHDB` and `FLUSHALL`. They delete all keys one by one. Concurrent writes survive.
-pub(super) fn flush<'a>(session: &'a mut Session, keyspace: &'a Keyspace, request: &'a Request) -> BoxFuture<'a, Reply> {
+pub(super) fn flush<'a>(
+    session: &'a mut Session,
+    keyspace: &'a Keyspace,
+    request: &'a Request,
+) -> BoxFuture<'a, Reply> {
     let known =
         |option: &Bytes| option.eq_ignore_ascii_case(b"ASYNC") || option.eq_ignore_ascii_case(b"SYNC");
     let clear = async move {
@@ -170,7 +174,8 @@ pub(super) fn flush<'a>(session: &'a mut Session, keyspace: &'a Keyspace, reques
         }
         keyspace.rules().await?;
         let is_all = request.first().is_some_and(|name| name.eq_ignore_ascii_case(b"flushall"));
-        for database in (0..session.shared.buckets.len()).filter(|index| is_all || *index == session.database) {
+        for database in (0..session.shared.buckets.len()).filter(|index| is_all || *index == session.database)
+        {
             let bucket = keyspace.database(database);
             if session.may_use(database) && bucket.fetch_rules().await?.is_some() {
                 bucket.clear(ScanOptions::default()).await?;

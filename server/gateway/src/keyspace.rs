@@ -103,13 +103,20 @@ impl Keyspace {
     async fn create(&self) -> Result<Rules> {
         let mut created = Ok(());
         if self.fetch_rules().await?.is_none() && self.databases.len() > 1 {
-            let n = self.store.topology().and_then(|known| Some(known.bucket_named(BUCKET_DEFAULT)?.n.clone()));
+            let n =
+                self.store.topology().and_then(|known| Some(known.bucket_named(BUCKET_DEFAULT)?.n.clone()));
             let plain = BucketSettings { name: self.name().to_owned(), ..BucketSettings::default() };
             let n = n.unwrap_or_else(|| plain.n.clone());
             // Another node may create it at the same moment.
-            created = self.store.create_bucket(BucketSettings { n, colocated: true, scripts: true, ..plain }).await;
+            created =
+                self.store.create_bucket(BucketSettings { n, colocated: true, scripts: true, ..plain }).await;
         }
-        let missing = || Error::new(ErrorKind::NoSuchBucket, format!("bucket {:?} does not exist: create it first", self.name()));
+        let missing = || {
+            Error::new(
+                ErrorKind::NoSuchBucket,
+                format!("bucket {:?} does not exist: create it first", self.name()),
+            )
+        };
         self.fetch_rules().await?.ok_or_else(|| created.err().unwrap_or_else(missing))
     }
 

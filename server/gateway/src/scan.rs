@@ -86,7 +86,9 @@ pub(super) fn scan(keyspace: &Keyspace, request: &Request) -> Running {
             account::turn().await;
             account::work(last.len() * wanted.pattern.len());
             let kind = item.entry.siblings().first().map_or("", |value| type_name(&value.bytes));
-            if wanted.kind.as_ref().is_none_or(|wanted| wanted == kind.as_bytes()) && glob::matches(&wanted.pattern, &last) {
+            if wanted.kind.as_ref().is_none_or(|wanted| wanted == kind.as_bytes())
+                && glob::matches(&wanted.pattern, &last)
+            {
                 charge.set(charge.bytes() + ITEM_BYTES + last.len())?;
                 keys.push(Reply::Bulk(last.clone()));
             }
@@ -121,7 +123,8 @@ pub(super) fn keys(keyspace: &Keyspace, request: &Request) -> Running {
             }
         }
         // The charge lasts as long as the reply.
-        let last = keys.pop().map(|last| (charge.bytes(), last)).map(|(bytes, last)| charge.attach(bytes, last));
+        let last =
+            keys.pop().map(|last| (charge.bytes(), last)).map(|(bytes, last)| charge.attach(bytes, last));
         Ok(Reply::Array(keys.into_iter().chain(last).map(Reply::Bulk).collect()))
     })
 }

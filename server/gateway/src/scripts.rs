@@ -52,7 +52,9 @@ impl Scripts {
             known.order.push_back(hash.clone().into());
             known.bytes += 2 * ITEM_BYTES + source.len();
         }
-        while known.bytes > BYTES_MAX && let Some(oldest) = known.order.pop_front() {
+        while known.bytes > BYTES_MAX
+            && let Some(oldest) = known.order.pop_front()
+        {
             known.bytes -= 2 * ITEM_BYTES + known.by_hash.remove(&oldest).map_or(0, |source| source.len());
         }
         Ok(hash)
@@ -71,7 +73,8 @@ pub(super) fn call(session: &Session, request: &Request, key: Bytes) -> Result<C
         Some(hash) if name.starts_with(b"evalsha") => *hash = scripts.get(hash).ok_or_else(unknown)?,
         _ => drop(scripts.load(&argument(request, 1))?),
     }
-    let command = ringkeep_redis::find(if name.ends_with(b"_ro") { b"eval_ro" } else { b"eval" }).ok_or_else(unknown)?;
+    let command = ringkeep_redis::find(if name.ends_with(b"_ro") { b"eval_ro" } else { b"eval" })
+        .ok_or_else(unknown)?;
     Ok(command.call(key, &arguments, session.has_resp3(), None))
 }
 
@@ -85,7 +88,11 @@ pub(super) async fn finish(session: &Session, keyspace: &Keyspace, reply: Reply)
     reply
 }
 
-pub(super) fn eval<'a>(session: &'a mut Session, keyspace: &'a Keyspace, request: &'a Request) -> BoxFuture<'a, Reply> {
+pub(super) fn eval<'a>(
+    session: &'a mut Session,
+    keyspace: &'a Keyspace,
+    request: &'a Request,
+) -> BoxFuture<'a, Reply> {
     let run = async move {
         let keys = ringkeep_commands::Keys::LaterCounted.among(request.get(1..).unwrap_or_default());
         let key = shard_key(keyspace.strong_rules("EVAL").await?.colocated, keys)?;
@@ -100,9 +107,9 @@ pub(super) fn script(session: &mut Session, request: &Request) -> Reply {
     let is_mode = |word: &Bytes| word.eq_ignore_ascii_case(b"sync") || word.eq_ignore_ascii_case(b"async");
     match (subcommand.as_slice(), request.get(2..).unwrap_or_default()) {
         (b"load", [source]) => scripts.load(source).map_or_else(|refusal| refusal, Reply::bulk),
-        (b"exists", hashes @ [_, ..]) => {
-            Reply::Array(hashes.iter().map(|hash| Reply::Integer(scripts.get(hash).is_some().into())).collect())
-        }
+        (b"exists", hashes @ [_, ..]) => Reply::Array(
+            hashes.iter().map(|hash| Reply::Integer(scripts.get(hash).is_some().into())).collect(),
+        ),
         (b"flush", modes) if modes.len() < 2 && modes.iter().all(is_mode) => {
             *scripts.0.lock() = Known::default();
             Reply::Ok
@@ -110,7 +117,9 @@ pub(super) fn script(session: &mut Session, request: &Request) -> Reply {
         (b"flush", _) => Reply::error("SCRIPT FLUSH only support SYNC|ASYNC option"),
         // A script ends at its limits.
         (b"kill", []) => Reply::Error("NOTBUSY No scripts in execution right now.".to_owned()),
-        (b"load" | b"exists" | b"kill", _) => Reply::wrong_arity(&format!("script|{}", String::from_utf8_lossy(&subcommand))),
+        (b"load" | b"exists" | b"kill", _) => {
+            Reply::wrong_arity(&format!("script|{}", String::from_utf8_lossy(&subcommand)))
+        }
         _ => other_subcommand("SCRIPT", help::SCRIPT, request),
     }
 }

@@ -86,7 +86,8 @@ impl Session {
     /// Updates the line of this connection in `CLIENT LIST`, and returns it.
     fn describe(&self) -> String {
         let (name, version) = (String::from_utf8_lossy(&self.name), 2 + u8::from(self.has_resp3()));
-        let line = format!("id={} addr={} name={name} db={} resp={version}\n", self.id, self.peer, self.database);
+        let line =
+            format!("id={} addr={} name={name} db={} resp={version}\n", self.id, self.peer, self.database);
         self.shared.descriptions.lock().insert(self.id, (self.account().principal().id, line.clone()));
         line
     }
@@ -135,10 +136,15 @@ impl Session {
         if let Some(refusal) = self.refusal(command) {
             return Err(refusal);
         }
-        if command.name == "select" && self.transaction.is_used() && self.database_of(request).is_ok_and(|other| other != self.database) {
+        if command.name == "select"
+            && self.transaction.is_used()
+            && self.database_of(request).is_ok_and(|other| other != self.database)
+        {
             return Err(Reply::error("SELECT cannot change the database after MULTI or WATCH"));
         }
-        if arguments > ARGUMENTS_MAX && matches!(command.run, Run::Now(_) | Run::Alone(_) | Run::Subscription(_)) {
+        if arguments > ARGUMENTS_MAX
+            && matches!(command.run, Run::Now(_) | Run::Alone(_) | Run::Subscription(_))
+        {
             let text = format!("{} takes at most {ARGUMENTS_MAX} arguments", command.name);
             return Err(Reply::error(text));
         }
@@ -172,7 +178,10 @@ impl Session {
             Run::Now(_) => None,
             _ => Some(self.database),
         };
-        if self.is_listening() && !matches!(command.run, Run::Subscription(_)) && !matches!(command.name, "ping" | "quit" | "reset") {
+        if self.is_listening()
+            && !matches!(command.run, Run::Subscription(_))
+            && !matches!(command.name, "ping" | "quit" | "reset")
+        {
             return Some(Reply::error(format!(
                 "Can't execute '{}': only (P|S)SUBSCRIBE / (P|S)UNSUBSCRIBE / PING / QUIT / RESET are allowed in \
                 this context",
@@ -347,7 +356,9 @@ impl Session {
             (b"list", []) => {
                 let (all, own) = (self.shared.descriptions.lock(), self.account().principal().id);
                 self.account().work(all.len() * 16);
-                Reply::Text(all.values().filter(|(client, _)| *client == own).map(|(_, line)| &**line).collect())
+                Reply::Text(
+                    all.values().filter(|(client, _)| *client == own).map(|(_, line)| &**line).collect(),
+                )
             }
             (b"list", _) => Reply::error("syntax error"),
             (b"id" | b"getname" | b"setname" | b"setinfo" | b"info", _) => {

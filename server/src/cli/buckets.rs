@@ -117,7 +117,8 @@ pub(super) async fn run(client: Client, out: Output, buckets: Buckets) -> Outcom
     match buckets.command.unwrap_or(BucketCommand::List) {
         BucketCommand::List => list(&client.buckets()?, out),
         BucketCommand::Create { name, kind, colocated, settings } => {
-            let bucket_settings = BucketSettings { name, kind: kind.parse()?, colocated, ..settings.convert()? };
+            let bucket_settings =
+                BucketSettings { name, kind: kind.parse()?, colocated, ..settings.convert()? };
             client.create_bucket(bucket_settings).await?;
             done(out, "create")
         }

@@ -124,10 +124,15 @@ mod tests {
 
     #[test]
     fn the_redis_gateway_has_its_own_group_of_settings() {
-        let Command::Serve(serve) = Arguments::parse_from(["ringkeep", "serve", "--redis", "127.0.0.1:6379"]).command else {
+        let Command::Serve(serve) =
+            Arguments::parse_from(["ringkeep", "serve", "--redis", "127.0.0.1:6379"]).command
+        else {
             panic!("serve")
         };
         let redis = gather(&serve, &Variables::new([("RINGKEEP_REDIS_BUCKET", "orders")])).unwrap().redis;
-        assert_eq!((redis.listen.as_deref(), redis.bucket.as_deref()), (Some("127.0.0.1:6379"), Some("orders")));
+        assert_eq!(
+            (redis.listen.as_deref(), redis.bucket.as_deref()),
+            (Some("127.0.0.1:6379"), Some("orders"))
+        );
     }
 }

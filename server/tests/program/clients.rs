@@ -52,7 +52,16 @@ fn redis_py_redis_cli_and_redis_benchmark_work_unchanged() {
 #[ignore = "needs redis-py, Django and limits"]
 fn programs_for_redis_survive_the_loss_of_their_leader() {
     let mut pytest = Command::new(top().join("build/.venv/bin/python"));
-    pytest.args(["-m", "pytest", "-q", "-p", "no:cacheprovider", "-k", "sample", "server/programs/test_programs.py"]);
+    pytest.args([
+        "-m",
+        "pytest",
+        "-q",
+        "-p",
+        "no:cacheprovider",
+        "-k",
+        "sample",
+        "server/programs/test_programs.py",
+    ]);
     assert!(pytest.current_dir(top()).env("PROGRAM", PROGRAM).status().unwrap().success());
 }
 

@@ -107,8 +107,15 @@ fn python_and_node_declare_every_setting() {
     const PYTHON_OPEN: &str = include_str!("../../../../python/ringkeep/__init__.py");
     const NODE: &str = include_str!("../../../../node/lib/settings.d.ts");
     let groups = Settings::default().groups();
-    let types =
-        ["Settings", "TlsConfig", "TimeoutSettings", "LimitSettings", "RepairSettings", "StorageSettings", "RedisSettings"];
+    let types = [
+        "Settings",
+        "TlsConfig",
+        "TimeoutSettings",
+        "LimitSettings",
+        "RepairSettings",
+        "StorageSettings",
+        "RedisSettings",
+    ];
     assert_eq!(groups.len(), types.len());
     for (group, name) in groups.iter().zip(types) {
         let member = |setting: &Setting| setting.name.rsplit('.').next().unwrap().to_owned();

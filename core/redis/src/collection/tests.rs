@@ -1,7 +1,7 @@
 //! Tests large collections on a view in memory: their contents against a model, their costs, and their pages' end.
 
-use std::collections::VecDeque;
 use std::collections::BTreeMap;
+use std::collections::VecDeque;
 
 use proptest::prelude::*;
 
@@ -78,7 +78,8 @@ impl Shard {
     /// Does the work of the sweep until no anchor is due.
     fn sweep(&mut self) {
         let now_ms = self.now_ms;
-        let is_due = |(key, value): &(&Bytes, &Bytes)| anchor_due_ms(key, value).is_some_and(|due| due <= now_ms);
+        let is_due =
+            |(key, value): &(&Bytes, &Bytes)| anchor_due_ms(key, value).is_some_and(|due| due <= now_ms);
         while let Some(anchor) = self.records.iter().find(is_due).map(|(key, _)| key.clone()) {
             collect(self, &Command::Collect.call([anchor, pack([512])])).unwrap();
         }
@@ -101,7 +102,9 @@ impl Shard {
 #[test]
 fn a_small_collection_is_one_record() {
     let mut shard = Shard::default();
-    ["hset h a 1 b 2", "sadd s a b", "zadd z 1 a 2 b", "rpush l a b", "xadd x * a 1"].iter().for_each(|line| drop(shard.run(line)));
+    ["hset h a 1 b 2", "sadd s a b", "zadd z 1 a 2 b", "rpush l a b", "xadd x * a 1"]
+        .iter()
+        .for_each(|line| drop(shard.run(line)));
     assert_eq!(shard.records.len(), 5);
 }
 

@@ -30,7 +30,12 @@ pub(super) struct Budget {
 
 impl Budget {
     pub(super) fn new(env: &Env) -> Self {
-        Self { steps: Cell::new(0), bytes: Cell::new(0), deadline: env.deadline(TIME_MAX), failure: OnceCell::new() }
+        Self {
+            steps: Cell::new(0),
+            bytes: Cell::new(0),
+            deadline: env.deadline(TIME_MAX),
+            failure: OnceCell::new(),
+        }
     }
 
     /// Applies the limits to an interpreter.
@@ -49,7 +54,9 @@ impl Budget {
     }
 
     fn exceed(&self, limit: &str) -> mlua::Error {
-        self.fail(Error::invalid(format!("the script has exceeded its limit of {limit}, and has changed nothing")))
+        self.fail(Error::invalid(format!(
+            "the script has exceeded its limit of {limit}, and has changed nothing"
+        )))
     }
 
     fn exceed_memory(&self) -> mlua::Error {
@@ -67,7 +74,11 @@ impl Budget {
     /// Counts work of a library as instructions.
     pub(super) fn spend(&self, steps: usize) -> mlua::Result<()> {
         self.steps.set(self.steps.get().saturating_add(steps));
-        if self.steps.get() > STEPS_MAX { Err(self.exceed(&format!("{STEPS_MAX} instructions"))) } else { Ok(()) }
+        if self.steps.get() > STEPS_MAX {
+            Err(self.exceed(&format!("{STEPS_MAX} instructions")))
+        } else {
+            Ok(())
+        }
     }
 
     /// Counts memory outside the interpreter. A table can contain the same string many times.

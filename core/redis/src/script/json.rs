@@ -9,8 +9,16 @@ use crate::float::{format_float, parse_float};
 /// The most levels of tables. Each takes room on the stack of the thread.
 const DEPTH_MAX: usize = 100;
 /// The characters with a short escape, and their letters.
-const ESCAPES: [(u8, u8); 8] =
-    [(b'"', b'"'), (b'\\', b'\\'), (b'/', b'/'), (8, b'b'), (12, b'f'), (b'\n', b'n'), (b'\r', b'r'), (b'\t', b't')];
+const ESCAPES: [(u8, u8); 8] = [
+    (b'"', b'"'),
+    (b'\\', b'\\'),
+    (b'/', b'/'),
+    (8, b'b'),
+    (12, b'f'),
+    (b'\n', b'n'),
+    (b'\r', b'r'),
+    (b'\t', b't'),
+];
 
 pub(super) fn encode(lua: &Lua, budget: &Budget, mut arguments: MultiValue) -> Result<MultiValue> {
     let mut out = Vec::new();
@@ -46,7 +54,9 @@ fn write(value: &Value, budget: &Budget, depth: usize, out: &mut Vec<u8>) -> Res
         Value::String(text) => write_string(&text.as_bytes(), budget, out)?,
         Value::Table(table) if depth < DEPTH_MAX => write_table(table, budget, depth + 1, out)?,
         Value::Table(_) => return Err(Error::runtime("Cannot serialise, excessive nesting")),
-        other => return Err(Error::runtime(format!("Cannot serialise {}: type not supported", other.type_name()))),
+        other => {
+            return Err(Error::runtime(format!("Cannot serialise {}: type not supported", other.type_name())));
+        }
     }
     Ok(())
 }
@@ -128,7 +138,9 @@ impl Parser<'_> {
                 return self.table(close, depth + 1);
             }
         }
-        for (word, value) in [("true", Value::Boolean(true)), ("false", Value::Boolean(false)), ("null", Value::NULL)] {
+        for (word, value) in
+            [("true", Value::Boolean(true)), ("false", Value::Boolean(false)), ("null", Value::NULL)]
+        {
             if self.accept(word) {
                 return Ok(value);
             }
@@ -176,7 +188,8 @@ impl Parser<'_> {
         if *letter != b'u' {
             return ESCAPES.iter().find(|(_, other)| other == letter).map(|(byte, _)| out.push(*byte));
         }
-        let unit = |rest: &mut &[u8]| u16::from_str_radix(std::str::from_utf8(rest.split_off(..4)?).ok()?, 16).ok();
+        let unit =
+            |rest: &mut &[u8]| u16::from_str_radix(std::str::from_utf8(rest.split_off(..4)?).ok()?, 16).ok();
         let mut units = vec![unit(&mut self.rest)?];
         if matches!(units[..], [0xD800..0xDC00]) {
             self.rest = self.rest.strip_prefix(b"\\u")?;

@@ -70,7 +70,8 @@ fn compile(source: &[u8]) -> Result<Bytecode, Reply> {
         };
         Ok(lua.load(text).set_name(name).set_mode(ChunkMode::Text).into_function()?.dump(false).into())
     };
-    dump().map_err(|error| Reply::error(format!("Error compiling script (new function): {}", describe(&error))))
+    dump()
+        .map_err(|error| Reply::error(format!("Error compiling script (new function): {}", describe(&error))))
 }
 
 impl Compiled {
@@ -92,9 +93,9 @@ impl Compiled {
 fn describe(error: &mlua::Error) -> String {
     match error {
         mlua::Error::CallbackError { cause, .. } => describe(cause),
-        mlua::Error::RuntimeError(message) | mlua::Error::SyntaxError { message, .. } | mlua::Error::MemoryError(message) => {
-            message.clone()
-        }
+        mlua::Error::RuntimeError(message)
+        | mlua::Error::SyntaxError { message, .. }
+        | mlua::Error::MemoryError(message) => message.clone(),
         other => other.to_string(),
     }
 }
@@ -113,12 +114,18 @@ impl Run<'_, '_> {
         let (name, args) = (Args(words).word(0).to_ascii_lowercase(), Args(Args(words).from(1)));
         let check = |arity, writes| match takes(arity, words.len()) {
             false => Err(refusal("Wrong number of args calling Redis command from script")),
-            true if writes && !self.may_write => Err(refusal("Write commands are not allowed from read-only scripts.")),
+            true if writes && !self.may_write => {
+                Err(refusal("Write commands are not allowed from read-only scripts."))
+            }
             true => Ok(()),
         };
-        let is_named = |basic: &&Basic| basic.spec().name.as_bytes() == name && !basic.spec().group.is_empty();
-        if let Some(command) = find(&name).filter(|command| !command.is_script()) {
+        let is_named =
+            |basic: &&Basic| basic.spec().name.as_bytes() == name && !basic.spec().group.is_empty();
+        if let Some(command) = find(&name) {
             check(command.arity, command.writes())?;
+            if command.flags.contains("noscript") {
+                return Err(refusal("This Redis command is not allowed from script"));
+            }
             return self.cx.run(command, args);
         } else if let Some(basic) = Basic::ALL.iter().find(is_named) {
             check(basic.spec().arity, basic.spec().rights == Rights::Write)?;
@@ -132,10 +139,14 @@ impl Run<'_, '_> {
                 self.messages.extend([channel, message].map(|part| Reply::Bulk(part.clone())));
                 Ok(Reply::Integer(0))
             }
-            (b"time", []) => Ok(Reply::Array([now_ms / 1_000, now_ms % 1_000 * 1_000].map(|part| Reply::bulk(part.to_string())).into())),
+            (b"time", []) => Ok(Reply::Array(
+                [now_ms / 1_000, now_ms % 1_000 * 1_000].map(|part| Reply::bulk(part.to_string())).into(),
+            )),
             (b"ping", []) => Ok(Reply::simple("PONG")),
             (b"echo" | b"ping", [text]) => Ok(Reply::Bulk(text.clone())),
-            _ if words.is_empty() => Err(refusal("Please specify at least one argument for this redis lib call")),
+            _ if words.is_empty() => {
+                Err(refusal("Please specify at least one argument for this redis lib call"))
+            }
             _ => Err(refusal("Unknown Redis command called from script")),
         }
     }
@@ -158,7 +169,9 @@ impl Run<'_, '_> {
         match self.command(&words) {
             Ok(reply) | Err(Stop::Error(reply)) => values::to_lua(lua, reply, self.cx.resp3),
             Err(Stop::Failed(error)) => Err(budget.fail(error)),
-            Err(Stop::Refused(_)) => Err(budget.fail(Error::invalid("a script cannot refuse its transaction"))),
+            Err(Stop::Refused(_)) => {
+                Err(budget.fail(Error::invalid("a script cannot refuse its transaction")))
+            }
         }
     }
 }
@@ -180,7 +193,9 @@ fn natives(lua: &Lua, budget: &Rc<Budget>) -> mlua::Result<Table> {
             lua.pack_multi(sha1_hex(&text.as_bytes()))
         }),
         ("line", |lua, _, _| {
-            let line = |frame: &mlua::debug::Debug<'_>| frame.current_line().filter(|_| frame.source().source.as_deref() == Some(CHUNK_NAME));
+            let line = |frame: &mlua::debug::Debug<'_>| {
+                frame.current_line().filter(|_| frame.source().source.as_deref() == Some(CHUNK_NAME))
+            };
             lua.pack_multi((0..16).find_map(|level| lua.inspect_stack(level, line)?))
         }),
     ];
@@ -213,7 +228,10 @@ fn interpret(
             run.call(lua, budget, &arguments)
         })?;
         natives.raw_set("call", call)?;
-        natives.raw_set("setresp", scope.create_function(|_, version: u8| Ok(protocol.replace(version == 3)))?)?;
+        natives.raw_set(
+            "setresp",
+            scope.create_function(|_, version: u8| Ok(protocol.replace(version == 3)))?,
+        )?;
         let start: Function = load(prelude)?.call((&natives, list(keys)?, list(arguments)?))?;
         Ok(match start.call::<(bool, Value, Option<usize>)>(load(script)?)? {
             (true, value, _) => Ok(values::to_reply(&value, budget, client_resp3, 0)?),
@@ -225,7 +243,9 @@ fn interpret(
 /// `EVAL` and `EVAL_RO`. The reply is a list of the published messages and then the result.
 pub(crate) fn eval(cx: &mut Context<'_>, args: Args<'_>) -> Done {
     if !cx.shard.scripts {
-        return Err(refusal("this bucket does not allow scripts. Run `ringkeep buckets alter NAME --scripts true`"));
+        return Err(refusal(
+            "this bucket does not allow scripts. Run `ringkeep buckets alter NAME --scripts true`",
+        ));
     }
     let count = u64::try_from(args.integer(1)?).map_err(|_| refusal("Number of keys can't be negative"))?;
     let too_many = || refusal("Number of keys can't be greater than number of args");
@@ -233,14 +253,19 @@ pub(crate) fn eval(cx: &mut Context<'_>, args: Args<'_>) -> Done {
     // Many short scripts in one transaction must end, too.
     cx.view.work((64 << 10) + args.at(0).len())?;
     let (prelude, script) = (cx.compiled.get(PRELUDE.as_bytes())?, cx.compiled.get(args.at(0))?);
-    let (budget, may_write) = (Rc::new(Budget::new(cx.shard.env)), cx.name == "eval" && !source::has_no_writes(args.at(0)));
+    let (budget, may_write) =
+        (Rc::new(Budget::new(cx.shard.env)), cx.name == "eval" && !source::has_no_writes(args.at(0)));
     let run = RefCell::new(Run { cx, may_write, messages: Vec::new() });
     let ended = interpret(&run, &budget, [&prelude, &script], [keys, arguments]);
     let Run { cx, mut messages, .. } = run.into_inner();
     cx.view.work(budget.end()?)?;
-    messages.push(match ended.map_err(|error| Error::invalid(format!("the script has failed: {}", describe(&error))))? {
-        Ok(reply) => reply,
-        Err((text, line)) => Reply::Error(format!("{text} script: {}, on {CHUNK_NAME}:{line}.", sha1_hex(args.at(0)))),
-    });
+    messages.push(
+        match ended.map_err(|error| Error::invalid(format!("the script has failed: {}", describe(&error))))? {
+            Ok(reply) => reply,
+            Err((text, line)) => {
+                Reply::Error(format!("{text} script: {}, on {CHUNK_NAME}:{line}.", sha1_hex(args.at(0))))
+            }
+        },
+    );
     Ok(Reply::Array(messages))
 }

@@ -41,7 +41,9 @@ fn write(value: &Value, budget: &Budget, depth: usize, out: &mut Vec<u8>) -> Res
     match value {
         Value::Boolean(flag) => out.push(0xC2 + u8::from(*flag)),
         Value::Integer(small @ -32..128) => out.put_int(*small, 1),
-        Value::Integer(positive @ 0..) => write_sized(positive.unsigned_abs(), &[(0xCC, 1), (0xCD, 2), (0xCE, 4), (0xCF, 8)], out),
+        Value::Integer(positive @ 0..) => {
+            write_sized(positive.unsigned_abs(), &[(0xCC, 1), (0xCD, 2), (0xCE, 4), (0xCF, 8)], out)
+        }
         Value::Integer(negative) => {
             let fits = |(_, bytes): &(u8, usize)| negative >> (8 * bytes - 1) == -1;
             let (tag, bytes) = [(0xD0, 1), (0xD1, 2), (0xD2, 4)].into_iter().find(fits).unwrap_or((0xD3, 8));
@@ -70,7 +72,9 @@ fn write(value: &Value, budget: &Budget, depth: usize, out: &mut Vec<u8>) -> Res
             None => {
                 write_length(table.pairs::<Value, Value>().count(), (0x80, 16), &[(0xDE, 2), (0xDF, 4)], out);
                 for pair in table.pairs::<Value, Value>() {
-                    <[Value; 2]>::from(pair?).iter().try_for_each(|part| write(part, budget, depth + 1, out))?;
+                    <[Value; 2]>::from(pair?)
+                        .iter()
+                        .try_for_each(|part| write(part, budget, depth + 1, out))?;
                 }
             }
         },
@@ -139,7 +143,9 @@ impl<'a> Parser<'a> {
                 Value::Integer((self.unsigned(tag - 0xD0)? << unused).cast_signed() >> unused)
             }
             tag @ 0xD9..=0xDB => self.unsigned(tag - 0xD9).and_then(|length| self.string(length))?,
-            tag @ 0xDC..=0xDF => self.unsigned(1 + tag % 2).and_then(|count| self.table(count, tag > 0xDD, depth))?,
+            tag @ 0xDC..=0xDF => {
+                self.unsigned(1 + tag % 2).and_then(|count| self.table(count, tag > 0xDD, depth))?
+            }
             tag @ 0xE0.. => Value::Integer(tag.cast_signed() - 0x100),
             _ => return Err(Error::runtime("Bad data format in input.")),
         })

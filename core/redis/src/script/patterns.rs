@@ -114,13 +114,16 @@ impl Matcher<'_> {
                 [b'%', b'b', open, close, rest @ ..] => (self.balanced([*open, *close], at)?, rest),
                 [b'%', b'f', rest @ ..] => {
                     let (set, rest) = split_item(rest)?;
-                    let [before, next] = [at.wrapping_sub(1), at].map(|at| fits(set, self.text.get(at).copied().unwrap_or(0)));
+                    let [before, next] =
+                        [at.wrapping_sub(1), at].map(|at| fits(set, self.text.get(at).copied().unwrap_or(0)));
                     self.budget.spend(set.len())?;
                     ((!before && next).then_some(0), rest)
                 }
                 [b'%', digit @ b'0'..=b'9', rest @ ..] => (self.repeated(*digit, at)?, rest),
                 _ => match split_item(pattern)? {
-                    (item, [kind @ (b'*' | b'+' | b'?' | b'-'), rest @ ..]) => return self.repeat(item, *kind, rest, at, depth),
+                    (item, [kind @ (b'*' | b'+' | b'?' | b'-'), rest @ ..]) => {
+                        return self.repeat(item, *kind, rest, at, depth);
+                    }
                     (item, rest) => (self.fits_at(item, at)?.then_some(1), rest),
                 },
             };
@@ -143,7 +146,11 @@ impl Matcher<'_> {
         let open = open.ok_or_else(|| Error::runtime("invalid pattern capture"))?;
         self.captures.get_mut(open).into_iter().for_each(|(_, end)| *end = End::At(at));
         let found = self.run(rest, at, depth + 1)?;
-        self.captures.get_mut(open).filter(|_| found.is_none()).into_iter().for_each(|(_, end)| *end = End::Open);
+        self.captures
+            .get_mut(open)
+            .filter(|_| found.is_none())
+            .into_iter()
+            .for_each(|(_, end)| *end = End::Open);
         Ok(found)
     }
 
@@ -164,11 +171,20 @@ impl Matcher<'_> {
             return Err(Error::runtime("invalid capture index"));
         };
         let earlier = self.text.get(*start..*end).unwrap_or_default();
-        self.budget.spend(earlier.len() / 8).map(|()| self.rest(at).starts_with(earlier).then_some(earlier.len()))
+        self.budget
+            .spend(earlier.len() / 8)
+            .map(|()| self.rest(at).starts_with(earlier).then_some(earlier.len()))
     }
 
     /// Matches an item with a quantifier, and the rest of the pattern.
-    fn repeat(&mut self, item: &[u8], kind: u8, rest: &[u8], at: usize, depth: usize) -> Result<Option<usize>> {
+    fn repeat(
+        &mut self,
+        item: &[u8],
+        kind: u8,
+        rest: &[u8],
+        at: usize,
+        depth: usize,
+    ) -> Result<Option<usize>> {
         let mut end = at;
         if kind == b'-' {
             loop {
@@ -182,21 +198,31 @@ impl Matcher<'_> {
         while (kind != b'?' || end == at) && self.fits_at(item, end)? {
             end += 1;
         }
-        (at + usize::from(kind == b'+')..=end).rev().find_map(|end| self.run(rest, end, depth + 1).transpose()).transpose()
+        (at + usize::from(kind == b'+')..=end)
+            .rev()
+            .find_map(|end| self.run(rest, end, depth + 1).transpose())
+            .transpose()
     }
 }
 
 /// `string.find`. The arguments are the text, the pattern, the first position, and whether the pattern is plain text.
 pub(super) fn search(lua: &Lua, budget: &Budget, arguments: MultiValue) -> Result<MultiValue> {
-    let (text, pattern, first, is_plain): (LuaString, LuaString, Option<i64>, bool) = lua.unpack_multi(arguments)?;
+    let (text, pattern, first, is_plain): (LuaString, LuaString, Option<i64>, bool) =
+        lua.unpack_multi(arguments)?;
     let (text, pattern, first) = (text.as_bytes(), pattern.as_bytes(), first.unwrap_or(1));
     let distance = crate::arguments::index(first.unsigned_abs());
-    let first = if first < 0 { text.len().saturating_sub(distance) } else { distance.saturating_sub(1).min(text.len()) };
+    let first = if first < 0 {
+        text.len().saturating_sub(distance)
+    } else {
+        distance.saturating_sub(1).min(text.len())
+    };
     let anchored = pattern.strip_prefix(b"^").filter(|_| !is_plain);
     let mut matcher = Matcher { text: &text, budget, captures: Vec::new() };
     for start in first..=if anchored.is_some() { first } else { text.len() } {
         let end = match is_plain {
-            true => budget.spend(1 + pattern.len() / 32).map(|()| matcher.rest(start).starts_with(&pattern).then_some(start + pattern.len()))?,
+            true => budget
+                .spend(1 + pattern.len() / 32)
+                .map(|()| matcher.rest(start).starts_with(&pattern).then_some(start + pattern.len()))?,
             false => matcher.run(anchored.unwrap_or(&pattern), start, 0)?,
         };
         let Some(end) = end else { continue };
@@ -205,7 +231,10 @@ pub(super) fn search(lua: &Lua, budget: &Budget, arguments: MultiValue) -> Resul
             End::Position => lua.pack(start + 1),
             End::Open => Err(Error::runtime("unfinished capture")),
         };
-        return [lua.pack(start + 1), lua.pack(end)].into_iter().chain(matcher.captures.iter().map(capture)).collect();
+        return [lua.pack(start + 1), lua.pack(end)]
+            .into_iter()
+            .chain(matcher.captures.iter().map(capture))
+            .collect();
     }
     lua.pack_multi(Value::Nil)
 }

@@ -28,15 +28,23 @@ fn long_length(text: &[u8]) -> Option<usize> {
     if text.first() != Some(&b'[') || text.get(wanted + 1) != Some(&b'[') {
         return None;
     }
-    let closes = |rest: &[u8]| rest.first() == Some(&b']') && level(rest) == wanted && rest.get(wanted + 1) == Some(&b']');
-    Some((0..text.len()).find(|at| text.get(*at..).is_some_and(closes)).map_or(text.len(), |at| at + wanted + 2))
+    let closes = |rest: &[u8]| {
+        rest.first() == Some(&b']') && level(rest) == wanted && rest.get(wanted + 1) == Some(&b']')
+    };
+    Some(
+        (0..text.len())
+            .find(|at| text.get(*at..).is_some_and(closes))
+            .map_or(text.len(), |at| at + wanted + 2),
+    )
 }
 
 /// Copies the quoted string at the start of a text. Returns the rest.
 fn copy_quoted<'a>(quote: u8, mut rest: &'a [u8], out: &mut Vec<u8>) -> &'a [u8] {
     out.push(quote);
     while let Some(&byte) = rest.split_off_first() {
-        if byte == b'\\' && let Some(&escaped) = rest.split_off_first() {
+        if byte == b'\\'
+            && let Some(&escaped) = rest.split_off_first()
+        {
             if escaped.is_ascii_digit() || b"abfnrtv\\\"'\r\n".contains(&escaped) {
                 out.push(byte);
             }
@@ -81,7 +89,9 @@ mod tests {
     #[test]
     fn only_operators_and_unknown_escapes_change() {
         let adapted = |text: &str| String::from_utf8(adapt(text.as_bytes())).unwrap();
-        for same in ["f(...)", "'a..b'", r#""\"..\\" -- it's .."#, "[=[ ]] .. ]=]", "--[[ '\n.. ]] a[b[1]]", "'a"] {
+        for same in
+            ["f(...)", "'a..b'", r#""\"..\\" -- it's .."#, "[=[ ]] .. ]=]", "--[[ '\n.. ]] a[b[1]]", "'a"]
+        {
             assert_eq!(adapted(same), same);
         }
         assert_eq!(adapted("#!lua flags=no-writes\n'\\.'..a"), "\n'.' .. __join .. a");

@@ -11,13 +11,18 @@ const DEPTH_MAX: usize = 12;
 
 /// A number as Lua 5.1 would show it: without a fraction if it has none.
 pub(super) fn number(number: f64) -> Value {
-    if number.fract() == 0.0 && number.abs() < 9e15 { Value::Integer(truncate(number)) } else { Value::Number(number) }
+    if number.fract() == 0.0 && number.abs() < 9e15 {
+        Value::Integer(truncate(number))
+    } else {
+        Value::Number(number)
+    }
 }
 
 /// The text of an error.
 pub(super) fn text_of(value: &Value) -> String {
     let text = value.as_string().map(mlua::LuaString::as_bytes);
-    text.map(|text| String::from_utf8_lossy(text.get(..64 << 10).unwrap_or(&text)).into_owned()).unwrap_or_default()
+    text.map(|text| String::from_utf8_lossy(text.get(..64 << 10).unwrap_or(&text)).into_owned())
+        .unwrap_or_default()
 }
 
 /// The number of elements of a table, if its keys are 1 up to that number.
@@ -55,11 +60,17 @@ pub(super) fn to_lua(lua: &Lua, reply: Reply, resp3: bool) -> mlua::Result<Value
         Reply::Error(text) => tagged("err", lua.pack(text)?),
         Reply::Integer(number) => Ok(Value::Integer(number)),
         Reply::Double(text) => tagged("double", number(text.parse().unwrap_or(f64::NAN))),
-        Reply::Bulk(bytes) | Reply::Value(FoundValue { value: bytes, .. }) => lua.create_string(bytes).map(Value::String),
+        Reply::Bulk(bytes) | Reply::Value(FoundValue { value: bytes, .. }) => {
+            lua.create_string(bytes).map(Value::String)
+        }
         Reply::Text(text) => lua.pack(text),
         Reply::Null | Reply::NullArray => Ok(if resp3 { Value::Nil } else { Value::Boolean(false) }),
-        Reply::Set(members) if resp3 => tagged("set", map(&mut members.into_iter().map(|member| (member, Ok(Value::Boolean(true)))))?),
-        Reply::Map(entries) if resp3 => tagged("map", map(&mut entries.into_iter().map(|(key, value)| (key, convert(value))))?),
+        Reply::Set(members) if resp3 => {
+            tagged("set", map(&mut members.into_iter().map(|member| (member, Ok(Value::Boolean(true)))))?)
+        }
+        Reply::Map(entries) if resp3 => {
+            tagged("map", map(&mut entries.into_iter().map(|(key, value)| (key, convert(value))))?)
+        }
         Reply::Array(replies) | Reply::Set(replies) => table(&mut replies.into_iter()),
         Reply::Map(entries) => table(&mut entries.into_iter().flat_map(|(key, value)| [key, value])),
     }
@@ -83,10 +94,14 @@ pub(super) fn to_reply(value: &Value, budget: &Budget, resp3: bool, depth: usize
         budget.allocate(line.len()).map(|()| line)
     };
     let entries = |table: &Table| {
-        let converted = table.pairs::<Value, Value>().map(|pair| pair.and_then(|(key, value)| Ok((convert(&key)?, convert(&value)?))));
+        let converted = table
+            .pairs::<Value, Value>()
+            .map(|pair| pair.and_then(|(key, value)| Ok((convert(&key)?, convert(&value)?))));
         converted.collect::<mlua::Result<Vec<_>>>()
     };
-    let double = |number| if resp3 { Reply::Double(format_float(number, 17)) } else { Reply::bulk(format_float(number, 17)) };
+    let double = |number| {
+        if resp3 { Reply::Double(format_float(number, 17)) } else { Reply::bulk(format_float(number, 17)) }
+    };
     for name in ["err", "ok", "double", "map", "set"] {
         return Ok(match (name, table.raw_get(name)?) {
             ("err", text @ Value::String(_)) => Reply::Error(line(&text)?),
@@ -94,7 +109,9 @@ pub(super) fn to_reply(value: &Value, budget: &Budget, resp3: bool, depth: usize
             ("double", Value::Number(number)) => double(number),
             ("double", Value::Integer(number)) => double(number as f64),
             ("map", Value::Table(map)) => Reply::Map(entries(&map)?),
-            ("set", Value::Table(set)) => Reply::Set(entries(&set)?.into_iter().map(|(member, _)| member).collect()),
+            ("set", Value::Table(set)) => {
+                Reply::Set(entries(&set)?.into_iter().map(|(member, _)| member).collect())
+            }
             _ => continue,
         });
     }

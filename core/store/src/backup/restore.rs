@@ -205,7 +205,8 @@ fn bucket_operation(bucket: &BucketSettings, topology: &Topology) -> AdminOperat
         return AdminOperation::CreateBucket(bucket.clone());
     }
     let (resolver, ttl_ms) = (Some(bucket.resolver), Some(bucket.ttl_ms.unwrap_or(0)));
-    let changes = BucketChanges { resolver, ttl_ms, scripts: Some(bucket.scripts), ..BucketChanges::default() };
+    let changes =
+        BucketChanges { resolver, ttl_ms, scripts: Some(bucket.scripts), ..BucketChanges::default() };
     AdminOperation::AlterBucket { name: bucket.name.clone(), changes }
 }
 

@@ -58,7 +58,12 @@ impl Inbox {
     ///
     /// # Errors
     /// As for `Bucket::subscribe`.
-    pub async fn listen(&self, name: Bytes, label: Option<Bytes>, account: &Arc<Account>) -> Result<Listening> {
+    pub async fn listen(
+        &self,
+        name: Bytes,
+        label: Option<Bytes>,
+        account: &Arc<Account>,
+    ) -> Result<Listening> {
         let topic = Topic { is_channel: true, is_prefix: label.is_some(), name };
         let slot = Slot { label, account: Arc::clone(account), queue: Arc::clone(&self.queue) };
         self.bucket.listen(topic, Arc::new(slot), self.bucket.deadline(None)?).await.map(Listening)

@@ -56,14 +56,20 @@ async fn each_database_is_a_colocated_bucket_that_is_created_on_first_use() {
     let gateway = databases(&node).await;
     let mut talk = Talk::to(&gateway).await;
     talk.ask("SELECT 16\r\nSELECT 5\r\n", "-ERR DB index is out of range\r\n+OK\r\n").await;
-    talk.ask("MULTI\r\nSET a 1\r\nSET b 2\r\nDBSIZE\r\nEXEC\r\n", "+OK\r\n+QUEUED\r\n+QUEUED\r\n+QUEUED\r\n").await;
+    talk.ask("MULTI\r\nSET a 1\r\nSET b 2\r\nDBSIZE\r\nEXEC\r\n", "+OK\r\n+QUEUED\r\n+QUEUED\r\n+QUEUED\r\n")
+        .await;
     assert_eq!(talk.lines(4).await, ["*3", "+OK", "+OK", ":2"]);
-    let names: Vec<_> = node.buckets().unwrap().into_iter().map(|bucket| (bucket.name, bucket.colocated)).collect();
+    let names: Vec<_> =
+        node.buckets().unwrap().into_iter().map(|bucket| (bucket.name, bucket.colocated)).collect();
     assert_eq!(names, [("default".to_owned(), false), ("redis5".to_owned(), true)]);
     let transaction = node.bucket("redis5").begin(None).unwrap();
     transaction.put("b", transaction.get("a").await.unwrap().unwrap());
     assert!(transaction.commit().await.unwrap(), "the API needs no tags either");
-    talk.ask("GET b\r\nRESET\r\nGET b\r\nFLUSHALL\r\nSELECT 5\r\nGET b\r\n", "$1\r\n1\r\n+RESET\r\n$-1\r\n+OK\r\n+OK\r\n$-1\r\n").await;
+    talk.ask(
+        "GET b\r\nRESET\r\nGET b\r\nFLUSHALL\r\nSELECT 5\r\nGET b\r\n",
+        "$1\r\n1\r\n+RESET\r\n$-1\r\n+OK\r\n+OK\r\n$-1\r\n",
+    )
+    .await;
     talk.ask("MULTI\r\nSELECT 1\r\n", "+OK\r\n-ERR SELECT cannot change the database").await;
 }
 
@@ -72,8 +78,16 @@ async fn a_sharded_bucket_has_collections_with_the_rules_of_redis_cluster_and_no
     let (node, gateway) = served().await;
     let mut talk = Talk::to(&gateway).await;
     let apart = "-CROSSSLOT Keys in request don't hash to the same slot\r\n";
-    talk.ask(&format!("{}RENAME {{t}}a b\r\nRENAME {{t}}a {{t}}b\r\n", long_list("{t}a")), &format!(":300\r\n{apart}+OK\r\n")).await;
-    talk.ask("LSET {t}b 150 x\r\nLPOS {t}b x\r\nMGET {t}b\r\nEVAL return 0\r\n", "+OK\r\n:150\r\n*1\r\n$-1\r\n").await;
+    talk.ask(
+        &format!("{}RENAME {{t}}a b\r\nRENAME {{t}}a {{t}}b\r\n", long_list("{t}a")),
+        &format!(":300\r\n{apart}+OK\r\n"),
+    )
+    .await;
+    talk.ask(
+        "LSET {t}b 150 x\r\nLPOS {t}b x\r\nMGET {t}b\r\nEVAL return 0\r\n",
+        "+OK\r\n:150\r\n*1\r\n$-1\r\n",
+    )
+    .await;
     assert!(talk.lines(1).await[0].starts_with("-ERR this bucket does not allow scripts"));
     let changes = ringkeep_ring::BucketChanges { scripts: Some(true), ..Default::default() };
     node.alter_bucket("default", changes).await.unwrap();
@@ -120,7 +134,10 @@ async fn the_pages_of_deleted_and_expired_collections_are_freed() {
 async fn a_backup_has_the_collections_and_the_settings_of_their_bucket() {
     let (node, other, folder) = (alone().await, alone().await, tempfile::tempdir().unwrap());
     let (gateway, path) = (databases(&node).await, folder.path().join("backup"));
-    Talk::to(&gateway).await.ask(&format!("{}LSET list 150 x\r\n", long_list("list")), ":300\r\n+OK\r\n").await;
+    Talk::to(&gateway)
+        .await
+        .ask(&format!("{}LSET list 150 x\r\n", long_list("list")), ":300\r\n+OK\r\n")
+        .await;
     node.backup_file(&path).await.unwrap().wait(None).await.unwrap();
     other.restore_file(&path).await.unwrap().wait(None).await.unwrap();
     let gateway = databases(&other).await;
@@ -146,7 +163,9 @@ async fn waiting_clients_get_elements_in_the_order_of_their_arrival() {
     second.ask("", "$1\r\n2\r\n").await;
     third.ask("", &bulks(&["c", "2"])).await;
     sorted.ask("", &bulks(&["z", "m", "7"])).await;
-    reader.ask("", &format!("*1\r\n*2\r\n$1\r\nx\r\n*1\r\n*2\r\n$3\r\n2-0\r\n{}", bulks(&["k", "new"]))).await;
+    reader
+        .ask("", &format!("*1\r\n*2\r\n$1\r\nx\r\n*1\r\n*2\r\n$3\r\n2-0\r\n{}", bulks(&["k", "new"])))
+        .await;
     let waiting = blocked(&node, &gateway, "BLPOP a 0").await;
     gateway.close(2 * TIMEOUT).await;
     assert_eq!(waiting.rest().await, "");
@@ -165,7 +184,12 @@ async fn messages_reach_the_clients_of_all_nodes_and_the_api_in_order() {
     talk.send("EVAL \"redis.call('publish', 'b2', 3)\" 0\r\n").await;
     assert_eq!(talk.lines(8).await.last().unwrap(), "$-1");
     other.bucket("redis0").publish("a", "4").await.unwrap();
-    let heard = [&["pmessage", "b?", "b1", "1"][..], &["message", "a", "2"], &["pmessage", "b?", "b2", "3"], &["message", "a", "4"]];
+    let heard = [
+        &["pmessage", "b?", "b1", "1"][..],
+        &["message", "a", "2"],
+        &["pmessage", "b?", "b2", "3"],
+        &["message", "a", "4"],
+    ];
     listener.ask("", &heard.map(bulks).concat()).await;
     assert_eq!(subscription.next(Some(TIMEOUT)).await.unwrap().unwrap().value, "2");
     listener.ask("PING\r\nGET k\r\n", &format!("{}-ERR Can't execute 'get'", bulks(&["pong", ""]))).await;
@@ -204,7 +228,10 @@ async fn a_script_that_exceeds_a_limit_changes_nothing() {
     ] {
         talk.send(&format!("EVAL \"redis.call('set', 'k', 1) {endless}\" 0\r\nEXISTS k\r\n")).await;
         let heard = talk.lines(2).await;
-        assert!(heard[0].starts_with("-ERR the script has exceeded its limit") && heard[1] == ":0", "{endless}: {heard:?}");
+        assert!(
+            heard[0].starts_with("-ERR the script has exceeded its limit") && heard[1] == ":0",
+            "{endless}: {heard:?}"
+        );
     }
 }
 
@@ -214,7 +241,8 @@ async fn a_script_has_no_files_no_bytecode_and_nothing_of_earlier_scripts() {
     let gateway = databases(&node).await;
     let mut talk = Talk::to(&gateway).await;
     let globals = "load loadstring loadfile dofile require package io os debug coroutine print".split(' ');
-    let others = ["string.dump(type)", "setmetatable({}, {__gc = type})", "cjson.decode(string.rep('[', 99999))"];
+    let others =
+        ["string.dump(type)", "setmetatable({}, {__gc = type})", "cjson.decode(string.rep('[', 99999))"];
     for script in globals.chain(others).map(|text| format!("return {text}")).chain(["\\x1bLuaT".to_owned()]) {
         talk.send(&format!("EVAL \"{script}\" 0\r\n")).await;
         assert!(talk.lines(1).await[0].starts_with("-ERR "), "{script}");
@@ -225,14 +253,30 @@ async fn a_script_has_no_files_no_bytecode_and_nothing_of_earlier_scripts() {
 #[tokio::test]
 async fn a_token_needs_the_bucket_of_its_database_and_a_reader_runs_no_script() {
     let tokens = tempfile::NamedTempFile::new().unwrap();
-    let entry = |name: &str, rest: &str| format!("[{name}]\nsha256 = \"{}\"\n{rest}\n", hash(&Token::new(name).unwrap()));
-    let known = entry("look", "role = \"reader\"") + &entry("one", "role = \"writer\"\nbuckets = [\"redis1\"]");
+    let entry = |name: &str, rest: &str| {
+        format!("[{name}]\nsha256 = \"{}\"\n{rest}\n", hash(&Token::new(name).unwrap()))
+    };
+    let known =
+        entry("look", "role = \"reader\"") + &entry("one", "role = \"writer\"\nbuckets = [\"redis1\"]");
     std::fs::write(tokens.path(), known + &entry("all", "role = \"writer\"")).unwrap();
     let node = alone().await;
-    let settings = GatewaySettings { tokens: Some(tokens.path().to_owned()), handshake: TIMEOUT, ..GatewaySettings::new("127.0.0.1:0") };
+    let settings = GatewaySettings {
+        tokens: Some(tokens.path().to_owned()),
+        handshake: TIMEOUT,
+        ..GatewaySettings::new("127.0.0.1:0")
+    };
     let gateway = Gateway::open(&node, settings).await.unwrap();
-    let (mut talk, refused) = (Talk::to(&gateway).await, "-NOPERM this token is not valid for the bucket \"redis0\"\r\n");
-    talk.ask("AUTH all\r\nSET k v\r\nAUTH one\r\nGET k\r\nGET k\r\n", &format!("+OK\r\n+OK\r\n+OK\r\n{refused}{refused}")).await;
-    talk.ask("SELECT 1\r\nFLUSHALL\r\nSUBSCRIBE c\r\nAUTH look\r\nSELECT 0\r\n", &format!("+OK\r\n+OK\r\n{refused}+OK\r\n+OK\r\n")).await;
+    let (mut talk, refused) =
+        (Talk::to(&gateway).await, "-NOPERM this token is not valid for the bucket \"redis0\"\r\n");
+    talk.ask(
+        "AUTH all\r\nSET k v\r\nAUTH one\r\nGET k\r\nGET k\r\n",
+        &format!("+OK\r\n+OK\r\n+OK\r\n{refused}{refused}"),
+    )
+    .await;
+    talk.ask(
+        "SELECT 1\r\nFLUSHALL\r\nSUBSCRIBE c\r\nAUTH look\r\nSELECT 0\r\n",
+        &format!("+OK\r\n+OK\r\n{refused}+OK\r\n+OK\r\n"),
+    )
+    .await;
     talk.ask("EXISTS k\r\nEVAL_RO return 0\r\n", ":1\r\n-NOPERM this token has no permission").await;
 }

@@ -5,8 +5,8 @@ use std::cell::Cell;
 use std::time::Duration;
 
 use ringkeep::{Env, Node, Settings};
-use ringkeep_ring::{BucketSettings, Replicas, Resolver};
 use ringkeep_gateway::{Gateway, GatewaySettings};
+use ringkeep_ring::{BucketSettings, Replicas, Resolver};
 use ringkeep_testing::{Cluster, ClusterOptions};
 use ringkeep_wire::{Token, hash};
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
@@ -316,11 +316,7 @@ async fn a_client_without_a_token_is_disconnected_at_the_deadline() {
 #[tokio::test]
 async fn a_stranger_sends_little_and_an_address_has_its_part() {
     let node = alone().await;
-    let settings = GatewaySettings {
-        clients_per_address_max: 1,
-        handshake: TIMEOUT,
-        ..sharded()
-    };
+    let settings = GatewaySettings { clients_per_address_max: 1, handshake: TIMEOUT, ..sharded() };
     let gateway = guarded(&node, settings).await;
     let mut stranger = Talk::to(&gateway).await;
     stranger.ask("PING\r\n", "-NOAUTH Authentication required.\r\n").await;

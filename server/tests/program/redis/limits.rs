@@ -36,11 +36,7 @@ async fn with_tokens(node: &Node) -> Gateway {
         |role| format!("[{role}]\nsha256 = \"{}\"\nrole = \"{role}\"\n", hash(&Token::new(role).unwrap()));
     std::fs::write(tokens.path(), entry("reader") + &entry("writer")).unwrap();
     let tokens = tokens.into_temp_path().keep().unwrap();
-    let settings = GatewaySettings {
-        tokens: Some(tokens.clone()),
-        handshake: TIMEOUT,
-        ..sharded()
-    };
+    let settings = GatewaySettings { tokens: Some(tokens.clone()), handshake: TIMEOUT, ..sharded() };
     let gateway = Gateway::open(node, settings).await.unwrap();
     // Without the file, the tokens stay valid.
     std::fs::remove_file(tokens).unwrap();

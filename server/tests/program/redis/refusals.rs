@@ -1,8 +1,8 @@
 //! Tests that no client mistakes a rejected command for executed, or an executed one for rejected.
 
 use ringkeep::Node;
-use ringkeep_ring::{BucketSettings, Replicas};
 use ringkeep_gateway::{Gateway, GatewaySettings};
+use ringkeep_ring::{BucketSettings, Replicas};
 use ringkeep_wire::{Token, hash};
 
 use super::gateway::{Talk, alone, served, sharded};
@@ -39,8 +39,7 @@ async fn a_client_can_authenticate_after_a_refused_transaction() {
     };
     std::fs::write(tokens.path(), entry("shop", "writer") + &entry("look", "reader")).unwrap();
     let node = alone().await;
-    let settings =
-        GatewaySettings { tokens: Some(tokens.path().to_owned()), ..sharded() };
+    let settings = GatewaySettings { tokens: Some(tokens.path().to_owned()), ..sharded() };
     let unknown = "-NOAUTH Authentication required.\r\n";
     let carts = eventual(&node, settings.clone()).await;
     let mut talk = Talk::to(&carts).await;
