@@ -48,7 +48,7 @@ class Ring:
 
     def __init__(self, nodes):
         self.nodes = nodes
-        until(lambda: (status := nodes[0].ask("status")).get("healthy") and len(status["members"]) == 3)
+        until(lambda: (status := nodes[0].ask("status")).get("health") == "healthy" and len(status["members"]) == 3)
         with redis.Redis.from_url(nodes[0].url, socket_timeout=TIMEOUT) as client:
             client.delete("first")
         leader = self.leader()

@@ -69,10 +69,10 @@ const FLOWS = {
       const http = require('node:http').createServer().listen(0, '127.0.0.1')
       await once(http, 'listening')
       const io = new (require('socket.io').Server)(http, { adapter: createAdapter(new Redis(url), new Redis(url)) })
-      return io.on('connection', (socket) => socket.join('room'))
+      return [io.on('connection', (socket) => socket.join('room')), http.address().port]
     }
-    const [one, other] = [await serve(), await serve()]
-    const client = require('socket.io-client').io(`http://127.0.0.1:${other.httpServer.address().port}`)
+    const [[one], [, port]] = [await serve(), await serve()]
+    const client = require('socket.io-client').io(`http://127.0.0.1:${port}`)
     await until(async () => (await one.in('room').fetchSockets()).length === 1)
     for (const text of ['before', 'after']) {
       if (text === 'after') await killLeader()

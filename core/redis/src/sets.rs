@@ -5,10 +5,11 @@ use std::collections::BTreeSet;
 use bytes::Bytes;
 
 use super::arguments::{Args, index, refusal, syntax_error};
-use super::collection::Collection;
+use super::collection::{Collection, OPEN_BYTES};
 use super::context::Context;
 use super::members;
-use super::tree::Entry;
+use super::tree::{ENTRY_WORK, Entry};
+use ringkeep_base::account;
 use ringkeep_base::error::Result;
 use ringkeep_commands::collections::Type;
 use ringkeep_commands::{Done, Reply, Stop};
@@ -74,10 +75,12 @@ pub(crate) fn spop(cx: &mut Context<'_>, args: Args<'_>) -> Done {
 
 /// The union, intersection or difference of sets, as the name of the command says.
 fn combine(cx: &mut Context<'_>, keys: &[Bytes]) -> Result<Vec<Entry>, Stop> {
+    account::hold(keys.len() * OPEN_BYTES)?;
     let mut sets = keys.iter().map(|key| open(cx, key)).collect::<Result<Vec<_>, _>>()?;
     if cx.name.starts_with("sunion") {
         let mut all = BTreeSet::new();
         for mut set in sets {
+            cx.view.work(index(set.len()).saturating_mul(4 * ENTRY_WORK))?;
             all.extend(set.names(cx, 0..u64::MAX)?);
         }
         return Ok(all.into_iter().collect());

@@ -7,9 +7,11 @@ use std::ops::Range;
 use bytes::Bytes;
 
 use super::arguments::{Args, index, positions, refusal, syntax_error};
-use super::collection::{Collection, delete};
+use super::collection::{Collection, OPEN_BYTES, delete};
 use super::context::Context;
 use super::float::{parse_float, score_of, sortable};
+use super::tree::ENTRY_WORK;
+use ringkeep_base::account;
 use ringkeep_base::error::Result;
 use ringkeep_commands::collections::Type;
 use ringkeep_commands::{Done, Reply, Stop};
@@ -401,6 +403,7 @@ impl Combination {
         for (position, (mut set, weight)) in sets.into_iter().enumerate() {
             if position == 0 || is_union {
                 for (member, stored) in set.names(cx, 0..u64::MAX)? {
+                    cx.view.work(4 * ENTRY_WORK)?;
                     let new = or_zero(score(&stored, weight));
                     all.entry(member).and_modify(|old| *old = (self.aggregate)(*old, new)).or_insert(new);
                 }
@@ -429,6 +432,7 @@ pub(crate) fn combine(cx: &mut Context<'_>, all: Args<'_>) -> Done {
     }
     let count = index(args.integer(0)?.unsigned_abs());
     let (keys, options) = args.from(1).split_at_checked(count).ok_or_else(syntax_error)?;
+    account::hold(keys.len() * OPEN_BYTES)?;
     let either = |key| match open(cx, key) {
         Err(Stop::Error(_)) => Collection::open(cx, key, Type::Set),
         opened => opened,

@@ -8,6 +8,7 @@ use std::ops::Range;
 use bytes::{BufMut, Bytes};
 
 use super::arguments::index;
+use ringkeep_base::account::{self, ITEM_BYTES};
 use ringkeep_base::error::{Error, Result};
 use ringkeep_commands::collections::Pages;
 use ringkeep_commands::{Expiry, View};
@@ -260,6 +261,8 @@ impl Pager {
         if page.is_leaf() {
             let slots = page.slots.iter().take(index(range.end)).skip(index(range.start));
             view.work(slots.len() * ENTRY_WORK)?;
+            // The entries keep their page in memory.
+            account::hold(slots.len() * ITEM_BYTES + page.byte_len())?;
             out.extend(slots.map(|slot| (slot.key.clone(), slot.value.clone())));
             return Ok(());
         }

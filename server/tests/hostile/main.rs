@@ -22,7 +22,7 @@ use std::time::Duration;
 use attack::Attack;
 use futures_util::future::join_all;
 use node::{Measured, NodeProcess};
-use requests::{Generator, LARGE_KEYS, MEDIUM_KEYS, Port, SIBLING_KEYS};
+use requests::{COLLECTIONS, Generator, LARGE_KEYS, MEDIUM_KEYS, Port, SIBLING_KEYS};
 use ringkeep::{Bucket, Client, Env};
 use ringkeep_base::settings::TlsSettings;
 use ringkeep_ring::{BucketSettings, Replicas, Resolver};
@@ -108,6 +108,7 @@ impl Target {
             let long = (0..300).map(|number| (format!("{{a}}{number:04000}"), "v"));
             assert!(bucket.put_many(long).await.iter().all(Result::is_ok));
         }
+        attack::fill(&nodes[0], COLLECTIONS.map(|(.., command)| command)).await;
         // A scan loads all shards. The members' lists leave out large values, but each must appear in its page.
         assert_eq!(large_values(&honest.default_bucket()).await, LARGE_KEYS.len());
         assert_eq!(large_values(&honest.bucket("eventual")).await, LARGE_KEYS.len() + 2 * SIBLING_KEYS.len());

@@ -12,7 +12,7 @@ use ringkeep_base::env::SystemClock;
 use ringkeep_base::hex;
 use ringkeep_base::ids::{BucketId, NodeNumber, TraceId};
 use ringkeep_commands::{Call, Command, Expected, KEYS_MAX, Rights};
-use ringkeep_gateway::command::{COMMANDS, Keys};
+use ringkeep_gateway::command::{COMMANDS, Keys, Run};
 use ringkeep_ring::{RequestedLevel, Topology};
 use ringkeep_wire::control::{self, proto};
 use ringkeep_wire::feed::{FeedAction, FeedRequest, TOPICS_MAX, Topic};
@@ -26,8 +26,19 @@ pub(crate) const LARGE_KEYS: [&str; 4] = ["{a}1", "{a}2", "{a}3", "large"];
 /// Keys of the eventual bucket with two siblings of almost 8 MiB. Two are neighbours in a table.
 pub(crate) const SIBLING_KEYS: [&str; 3] = ["{a}4", "{a}5", "siblings"];
 pub(crate) const MEDIUM_KEYS: [&str; 2] = ["{a}m", "medium"];
-const WORDS: [&str; 12] =
-    ["0", "1", "-1", "3", "10000", "8000000", "*", "*0*0*0*1", "MATCH", "COUNT", "get", "all"];
+/// Collections of the default bucket: the first letter of their commands, their key, and the command that adds an
+/// element. Each element has the arguments of that command and 1 kB.
+pub(crate) const COLLECTIONS: [(char, &str, &str); 5] = [
+    ('h', "{a}hash", "HSET {a}hash #"),
+    ('l', "{a}list", "RPUSH {a}list"),
+    ('s', "{a}set", "SADD {a}set"),
+    ('x', "{a}stream", "XADD {a}stream * #"),
+    ('z', "{a}zset", "ZADD {a}zset #"),
+];
+const WORDS: [&str; 15] = [
+    "0", "1", "-1", "3", "10000", "8000000", "-8000000", "-", "+", "*", "*0*0*0*1", "MATCH", "COUNT", "get",
+    "all",
+];
 /// Most bytes that one connection sends.
 const SENT_BYTES_MAX: usize = 24 << 20;
 
@@ -125,10 +136,17 @@ impl Generator {
             arguments.push(self.pick(subcommands).into());
         }
         let (count, mut bytes) = (usize::try_from(entry.arity.abs()).unwrap() + more, 0);
+        let has_collection = matches!(entry.run, Run::Extension(command) if command.group != "string");
+        let collection =
+            COLLECTIONS.iter().find(|(letter, ..)| has_collection && entry.name.starts_with(*letter));
+        let key = || collection.map_or_else(|| self.key(), |(_, key, _)| Bytes::from(*key));
         let same = (more > 4).then(|| self.argument());
         while arguments.len() < count && bytes < 9 << 20 {
             let argument = match (entry.keys, arguments.len()) {
-                (Keys::All, _) | (Keys::First | Keys::Pairs, 1) => self.key(),
+                (Keys::Counted, 1) => (count - 2).to_string().into(),
+                (Keys::Streams, 1) => "STREAMS".into(),
+                (Keys::Streams, at) if at > count / 2 => "0".into(),
+                (Keys::All | Keys::Counted | Keys::Streams, _) | (Keys::First | Keys::Pairs, 1) => key(),
                 (Keys::Everything, 1) => "0".into(),
                 _ => same.clone().unwrap_or_else(|| self.argument()),
             };
@@ -373,6 +391,15 @@ impl Generator {
             (Port::Wire, repeated(gets(2), 60)),
             (Port::Wire, repeated(frame(&self.transact(checks, KEYS_MAX, false)), 10)),
             (Port::Redis, names),
+            (Port::Redis, transaction(repeated(command(&["LRANGE", "{a}list", "0", "-1"]), 200))),
+            (Port::Redis, repeated(command(&["ZRANDMEMBER", "{a}zset", "-8000000", "WITHSCORES"]), 10)),
+            (
+                Port::Redis,
+                repeated(
+                    command(&["SUNION", "{a}set"].into_iter().chain(["{a}set"; 900]).collect::<Vec<_>>()),
+                    10,
+                ),
+            ),
             (Port::Redis, vec![command(&watch)]),
             (Port::Redis, transaction(repeated(command(&["COMMAND", "DOCS"]), 20_000))),
             (Port::Redis, transaction(repeated(command(&["GET", MEDIUM_KEYS[0]]), 250))),

@@ -11,7 +11,7 @@ use xxhash_rust::xxh3::xxh3_64;
 
 use super::arguments::index;
 use super::context::{Context, topic};
-use super::tree::{Entry, Page, Pager, Reader, damaged, put_number};
+use super::tree::{ENTRY_WORK, Entry, Page, Pager, Reader, damaged, put_number};
 use ringkeep_base::error::Result;
 use ringkeep_commands::collections::{Pages, Type, release_pages, split_head, wrong_type};
 use ringkeep_commands::{Call, Done, Expiry, Reply, Stop, View, unpack};
@@ -19,6 +19,8 @@ use ringkeep_commands::{Call, Done, Expiry, Reply, Stop, View, unpack};
 /// How often the leader checks that the pages of a collection still belong to its key, in milliseconds. Only `SET`
 /// and the like replace a head without releasing its pages, because they do not read it.
 const CHECK_INTERVAL_MS: u64 = 3_600_000;
+/// The memory of an open collection, with full roots.
+pub(crate) const OPEN_BYTES: usize = 16 << 10;
 /// The bytes of the hash before each name.
 const HASH_BYTES: usize = 4;
 
@@ -114,7 +116,7 @@ impl Collection {
 
     /// The value of a name.
     pub(crate) fn get(&mut self, cx: &mut Context<'_>, name: &[u8]) -> Result<Option<Bytes>> {
-        cx.view.work(name.len())?;
+        cx.view.work(4 * ENTRY_WORK + name.len())?;
         Ok(self.pager.find(cx.view, &self.names, &name_key(name))?.1)
     }
 

@@ -98,7 +98,7 @@ impl Budget {
     /// # Errors
     /// The reason for which the transaction fails.
     pub(super) fn end(&self) -> Result<usize, Error> {
-        self.failure.get().cloned().map_or(Ok(self.steps.get().saturating_mul(2)), Err)
+        self.failure.get().cloned().map_or(Ok(self.steps.get() / 2), Err)
     }
 }
 

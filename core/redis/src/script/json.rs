@@ -55,7 +55,10 @@ fn write(value: &Value, budget: &Budget, depth: usize, out: &mut Vec<u8>) -> Res
         Value::Table(table) if depth < DEPTH_MAX => write_table(table, budget, depth + 1, out)?,
         Value::Table(_) => return Err(Error::runtime("Cannot serialise, excessive nesting")),
         other => {
-            return Err(Error::runtime(format!("Cannot serialise {}: type not supported", other.type_name())));
+            return Err(Error::runtime(format!(
+                "Cannot serialise {}: type not supported",
+                other.type_name()
+            )));
         }
     }
     Ok(())
