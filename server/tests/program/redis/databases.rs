@@ -92,7 +92,7 @@ async fn a_sharded_bucket_has_collections_with_the_rules_of_redis_cluster_and_no
     let changes = ringkeep_ring::BucketChanges { scripts: Some(true), ..Default::default() };
     node.alter_bucket("default", changes).await.unwrap();
     let script = "EVAL \"return redis.pcall('llen', ARGV[1])\" 1 {t}";
-    talk.ask(&format!("{script} {{t}}b\r\n{script} other\r\n"), &format!(":300\r\n{apart}")).await;
+    talk.ask(&format!("{script} {{t}}b\r\n{script} another\r\n"), &format!(":300\r\n{apart}")).await;
 }
 
 #[tokio::test]
