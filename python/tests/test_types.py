@@ -69,7 +69,10 @@ def check(directory: Path, *arguments: str) -> None:
 
 def test_the_stubs_agree_with_the_module(tmp_path: Path) -> None:
     # Runs in another directory, to check the installed package instead of the sources next to it.
-    check(tmp_path, "mypy.stubtest", "ringkeep", "--mypy-config-file", str(PYTHON / "pyproject.toml"))
+    # `typing` adds this method to generic named tuples, and names its parameter otherwise than typeshed does.
+    (tmp_path / "allowed").write_text(r"(ringkeep\._types\.\w+\.__class_getitem__)?")
+    options = ["--mypy-config-file", str(PYTHON / "pyproject.toml"), "--allowlist", str(tmp_path / "allowed")]
+    check(tmp_path, "mypy.stubtest", "ringkeep", *options)
 
 
 def test_the_generated_code_of_all_languages_is_up_to_date() -> None:

@@ -244,7 +244,7 @@ def test_tasks_that_are_cancelled_at_any_moment_lose_nothing() -> None:
         return await wait() if task.cancelled() else task.result()
 
     async def main(node: ringkeep.Node) -> None:
-        async with asyncio.timeout(TIMEOUT), aio.connect(node.address) as db:
+        async with asyncio.timeout(TIMEOUT), aio.connect(f"ringkeep://{node.address}") as db:
             queue, watch, messages = db.queue("q"), await db.watch(prefix="k"), await db.subscribe("c")
             for number in range(40):
                 value, turns = b"%d" % number, number % 4
@@ -268,7 +268,7 @@ def test_ten_thousand_idle_waiters_leave_room_for_other_calls(remote: bool) -> N
     async def main() -> None:
         async with asyncio.timeout(TIMEOUT), aio.open(listen="127.0.0.1:0", create=True) as node:
             await node.ready(TIMEOUT)
-            db = await aio.connect(node.address) if remote else node
+            db = await aio.connect(f"ringkeep://{node.address}") if remote else node
             queue = db.queue("q")
             feeds = [await db.subscribe(f"c{number}") for number in range(2_500)]
             feeds += [await db.watch(f"k{number}") for number in range(2_500)]

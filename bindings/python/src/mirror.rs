@@ -83,7 +83,7 @@ impl Mirror {
 #[pymethods]
 impl Mirror {
     /// Returns the value, or the default if the key is absent.
-    #[pyo3(signature = (key, default=None, /))]
+    #[pyo3(signature = (key, default=None))]
     fn get(&self, key: &Object<'_>, default: Option<Py<PyAny>>) -> PyResult<Option<Py<PyAny>>> {
         Ok(self.value(key)?.or(default))
     }
