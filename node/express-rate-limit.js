@@ -29,8 +29,10 @@ class RateLimitStore {
   }
 
   async decrement(key) {
-    // Unlike `incr`, this creates no counter if the window has ended.
-    await this.#bucket.update(this.prefix + key, (hits) => hits && hits - 1)
+    if ((await this.get(key)) === undefined) return
+    const add = (hits) => this.#bucket.incr(this.prefix + key, hits, { ttl: this.#window })
+    // An `update` would have to take turns with other requests. If the window has just ended, no hit is left.
+    if ((await add(-1)) < 0) await add(1)
   }
 
   async resetKey(key) {

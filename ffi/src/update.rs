@@ -5,7 +5,7 @@ use std::ffi::c_void;
 
 use bytes::Bytes;
 use ringkeep_surface::{
-    Entry, Error, ErrorKind, LockHandle, Operation, Receipt, Reply, Result, WriteOptions, errors,
+    Condition, Entry, Error, ErrorKind, LockHandle, Operation, Receipt, Reply, Result, WriteOptions, errors,
 };
 
 use crate::bucket::rk_bucket;
@@ -153,8 +153,12 @@ pub unsafe extern "C" fn rk_get_or_set(
         let decision = unsafe { change(r#fn, user, &rk_entry::of(None, None)) };
         let status = decision.and_then(|decision| match decision {
             Decision::Store(value) => {
-                bucket.run::<Receipt>(Operation::Put { key, value: value.clone(), options })?;
-                out.give(rk_entry::of(Some(value), None));
+                // A value that was put meanwhile is newer.
+                let options = WriteOptions { condition: Some(Condition::Absent), ..options };
+                match bucket.run::<Receipt>(Operation::Put { key, value: value.clone(), options }) {
+                    Err(error) if error.kind() != ErrorKind::ConditionFailed => return Err(error),
+                    _ => out.give(rk_entry::of(Some(value), None)),
+                }
                 Ok(errors::OK)
             }
             Decision::Delete => Ok(errors::NOT_FOUND),

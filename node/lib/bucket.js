@@ -247,7 +247,11 @@ class Bucket {
       // No needless `await`, as in `merge`.
       const encoded = codec.encode(finished(isPromise(result) ? await result : result))
       const stored = codec.stored(encoded)
-      await run((id) => native.bucketPut(this.#native, id, checked, encoded, options.writeOptions({ ttl })), signal, codec)
+      const given = options.writeOptions({ ttl, ifAbsent: true })
+      await run((id) => native.bucketPut(this.#native, id, checked, encoded, given), signal, codec).catch((error) => {
+        // A value that was put meanwhile is newer.
+        if (error.code !== 'RINGKEEP_CONDITION_FAILED') throw error
+      })
       return stored
     } finally {
       // If this fails, the release is repeated in the background.

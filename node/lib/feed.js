@@ -80,14 +80,17 @@ class Feed {
 
 /** Lets `for await` take the promise of a feed. That loop owns the feed, and closes it after an error too. */
 function iterablePromise(promise) {
-  promise[Symbol.asyncIterator] = async function* () {
-    const feed = await promise
-    try {
-      yield* feed
-    } finally {
-      feed.close()
-    }
-  }
+  // No generator, because its `return` would wait for a pending `next`.
+  promise[Symbol.asyncIterator] = () => ({
+    async next() {
+      const feed = await promise
+      return feed.next().catch((error) => {
+        feed.close()
+        throw error
+      })
+    },
+    return: async (value) => (await promise).return(value)
+  })
   return promise
 }
 

@@ -150,6 +150,19 @@ test('get_or_set_computes_once_and_lets_the_next_one_try_after_an_error', async 
   assert.deepEqual(results.filter((result) => result !== 'no database'), times(9, () => ({ runs: 2 })))
 })
 
+test('get_or_set_keeps_a_value_that_is_put_while_it_computes', async (t) => {
+  const { json } = await opened(t)
+  assert.equal(await json.getOrSet('k', () => json.put('k', 'new').then(() => 'old')), 'old')
+  assert.equal(await json.get('k'), 'new')
+})
+
+test('a_loop_can_be_ended_while_it_waits', async (t) => {
+  const changes = (await opened(t)).db.watch('k')[Symbol.asyncIterator]()
+  const pending = changes.next()
+  await changes.return()
+  assert.equal((await pending).done, true)
+})
+
 test('wrong_arguments_are_refused_and_change_nothing', async (t) => {
   const { db } = await opened(t)
   const mail = db.queue('mail')

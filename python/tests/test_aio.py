@@ -33,8 +33,8 @@ PAIRS = [
     (ringkeep.ClusterAdmin, aio.ClusterAdmin),
 ]
 #: Methods of `ringkeep.aio` that are no coroutines.
-PLAIN = {"bucket", "scan", "metrics", "events", "lock"}
-PLAIN_OF: dict[type, set[str]] = {ringkeep.Transaction: {"put", "delete"}, ringkeep.Lock: {"check"}}
+PLAIN = {"bucket", "scan", "metrics", "events", "lock", "queue", "watch", "subscribe", "mirror"}
+PLAIN_OF: dict[type, set[str]] = {ringkeep.Transaction: {"put", "delete", "push"}, ringkeep.Lock: {"check"}}
 
 
 def public(kind: type) -> set[str]:
@@ -82,9 +82,10 @@ def test_aio_takes_the_same_types() -> None:
     kinds = {"Bucket", "Store", "Scan", "Job"}
     sync = annotated((package / "_ringkeep.pyi").read_text(), kinds)
     mirror = annotated((package / "aio.py").read_text(), kinds)
-    # The sync stub has an extra overload of `get` for the default. `fn` and the items of `put_many` may be async, and
-    # `resolve` has an alias.
-    for name in ("Bucket.get", "Bucket.put_many", "Bucket.merge", "Bucket.update", "Bucket.transaction", "Store.bucket"):
+    # The sync stub has an extra overload of `get` for the default. `fn`, `compute` and the items of `put_many` may be
+    # async, and `resolve` has an alias.
+    with_functions = ("Bucket.merge", "Bucket.update", "Bucket.transaction", "Bucket.get_or_set")
+    for name in ("Bucket.get", "Bucket.put_many", "Store.bucket", *with_functions):
         assert name in sync and name in mirror
         del sync[name], mirror[name]
     assert {name: [one.replace("_T", "T") for one in types] for name, types in sync.items()} == mirror

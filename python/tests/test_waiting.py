@@ -64,6 +64,11 @@ def test_get_or_set_computes_once_and_passes_the_turn_after_an_exception(db: rin
     assert len(calls) == 2
 
 
+def test_get_or_set_keeps_a_value_that_is_put_while_it_computes(db: ringkeep.Node) -> None:
+    assert db.get_or_set("k", lambda: db.put("k", "new") and b"old") == b"old"
+    assert db.get("k") == b"new"
+
+
 def test_a_mirror_is_a_mapping_that_decodes_each_value_once(db: ringkeep.Node) -> None:
     bucket = db.bucket("default", codec="json")
     bucket.put_many({"f:a": [1], "f:b": [2], "f:null": None})

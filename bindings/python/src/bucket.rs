@@ -7,7 +7,7 @@ use pyo3::prelude::*;
 use pyo3::sync::PyOnceLock;
 use pyo3::types::PyTuple;
 use pyo3::{IntoPyObjectExt, PyTraverseError, PyVisit};
-use ringkeep_surface::{BucketHandle, Operation, Reply, Result, WriteOptions};
+use ringkeep_surface::{BucketHandle, Condition, ErrorKind, Operation, Reply, Result, WriteOptions};
 
 use crate::buffers::{Codec, bytes_of, frozen_key};
 use crate::call::{Caller, callback, finished, or_raise};
@@ -297,13 +297,17 @@ impl Bucket {
         self.start(key.py(), operation, |handle, _, caller| Lock { handle, caller })
     }
 
-    /// Second half of `get_or_set`: stores a value, and returns it as a read would.
+    /// Second half of `get_or_set`: stores a value unless a newer one was put, and returns it as a read would.
     #[pyo3(signature = (key, value, ttl, /))]
     fn _set(&self, key: &Object<'_>, value: &Object<'_>, ttl: Option<&Object<'_>>) -> PyResult<Py<PyAny>> {
         let (py, key, bytes) = (key.py(), bytes_of(key, "key")?, self.view.codec.encode(value)?);
         let stored = self.view.codec.decode(py, &bytes)?;
-        let operation = Operation::Put { key, value: bytes, options: options::change(ttl, None, None)? };
-        self.run_then(py, operation, |py, view, reply| view.or_raise(py, reply).map(|_| stored))
+        let options =
+            WriteOptions { condition: Some(Condition::Absent), ..options::change(ttl, None, None)? };
+        self.run_then(py, Operation::Put { key, value: bytes, options }, |py, view, reply| match reply {
+            Err(error) if error.kind() == ErrorKind::ConditionFailed => Ok(stored),
+            reply => view.or_raise(py, reply).map(|_| stored),
+        })
     }
 
     /// Returns the queue of jobs with this name. It needs no creation. Only in strong buckets.

@@ -42,6 +42,8 @@ number!(
 impl Time {
     /// The first invalid time: 2^63.
     pub const LIMIT: Self = Self(1 << 63);
+    /// The last valid time.
+    pub const MAX: Self = Self(Self::LIMIT.0 - 1);
 
     /// Converts the time since an origin, such as the Unix epoch. The resolution is 15 ns.
     #[must_use]

@@ -24,7 +24,7 @@ pub use call::{
 };
 pub use lines::{GRACE_MS, Lines, POLL_MS, RESERVATION_MS_MAX, Ticket};
 pub use locks::{LOCK_MARK, PERMITS_MAX};
-pub use packed::{Inner, pack, unpack};
+pub use packed::{Inner, frees_space, pack, unpack};
 pub use queues::{Ending, check_delay};
 pub use reply::{NOT_AN_INTEGER, OVERFLOW, Outcome, REPLIES_TOO_LARGE, Replies, Reply, TOO_LONG};
 pub use table::{Command, Keys, Rights, Spec, takes};

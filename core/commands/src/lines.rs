@@ -18,7 +18,8 @@ use super::view::View;
 use ringkeep_base::account::{Charge, Scope};
 use ringkeep_base::error::Result;
 
-/// How long a waiter keeps its place after a signal, in milliseconds. A dead process delays the others this long.
+/// How long a waiter keeps its place after a signal, in milliseconds. A dead process delays the others this long,
+/// and several twice as long.
 pub const GRACE_MS: u64 = 1_000;
 /// The longest poll, in milliseconds.
 pub const POLL_MS: u64 = 5_000;
@@ -32,6 +33,9 @@ const ENTRY_BYTES: usize = 512;
 const RESERVATIONS_MAX: usize = 256;
 /// The most signals in a reply. A session that leaves more unread has few places for them: see `signal`.
 const SIGNALS_MAX: usize = 4_096;
+
+/// A signal for no waiter. It only shows whether a store still polls.
+const PROBE: u64 = u64::MAX;
 
 /// Identifies a waiter. Tickets sort in the order of arrival.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Default, Debug)]
@@ -225,7 +229,12 @@ impl Lines {
         let Some(line) = self.lines.get_mut(topic) else { return };
         let Some(ticket) = line.asleep.pop_first() else { return };
         line.awake.insert(ticket, end_ms);
-        self.set_timer(end_ms, Timer::Grace(ticket));
+        self.send(ticket);
+    }
+
+    /// Passes a signal to the store of a waiter, and begins its grace.
+    fn send(&mut self, ticket: Ticket) {
+        self.set_timer(self.now_ms + GRACE_MS, Timer::Grace(ticket));
         if let Some(session) = self.sessions.get_mut(&ticket.session) {
             // Only a client that never polls gets here with more signals than places.
             if session.signals.len() < session.places.len() + SIGNALS_MAX {
@@ -276,7 +285,12 @@ impl Lines {
                 }
                 Timer::Grace(ticket) => match self.sessions.get(&ticket.session) {
                     // The store is dead or paused, so its other waiters would cause the same delay.
-                    Some(session) if session.signals.contains(&ticket.waiter) => self.close(ticket.session),
+                    Some(session) if session.signals.contains(&ticket.waiter) => {
+                        self.close(ticket.session);
+                        if ticket.waiter != PROBE {
+                            self.probe();
+                        }
+                    }
                     _ => self.leave(ticket),
                 },
                 Timer::Session(id) => match self.sessions.get(&id) {
@@ -288,6 +302,13 @@ impl Lines {
             }
         }
         self.timers.first().map(|(at_ms, _)| *at_ms)
+    }
+
+    /// Finds all dead stores within one grace. Processes often end together, and each would delay the others again.
+    fn probe(&mut self) {
+        let is_due = |(_, one): &(&u64, &Session)| !one.places.is_empty() && one.signals.is_empty();
+        let sessions: Vec<_> = self.sessions.iter().filter(is_due).map(|(id, _)| *id).collect();
+        sessions.into_iter().for_each(|session| self.send(Ticket { arrival: 0, session, waiter: PROBE }));
     }
 
     fn close(&mut self, id: u64) {
@@ -425,6 +446,18 @@ mod tests {
         lines.now_ms = GRACE_MS;
         lines.tick();
         assert_eq!(awake(&lines), [3]);
+    }
+
+    #[test]
+    fn many_dead_stores_delay_the_others_twice() {
+        let (mut lines, _) = waiting(&[1, 2, 3, 4, 5, 6]);
+        lines.signal(b"lock");
+        for now_ms in [GRACE_MS, 2 * GRACE_MS] {
+            lines.now_ms = now_ms;
+            lines.tick();
+            lines.confirm([5, 12, 1]);
+        }
+        assert_eq!((awake(&lines), lines.sessions.len()), (vec![4], 1));
     }
 
     #[test]

@@ -73,6 +73,8 @@ struct Session {
     page: FeedPage,
     has_news: bool,
     was_polled: bool,
+    /// Whether it had to give way to other sessions. It takes no messages until its next poll.
+    is_stalled: bool,
     news: Arc<Notify>,
     /// `None` for the node's own process.
     charge: Option<Charge>,
@@ -138,6 +140,7 @@ impl Sessions {
         let number = self.env.trace().0;
         followers.visit(true, &message.channel, |id| {
             account::work(ITEM_BYTES);
+            make_room(sessions, *id, message.byte_len());
             sessions.get_mut(id).into_iter().for_each(|session| session.push(number, &copy));
         });
         Ok(())
@@ -326,15 +329,22 @@ impl Session {
             return;
         }
         let bytes = message.byte_len();
-        while self.message_bytes + bytes > QUEUE_BYTES_MAX || !self.has_room(bytes) {
+        if self.is_stalled || !self.has_room(bytes) {
+            return self.stall();
+        }
+        while self.message_bytes + bytes > QUEUE_BYTES_MAX && self.pop().is_some() {
             self.page.lacks_messages = true;
-            if self.pop().is_none() {
-                return self.wake();
-            }
-            self.settle();
         }
         self.messages.push_back(message.clone());
         self.message_bytes += bytes;
+        self.settle();
+        self.wake();
+    }
+
+    /// Drops all messages, also those that arrive before the next poll.
+    fn stall(&mut self) {
+        (self.messages, self.message_bytes) = Default::default();
+        (self.is_stalled, self.page.lacks_messages) = (true, true);
         self.settle();
         self.wake();
     }
@@ -357,9 +367,20 @@ impl Session {
             page.messages.extend(self.pop());
         }
         self.messages.shrink_to(2 * self.messages.len() + 16);
-        (self.key_bytes, self.has_news) = (0, !self.messages.is_empty());
+        (self.key_bytes, self.is_stalled, self.has_news) = (0, false, !self.messages.is_empty());
         self.settle();
         page
+    }
+}
+
+/// Makes room for a message in the account of a session. Those that are furthest behind give way, so that the
+/// sessions of closed or paused stores cost the others nothing.
+fn make_room(sessions: &mut BTreeMap<SessionId, Session>, id: SessionId, bytes: usize) {
+    while sessions.get(&id).is_some_and(|session| !session.is_stalled && !session.has_room(bytes)) {
+        let same = sessions.range_mut((id.0, 0)..=(id.0, u64::MAX)).map(|(_, session)| session);
+        let behind = same.filter(|one| one.message_bytes > 0).max_by_key(|one| one.message_bytes);
+        let Some(session) = behind else { return };
+        session.stall();
     }
 }
 

@@ -315,7 +315,7 @@ impl State {
         let (mut batch, mut frees, mut records) = (Batch::new(), true, SmallVec::new());
         let has_followers = self.leading.as_mut().is_some_and(|leading| !leading.followers().is_empty());
         for (key, record) in changes {
-            frees &= record.is_none();
+            frees &= ringkeep_commands::frees_space(&key, record.is_none());
             if record.is_none() {
                 keys::delete_expiry(&mut batch, id, generation, &key, engine);
             }

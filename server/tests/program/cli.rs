@@ -522,6 +522,15 @@ async fn queues_are_shown_and_come_back_from_a_backup_file() {
     let folder = tempfile::tempdir().unwrap();
     let file = folder.path().join("backup").display().to_string();
     old.run(&["backup", &file]).ok();
+    // Only jobs keep a cluster from being restored.
+    let used = ringkeep::Client::connect(&new.uri(), client.env().clone())
+        .await
+        .unwrap()
+        .default_bucket()
+        .queue("mail");
+    used.push("old").await.unwrap();
+    contains(&new.run(&["restore", &file]).err, &["already has jobs"]);
+    used.claim().await.unwrap().unwrap().done().await.unwrap();
     new.run(&["restore", &file]).ok();
     contains(&new.run(&["queues"]).ok(), &["WAITING", "default  mail"]);
     let fetched: Value =

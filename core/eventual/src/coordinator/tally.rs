@@ -141,8 +141,8 @@ impl Count for Tally {
         let there = self.requirement.owners().len();
         let (needed, received) = (self.requirement.needed(), self.answered.len());
         let error = unavailable(self.name, self.whom(), needed, received, there, replicas);
-        // If only full owners are missing, a coordinator that still has space reports the same as a full one.
-        let lacks_only_space = !self.failed.is_empty() && !self.has_other_failure;
+        // One full owner is an ordinary failure. With more, a coordinator that has space reports the same as a full one.
+        let lacks_only_space = self.failed.len() > 1 && !self.has_other_failure;
         if !self.full && !lacks_only_space {
             return error;
         }
@@ -302,6 +302,9 @@ mod tests {
             tally.failed(NodeNumber(node), &full);
         }
         assert_eq!(tally.error().kind(), ErrorKind::StorageFull);
+        let mut strict = Tally::new("w", requirement(&[(&[1], 1)]));
+        strict.failed(NodeNumber(1), &full);
+        assert_eq!(strict.error().kind(), ErrorKind::QuorumUnavailable);
     }
 
     #[test]

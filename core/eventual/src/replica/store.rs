@@ -416,7 +416,7 @@ impl Replica {
         if let Some(after) = change.after {
             self.gc_schedule.note(change.partition, after);
             // Records have no order, so watchers read the key in any case.
-            self.sessions.iter().for_each(|all| all.changed(change.bucket, Time(u64::MAX), [change.key]));
+            self.sessions.iter().for_each(|all| all.changed(change.bucket, Time::MAX, [change.key]));
         }
     }
 

@@ -115,7 +115,7 @@ async fn a_mirror_has_each_write_after_sync_and_ages_without_the_cluster() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_mirror_beyond_its_size_fails_and_names_the_setting() {
+async fn a_mirror_fails_and_names_the_setting_while_it_is_too_large() {
     let db = alone().await.default_bucket();
     let options = MirrorOptions { max_bytes: Some(1_000), ..MirrorOptions::default() };
     let mirror = db.mirror(options.clone()).await.unwrap();
@@ -126,6 +126,12 @@ async fn a_mirror_beyond_its_size_fails_and_names_the_setting() {
         db.mirror(options).await.unwrap_err(),
     ];
     assert!(errors.iter().all(|error| error.message().contains("max_bytes")), "{errors:?}");
+    db.put("small", "v").await.unwrap();
+    db.delete("large").await.unwrap();
+    while mirror.sync(None).await.is_err() {
+        tokio::time::sleep(Duration::from_millis(50)).await;
+    }
+    assert_eq!(mirror.keys().unwrap(), ["small"]);
 }
 
 #[tokio::test(flavor = "multi_thread")]

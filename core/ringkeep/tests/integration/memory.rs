@@ -80,3 +80,22 @@ async fn full_followers_do_not_block_the_deletes_of_a_larger_leader() {
     assert!(refused > 50, "{refused}");
     recover(&bucket, stored).await;
 }
+
+#[tokio::test(flavor = "multi_thread")]
+async fn workers_empty_a_queue_that_has_filled_its_nodes() {
+    for size in [1, 3] {
+        let cluster = cluster(size, small(Settings::default())).await;
+        let queue = cluster.client().await.unwrap().default_bucket().queue("mail");
+        let refusal = loop {
+            let Err(error) = queue.push(vec![7; VALUE_BYTES]).await else { continue };
+            break error;
+        };
+        assert_eq!(refusal.kind(), ErrorKind::StorageFull, "{refusal}");
+        let pushed = queue.stats().await.unwrap().waiting;
+        queue.claim().await.unwrap().unwrap().release(std::time::Duration::ZERO).await.unwrap();
+        for _ in 0..pushed {
+            queue.claim().await.unwrap().unwrap().done().await.unwrap();
+        }
+        queue.push("more").await.unwrap();
+    }
+}

@@ -176,10 +176,16 @@ async fn check_empty(store: &Store, topology: &Topology) -> Result<()> {
                 ScanOptions { limit: Some(1), read: majority(bucket.kind), ..ScanOptions::default() };
             store.bucket(&bucket.name).scan(options).next().await
         };
-        let queues = || async { store.bucket(&bucket.name).queues(1).await };
-        let queue = if bucket.kind == Kind::Strong { retry(store, queues).await?.pop() } else { None };
-        let key = retry(store, first).await?.map(|item| item.key);
-        if let Some(key) = key.or(queue.map(|(name, _)| name)) {
+        // The record of an empty queue stays for an hour.
+        let queues = || async { store.bucket(&bucket.name).queues(u64::MAX).await };
+        let queues = if bucket.kind == Kind::Strong { retry(store, queues).await? } else { Vec::new() };
+        if let Some((name, _)) = queues.iter().find(|(_, jobs)| jobs.waiting + jobs.claimed + jobs.dead > 0) {
+            return Err(Error::invalid(format!(
+                "bucket {:?} already has jobs (queue {name:?}): restore needs an empty cluster. Create a new one",
+                bucket.name
+            )));
+        }
+        if let Some(key) = retry(store, first).await?.map(|item| item.key) {
             let remedy = match topology.restoring {
                 Some(_) => "Repeat the unfinished restore with the same backup",
                 None => "Create a new cluster, or clear its buckets",

@@ -65,12 +65,12 @@ impl Feed {
                 links.extend(new.map(|member| self.link(*member)));
             }
             tokio::select! {
-                           biased;
-                           Some(member) = links.next() => {
-            linked.remove(&member);
+                biased;
+                Some(member) = links.next() => {
+                    linked.remove(&member);
+                }
+                () = changed => {}
             }
-                           () = changed => {}
-                       }
         }
     }
 

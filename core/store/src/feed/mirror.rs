@@ -19,6 +19,8 @@ use ringkeep_wire::feed::Topic;
 const BYTES_MAX: u64 = 64 << 20;
 /// The memory of a key besides its name and its value.
 const KEY_BYTES: u64 = 256;
+/// A mirror that was too large tries again after a second, and a microsecond for this many bytes of its limit.
+const RETRY_BYTES_PER_US: u64 = 4;
 /// The least `max_age`. The age of an idle mirror rises to a second.
 const AGE_MIN: Duration = Duration::from_secs(2);
 
@@ -29,7 +31,7 @@ pub struct MirrorOptions {
     pub prefix: Bytes,
     /// Reads fail while the mirror is older, at least 2 seconds. By default, they return old values.
     pub max_age: Option<Duration>,
-    /// The mirror fails for good if it grows larger. Each key counts 256 bytes more. The default is 64 MiB.
+    /// Reads fail while the keys need more memory. Each key counts 256 bytes more. The default is 64 MiB.
     pub max_bytes: Option<u64>,
     /// How long the first read of all keys may take. By default, the store's timeout applies to the first page, and
     /// 30 seconds to the rest.
@@ -51,10 +53,13 @@ pub(super) struct Values {
     bytes_max: u64,
     generation: AtomicU64,
     has_ended: AtomicBool,
+    /// Whether the contents were dropped for their size, and no scan has ended since.
+    is_too_large: AtomicBool,
 }
 
 impl Values {
-    pub(super) fn apply(&self, changes: Vec<Change>) -> Result<()> {
+    /// Fails if the contents have become too large and are dropped, with the pause before the next attempt.
+    pub(super) fn apply(&self, changes: Vec<Change>) -> Result<(), Duration> {
         let (map, bytes) = &mut *self.map.write();
         self.generation.fetch_add(1, Ordering::Release);
         for Change { key, value, .. } in changes {
@@ -65,6 +70,20 @@ impl Values {
             map.extend(value.map(|value| (key, Bytes::copy_from_slice(&value))));
         }
         if *bytes <= self.bytes_max {
+            return Ok(());
+        }
+        self.is_too_large.store(true, Ordering::Release);
+        (*map, *bytes) = Default::default();
+        Err(Duration::from_secs(1) + Duration::from_micros(self.bytes_max / RETRY_BYTES_PER_US))
+    }
+
+    /// Notes the end of a scan.
+    pub(super) fn complete(&self) {
+        self.is_too_large.store(false, Ordering::Release);
+    }
+
+    pub(super) fn check_size(&self) -> Result<()> {
+        if !self.is_too_large.load(Ordering::Acquire) {
             return Ok(());
         }
         let most = self.bytes_max;
@@ -110,11 +129,12 @@ impl Mirror {
     /// Reads the contents, if they may be used.
     fn look<T>(&self, look: impl FnOnce(&Values) -> T) -> Result<T> {
         let values = self.watcher.shared.values.as_ref().expect("a mirror's watcher has values");
-        let seen = look(values);
-        // Afterwards, because the end removes the contents.
+        // Before and after the read, because the contents are incomplete in between.
+        let (fitted, seen) = (values.check_size(), look(values));
         if values.has_ended.load(Ordering::Acquire) {
             self.watcher.shared.changes.check().map_err(|error| error.during("mirror"))?;
         }
+        fitted.and_then(|()| values.check_size()).map_err(|error| error.during("mirror"))?;
         match self.max_age.map(|most| (self.age(), most)) {
             Some((age, most)) if age > most => {
                 let text = format!(
@@ -130,7 +150,7 @@ impl Mirror {
     /// Returns the value of a key. Keys outside the prefix have none.
     ///
     /// # Errors
-    /// `QuorumUnavailable` while the mirror is older than `max_age`. `InvalidArgument` once it has outgrown
+    /// `QuorumUnavailable` while the mirror is older than `max_age`. `InvalidArgument` while it exceeds
     /// `max_bytes`, and the final errors of a [watch](crate::Watch::next).
     pub fn get(&self, key: &[u8]) -> Result<Option<Bytes>> {
         self.look(|values| values.map.read().0.get(key).cloned())

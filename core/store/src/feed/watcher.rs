@@ -46,7 +46,7 @@ const EXPIRY_WAIT_MAX: Duration = Duration::from_secs(30);
 /// How often a watcher looks whether it has waited too long for its members.
 const STALL_INTERVAL: Duration = Duration::from_millis(250);
 /// The version of a name that must be read in any case.
-const UNKNOWN: Time = Time(u64::MAX);
+const UNKNOWN: Time = Time::MAX;
 const QUORUM: Level = Level::Consistency(Consistency::Quorum);
 
 /// The state that a watcher shares with its feed and its handle.
@@ -202,6 +202,7 @@ impl Watcher {
             loop {
                 let progressed = self.shared.progressed.notified();
                 self.shared.changes.check()?;
+                self.shared.values.iter().try_for_each(Values::check_size)?;
                 if is_done(&self.shared.work.lock()) {
                     return Ok(());
                 }
@@ -304,7 +305,8 @@ impl Task {
         // Under the lock of the feed, no link can fail between the check and the start of the scan.
         let state = feed.state.lock();
         let mut work = self.shared.work.lock();
-        if self.reading.is_empty() {
+        // A change before the first page would wait for an application that still waits for that page.
+        if self.reading.is_empty() && work.has_page {
             if let Some(mark) = work.reading.take() {
                 self.failed.drain(..).for_each(|key| work.add(&key, UNKNOWN, mark));
             }
@@ -421,11 +423,15 @@ impl Task {
         planted!(ScansKeepDeletedKeys => let deleted = Vec::new());
         found.extend(deleted.into_iter().map(|key| (key, None)));
         self.compare(resolved.kind, found);
+        if self.cursor.is_none() {
+            return Ok(());
+        }
         let (now, mut work) = (self.bucket.env().now(), self.shared.work.lock());
         work.has_page = true;
         self.cursor = last.map(|last| Cursor { after: Some(last), began });
         if self.cursor.is_none() {
             work.scanning = None;
+            self.shared.values.iter().for_each(Values::complete);
             self.rested = now + now.saturating_duration_since(began).min(Duration::from_secs(1));
         }
         self.shared.progressed.notify_waiters();
@@ -453,11 +459,19 @@ impl Task {
                 changes.push(Change { key, value: found.map(|found| found.value), version });
             }
         }
-        match &self.shared.values {
+        match &Arc::clone(&self.shared).values {
             _ if changes.is_empty() => {}
-            Some(values) => values.apply(changes).unwrap_or_else(|error| self.registration.leave(&error)),
+            Some(values) => values.apply(changes).unwrap_or_else(|pause| self.begin_again(pause)),
             None => self.shared.changes.fill(|queue| changes.into_iter().for_each(|one| queue.push(one, 0))),
         }
+    }
+
+    /// Forgets all keys, and scans again after a pause.
+    fn begin_again(&mut self, pause: Duration) {
+        (self.known, self.expiries, self.reading, self.cursor) = Default::default();
+        self.rested = self.bucket.env().now() + pause;
+        self.shared.missed(self.registration.feed.state.lock().coverage.complete);
+        self.shared.progressed.notify_waiters();
     }
 }
 

@@ -17,6 +17,7 @@ use bytes::Bytes;
 use super::bucket::Bucket;
 use super::options::{ReadOptions, Ttl, WriteOptions};
 use super::version::Version;
+use crate::Condition;
 pub(crate) use holder::{Guard, Locks, Subject};
 use ringkeep_base::env::BoxFuture;
 use ringkeep_base::error::{Error, ErrorKind, Result};
@@ -74,7 +75,8 @@ impl Bucket {
     }
 
     /// Returns the value of a key. If there is none, one process runs `compute` and stores the result, and the others
-    /// wait for it. If that process fails or dies, the next one computes. Only in strong buckets.
+    /// wait for it. If that process fails or dies, the next one computes. A value that is put meanwhile is newer, and
+    /// stays. Only in strong buckets.
     pub fn get_or_set<F, C>(&self, key: impl Into<Bytes>, compute: F) -> GetOrSet<F>
     where
         F: FnOnce() -> C + Send + 'static,
@@ -193,9 +195,17 @@ where
                 Cached::Missing(lock) => lock,
             };
             let value = compute().await?;
-            let stored =
-                bucket.put(key, value.clone()).options(WriteOptions { ttl, ..WriteOptions::default() });
-            stored.await.map(|_| value).map_err(|error| error.with_request(None).during("get_or_set"))
+            let stored = bucket.put(key, value.clone()).options(WriteOptions {
+                ttl,
+                condition: Some(Condition::Absent),
+                ..WriteOptions::default()
+            });
+            match stored.await {
+                Err(error) if error.kind() != ErrorKind::ConditionFailed => {
+                    Err(error.with_request(None).during("get_or_set"))
+                }
+                _ => Ok(value),
+            }
         })
     }
 }

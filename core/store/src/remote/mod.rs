@@ -84,6 +84,8 @@ impl Client {
         let client = Self::over(options, settings, env, transport, None)?;
         client.source.refresh(Epoch { era: 0, number: 1 }, deadline).await?;
         client.check_defaults()?;
+        let env = client.store.env();
+        env.spawn(FetchedTopology::follow(Arc::downgrade(&client.source), env.clone()));
         Ok(client)
     }
 

@@ -1,7 +1,7 @@
 //! Fetches the topology and addresses for a client from any member, and sends its admin requests.
 
 use std::collections::{BTreeSet, VecDeque};
-use std::sync::Arc;
+use std::sync::{Arc, Weak};
 use std::time::Duration;
 
 use crate::{MemberInfo, MemberStatus, Status};
@@ -25,6 +25,9 @@ const ROUND_PAUSE: Duration = Duration::from_millis(50);
 const FIRST_TIMEOUT: Duration = Duration::from_millis(500);
 /// Pause after an empty page of events. On busy connections, members do not wait for events.
 const EVENTS_PAUSE: Duration = Duration::from_millis(100);
+
+/// How often a client asks for the topology.
+const FOLLOW_INTERVAL: Duration = Duration::from_secs(3);
 
 /// The newest topology that a member has sent.
 #[derive(Debug)]
@@ -61,6 +64,16 @@ impl Reason {
 impl FetchedTopology {
     pub(super) fn new(env: Env, peers: Arc<Peers>, seeds: Vec<String>) -> Self {
         Self { env, peers, seeds, current: Watched::new(None) }
+    }
+
+    /// Keeps the topology current. Requests alone do not: the members that a client knows may serve it until the last
+    /// of them has been replaced.
+    pub(super) async fn follow(source: Weak<Self>, env: Env) {
+        loop {
+            env.sleep(FOLLOW_INTERVAL).await;
+            let Some(source) = source.upgrade() else { return };
+            let _failed = source.fetch(env.deadline(FOLLOW_INTERVAL)).await;
+        }
     }
 
     /// Returns the hello of the relay node, if there is one and it is connected.

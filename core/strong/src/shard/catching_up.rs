@@ -96,7 +96,9 @@ impl State {
         for (key, record) in &update.records {
             keys::put_record(&mut batch, id, self.hard_state.generation, key, record.clone());
         }
-        if update.records.iter().all(|(_, record)| record.is_none()) { batch.freeing_space() } else { batch }
+        let frees =
+            update.records.iter().all(|(key, record)| ringkeep_commands::frees_space(key, record.is_none()));
+        if frees { batch.freeing_space() } else { batch }
     }
 
     /// Stores the last page. The replica then has all that the leader has, and continues its log.

@@ -67,7 +67,11 @@ impl State {
         }
         put_update(id, generation, first, update, &mut batch);
         let noted = self.note_changes(id, update.since, &update.batches, &mut batch);
-        let frees = update.uses_reserve || update.records.iter().all(|(_, record)| record.is_none());
+        let frees = update.uses_reserve
+            || update
+                .records
+                .iter()
+                .all(|(key, record)| ringkeep_commands::frees_space(key, record.is_none()));
         let lsn = engine.apply(if frees { batch.freeing_space() } else { batch })?;
         self.changed.add(noted);
         for taken in self.backlog.truncate(update.since) {

@@ -429,3 +429,33 @@ fn members_that_are_all_told_to_leave_at_once_stay() {
         },
     );
 }
+
+#[test]
+fn an_idle_client_with_fixed_addresses_follows_the_replacement_of_all_members() {
+    Deployment::run(
+        1,
+        |_| {},
+        async |app| {
+            app.grow_by(3).await;
+            let options = ringkeep_store::remote::ConnectOptions::parse(&format!(
+                "ringkeep://{}",
+                app.node(0).address().unwrap()
+            ));
+            let transport = app.network.transport("client");
+            let client = ringkeep::Client::connect_with(
+                options.unwrap(),
+                ringkeep::Settings::default(),
+                app.env.clone(),
+                transport,
+            )
+            .await
+            .unwrap();
+            for old in app.running() {
+                app.ready(app.add().await).await;
+                app.stop(&[old]).await;
+                app.env.sleep(Duration::from_secs(2)).await;
+            }
+            client.default_bucket().put("k", "v").await.unwrap();
+        },
+    );
+}

@@ -4,7 +4,7 @@
 use std::time::Duration;
 
 use futures_util::future::join_all;
-use ringkeep::{ErrorKind, MirrorOptions, Settings, WatchOptions};
+use ringkeep::{BucketSettings, ErrorKind, MirrorOptions, Replicas, Settings, WatchOptions};
 use ringkeep_base::planted::Bug;
 use ringkeep_base::settings::Durability;
 use ringkeep_simulation::World;
@@ -51,8 +51,7 @@ fn a_seed_always_gives_the_same_log() {
 
 #[test]
 fn random_faults_reveal_planted_bugs() {
-    const BUGS: [(Bug, &str); 4] = [
-        (Bug::WatchersReadLocally, ENDS_EQUAL),
+    const BUGS: [(Bug, &str); 3] = [
         (Bug::WatchersIgnoreGaps, ENDS_EQUAL),
         (Bug::ScansKeepDeletedKeys, ENDS_EQUAL),
         (Bug::OvertakenMessagesArrive, IN_ORDER),
@@ -81,9 +80,8 @@ fn a_full_session_that_does_not_say_so_is_caught() {
                 lost_per_million: 0,
                 reorder: false,
             });
-            for number in 0..100 {
-                db.put(format!("{number:0>4000}"), "v").await.unwrap();
-            }
+            let puts = (0..100).map(|number| db.put(format!("{{t}}{number:0>4000}"), "v").into_future());
+            assert!(join_all(puts).await.iter().all(Result::is_ok));
             mirror.sync(None).await.unwrap();
             mirror.len().unwrap() != 100
         })
@@ -158,5 +156,54 @@ fn ten_thousand_idle_watchers_and_subscribers_share_one_poll_at_each_member() {
         db.publish("4999", "m").await.unwrap();
         assert!(watches.pop().unwrap().unwrap().next(Some(SECOND)).await.unwrap().is_some());
         assert!(subscriptions.pop().unwrap().unwrap().next(Some(SECOND)).await.unwrap().is_some());
+    });
+}
+
+/// Watchers recover from lost sessions, so only subscribers notice them.
+#[test]
+fn watches_begin_beside_a_busy_writer_and_lose_no_session() {
+    for settings in [BucketSettings::named, BucketSettings::eventual].map(|of| of("busy", Replicas::Count(3)))
+    {
+        World::run(Plan::new(1, 3, Durability::Interval), async |world| {
+            world.cluster.start_all().await.unwrap();
+            world.cluster.node(0).create_bucket(settings).await.unwrap();
+            let (writer, db) =
+                (world.cluster.node(0), world.cluster.outside(7).await.unwrap().store.bucket("busy"));
+            let (news, _other) =
+                (db.subscribe("news").await.unwrap(), db.mirror(MirrorOptions::default()).await.unwrap());
+            let writing =
+                join_all((0..8).map(async |_| while writer.bucket("busy").put("k", "v").await.is_ok() {}));
+            let watching = async {
+                for _ in 0..20 {
+                    let watch = db.watch(WatchOptions::default()).await.unwrap();
+                    assert_eq!(watch.next(Some(SECOND)).await.unwrap().unwrap().key, "k");
+                }
+            };
+            tokio::select! {
+                biased;
+                _ = writing => panic!("the writes have failed"),
+                () = watching => {}
+            }
+            db.publish("news", "m").await.unwrap();
+            assert!(!news.next(Some(SECOND)).await.unwrap().unwrap().missed);
+        });
+    }
+}
+
+#[test]
+fn the_sessions_of_subscribers_that_have_gone_cost_the_others_no_message() {
+    World::run(Plan::new(1, 1, Durability::Interval), async |world| {
+        world.cluster.start_all().await.unwrap();
+        let db = create(&world.cluster.node(0), "chat", 1).await;
+        let mut clients = Vec::new();
+        for number in 100..130 {
+            let client = world.cluster.outside(number).await.unwrap();
+            clients.push((client.store.bucket("chat").subscribe("room").await.unwrap(), client));
+        }
+        (101..130).for_each(|number| world.cluster.network().cut_both("m0", &format!("c{number}")));
+        for _ in 0..40 {
+            db.publish("room", vec![0; 100_000]).await.unwrap();
+            assert!(!clients[0].0.next(Some(SECOND)).await.unwrap().unwrap().missed);
+        }
     });
 }

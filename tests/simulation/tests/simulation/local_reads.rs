@@ -3,7 +3,7 @@
 
 use std::time::Duration;
 
-use ringkeep::{Bucket, BucketChanges, BucketSettings, Replicas};
+use ringkeep::{Bucket, BucketChanges, BucketSettings, MirrorOptions, Replicas};
 use ringkeep_base::planted::Bug;
 use ringkeep_base::settings::Durability;
 use ringkeep_simulation::World;
@@ -304,5 +304,17 @@ fn a_holder_with_a_full_disk_that_blocks_writes_is_caught() {
         scene.hold(scene.third).await;
         scene.apply(&Fault::Fill { node: scene.third, full: true });
         scene.at(scene.first).incr(KEY, 1).timeout(1_100 * MS).await.is_err()
+    });
+}
+
+/// `second` names the key before its commit, and no owner names it to `third` again.
+#[test]
+fn a_watcher_that_reads_by_a_lease_is_caught() {
+    is_caught_in(Bug::WatchersReadLocally, &async |scene: &Scene| {
+        let mirror = scene.at(scene.third).mirror(MirrorOptions::default()).await.unwrap();
+        scene.hold(scene.third).await;
+        scene.cut(scene.first, scene.third);
+        scene.write_ms(scene.first).await;
+        mirror.sync(Some(20_000 * MS)).await.is_ok() && mirror.get(KEY.as_bytes()).unwrap().unwrap() != "2"
     });
 }
