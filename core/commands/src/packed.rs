@@ -69,10 +69,11 @@ impl Inner {
 }
 
 /// Whether a full node must store this change, because nothing could be removed otherwise: a delete, or one of the
-/// few small records with which a queue hands out a job.
+/// few small records with which a queue hands out a job, or a collection releases its pages.
 #[must_use]
 pub fn frees_space(key: &[u8], is_delete: bool) -> bool {
-    const KINDS: [u8; 4] = [Inner::Queue as u8, Inner::Timer as u8, Inner::Lease as u8, Inner::Dead as u8];
+    const KINDS: [u8; 5] =
+        [Inner::Queue as u8, Inner::Timer as u8, Inner::Lease as u8, Inner::Dead as u8, Inner::Anchor as u8];
     is_delete
         || key.strip_prefix(inner::MARK).and_then(<[u8]>::first).is_some_and(|kind| KINDS.contains(kind))
 }

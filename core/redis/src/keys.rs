@@ -88,7 +88,7 @@ fn list(cx: &mut Context<'_>, pattern: &[u8], kind: Option<&Bytes>) -> Result<Ve
         }
         match page.last() {
             Some((last, _)) if page.len() == PAGE_KEYS && last.starts_with(prefix) => {
-                from = [&last[..], &[0]].concat().into()
+                from = [&last[..], &[0]].concat().into();
             }
             _ => return Ok(keys),
         }

@@ -268,7 +268,7 @@ pub(crate) fn zrange(cx: &mut Context<'_>, all: Args<'_>) -> Done {
         match &args.word(at)[..] {
             b"WITHSCORES" if !stores => has_scores = true,
             b"LIMIT" if at + 2 < args.len() => {
-                (offset, limit, at) = (args.integer(at + 1)?, args.integer(at + 2)?, at + 2)
+                (offset, limit, at) = (args.integer(at + 1)?, args.integer(at + 2)?, at + 2);
             }
             b"REV" if is_general && !reversed => reversed = true,
             b"BYSCORE" if is_general && by == By::Rank => by = By::Score,

@@ -87,7 +87,7 @@ async fn listen(env: &Env, address: &str) -> std::io::Result<TcpListener> {
     loop {
         match TcpListener::bind(address).await {
             Err(error) if error.kind() == ErrorKind::AddrInUse && !deadline.passed() => {
-                env.sleep(PAUSE).await
+                env.sleep(PAUSE).await;
             }
             bound => return bound.inspect(close_in_children),
         }

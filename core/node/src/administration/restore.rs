@@ -187,7 +187,12 @@ async fn make_buckets(
             continue;
         }
         let (resolver, ttl_ms) = (Some(bucket_settings.resolver), Some(bucket_settings.ttl_ms.unwrap_or(0)));
-        let changes = BucketChanges { resolver, ttl_ms, scripts: Some(bucket_settings.scripts), ..BucketChanges::default() };
+        let changes = BucketChanges {
+            resolver,
+            ttl_ms,
+            scripts: Some(bucket_settings.scripts),
+            ..BucketChanges::default()
+        };
         core.agreement
             .propose(&TopologyChange::AlterBucket { name: bucket_settings.name.clone(), changes }, deadline)
             .await?;

@@ -42,7 +42,7 @@ fn write(value: &Value, budget: &Budget, depth: usize, out: &mut Vec<u8>) -> Res
         Value::Boolean(flag) => out.push(0xC2 + u8::from(*flag)),
         Value::Integer(small @ -32..128) => out.put_int(*small, 1),
         Value::Integer(positive @ 0..) => {
-            write_sized(positive.unsigned_abs(), &[(0xCC, 1), (0xCD, 2), (0xCE, 4), (0xCF, 8)], out)
+            write_sized(positive.unsigned_abs(), &[(0xCC, 1), (0xCD, 2), (0xCE, 4), (0xCF, 8)], out);
         }
         Value::Integer(negative) => {
             let fits = |(_, bytes): &(u8, usize)| negative >> (8 * bytes - 1) == -1;
