@@ -291,7 +291,7 @@ fn every_invalid_setting_is_reported_with_its_source() {
     let parts = [
         "unknown option \"colour\"",
         "toml: n: invalid type",
-        "toml: redis.listen: expected a string",
+        "toml: redis.listen: invalid type: integer",
         "RINGKEEP_TIMEOUT_MS: timeout_ms=\"soon\" is not a whole number",
         "--set: create=\"maybe\"",
         "\"oops\" has no '='",
