@@ -72,7 +72,9 @@ class Generator:
         counts = {"?": [0, 1], "*": [0, 1, 2, 3]}
         words = [[word[:-1]] * self.random.choice(counts[word[-1]]) if word[-1] in counts else [word] for word in template]
         words = [self.argument(word) for some in words for word in some]
-        return words[: self.random.randrange(1, len(words) + 1)] if self.random.random() < 0.02 else words
+        # Without its count, `SPOP` removes a random member.
+        is_cut = self.random.random() < 0.02 and words[0] != "SPOP"
+        return words[: self.random.randrange(1, len(words) + 1)] if is_cut else words
 
     def commands(self, count):
         for step in range(count):
