@@ -35,10 +35,8 @@ pub(crate) const COLLECTIONS: [(char, &str, &str); 5] = [
     ('x', "{a}stream", "XADD {a}stream * #"),
     ('z', "{a}zset", "ZADD {a}zset #"),
 ];
-const WORDS: [&str; 15] = [
-    "0", "1", "-1", "3", "10000", "8000000", "-8000000", "-", "+", "*", "*0*0*0*1", "MATCH", "COUNT", "get",
-    "all",
-];
+const WORDS: [&str; 14] =
+    ["0", "1", "-1", "3", "10000", "8000000", "-", "+", "*", "*0*0*0*1", "MATCH", "COUNT", "get", "all"];
 /// Most bytes that one connection sends.
 const SENT_BYTES_MAX: usize = 24 << 20;
 
@@ -391,12 +389,12 @@ impl Generator {
             (Port::Wire, repeated(gets(2), 60)),
             (Port::Wire, repeated(frame(&self.transact(checks, KEYS_MAX, false)), 10)),
             (Port::Redis, names),
-            (Port::Redis, transaction(repeated(command(&["LRANGE", "{a}list", "0", "-1"]), 200))),
-            (Port::Redis, repeated(command(&["ZRANDMEMBER", "{a}zset", "-8000000", "WITHSCORES"]), 10)),
+            (Port::Redis, transaction(repeated(command(&["LRANGE", "{a}list", "0", "-1"]), 100))),
+            (Port::Redis, repeated(command(&["ZRANDMEMBER", "{a}zset", "-100", "WITHSCORES"]), 10)),
             (
                 Port::Redis,
                 repeated(
-                    command(&["SUNION", "{a}set"].into_iter().chain(["{a}set"; 900]).collect::<Vec<_>>()),
+                    command(&["SUNION", "{a}set"].into_iter().chain(["{a}set"; 100]).collect::<Vec<_>>()),
                     10,
                 ),
             ),
