@@ -22,7 +22,7 @@ use std::time::Duration;
 use attack::Attack;
 use futures_util::future::join_all;
 use node::{Measured, NodeProcess};
-use requests::{COLLECTIONS, Generator, LARGE_KEYS, MEDIUM_KEYS, Port, SIBLING_KEYS};
+use requests::{COLLECTIONS, Generator, Group, LARGE_KEYS, MEDIUM_KEYS, Port, SIBLING_KEYS};
 use ringkeep::{Bucket, Client, Env};
 use ringkeep_base::settings::TlsSettings;
 use ringkeep_ring::{BucketSettings, Replicas, Resolver};
@@ -108,7 +108,6 @@ impl Target {
             let long = (0..300).map(|number| (format!("{{a}}{number:04000}"), "v"));
             assert!(bucket.put_many(long).await.iter().all(Result::is_ok));
         }
-        attack::fill(&nodes[0], COLLECTIONS.map(|(.., command)| command)).await;
         // A scan loads all shards. The members' lists leave out large values, but each must appear in its page.
         assert_eq!(large_values(&honest.default_bucket()).await, LARGE_KEYS.len());
         assert_eq!(large_values(&honest.bucket("eventual")).await, LARGE_KEYS.len() + 2 * SIBLING_KEYS.len());
@@ -161,14 +160,19 @@ impl Target {
 
 /// Attacks with each entry of the tables alone if `each` is set, then with mixed requests on all ports at once.
 async fn attack(size: usize, each: bool) {
-    let mut target = Target::start(size).await;
+    let target = Target::start(size).await;
     let seed = variable("RINGKEEP_SEED", 1);
     let words = attack::subcommands(&target.nodes[0]).await;
-    let generator = Generator::new(seed, target.honest.topology().unwrap(), words);
+    let generator = Generator::new(seed, target.honest.topology().unwrap(), words, Group::Strings);
     let mut rounds: Vec<_> = generator.known_attacks().into_iter().map(|attack| vec![attack]).collect();
     rounds.extend(generator.attacks_on_large_records());
     if each {
-        rounds.extend(generator.attack_with_each().into_iter().map(|attack| vec![attack]));
+        rounds.extend(
+            generator
+                .attack_with_each(&[Port::Wire, Port::Redis, Port::Http])
+                .into_iter()
+                .map(|attack| vec![attack]),
+        );
     }
     for _ in 0..variable("RINGKEEP_ROUNDS", 4) {
         rounds.push(
@@ -177,6 +181,12 @@ async fn attack(size: usize, each: bool) {
                 .into(),
         );
     }
+    run(target, &rounds, seed).await;
+}
+
+/// Runs rounds of attacks, and checks the memory and the pauses of all.
+async fn run(mut target: Target, rounds: &[Vec<Attack>], seed: u64) {
+    let size = target.nodes.len();
     let (mut worst, mut failures) = ((0, Duration::ZERO), Vec::new());
     for (attacks, round) in rounds.iter().zip(usize::try_from(seed).unwrap()..) {
         let began = target.env.now();
@@ -202,6 +212,17 @@ async fn attack(size: usize, each: bool) {
 #[tokio::test]
 async fn a_reader_holds_at_most_64_mib_and_pauses_nobody_for_100_ms() {
     attack(1, true).await;
+}
+
+#[tokio::test]
+async fn the_limits_of_a_reader_also_hold_for_collections_scripts_and_channels() {
+    let (target, seed) = (Target::start(1).await, variable("RINGKEEP_SEED", 1));
+    attack::fill(&target.nodes[0], COLLECTIONS.map(|(.., command)| command)).await;
+    let words = attack::subcommands(&target.nodes[0]).await;
+    let generator = Generator::new(seed, target.honest.topology().unwrap(), words, Group::Collections);
+    let attacks =
+        generator.attacks_on_collections().into_iter().chain(generator.attack_with_each(&[Port::Redis]));
+    run(target, &attacks.map(|attack| vec![attack]).collect::<Vec<_>>(), seed).await;
 }
 
 #[tokio::test]

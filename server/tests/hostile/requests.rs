@@ -27,7 +27,7 @@ pub(crate) const LARGE_KEYS: [&str; 4] = ["{a}1", "{a}2", "{a}3", "large"];
 pub(crate) const SIBLING_KEYS: [&str; 3] = ["{a}4", "{a}5", "siblings"];
 pub(crate) const MEDIUM_KEYS: [&str; 2] = ["{a}m", "medium"];
 /// Collections of the default bucket: the first letter of their commands, their key, and the command that adds an
-/// element. Each element has the arguments of that command and 1 kB.
+/// element.
 pub(crate) const COLLECTIONS: [(char, &str, &str); 5] = [
     ('h', "{a}hash", "HSET {a}hash #"),
     ('l', "{a}list", "RPUSH {a}list"),
@@ -35,8 +35,8 @@ pub(crate) const COLLECTIONS: [(char, &str, &str); 5] = [
     ('x', "{a}stream", "XADD {a}stream * #"),
     ('z', "{a}zset", "ZADD {a}zset #"),
 ];
-const WORDS: [&str; 14] =
-    ["0", "1", "-1", "3", "10000", "8000000", "-", "+", "*", "*0*0*0*1", "MATCH", "COUNT", "get", "all"];
+const WORDS: [&str; 12] =
+    ["0", "1", "-1", "3", "10000", "8000000", "*", "*0*0*0*1", "MATCH", "COUNT", "get", "all"];
 /// Most bytes that one connection sends.
 const SENT_BYTES_MAX: usize = 24 << 20;
 
@@ -49,7 +49,29 @@ pub(crate) enum Port {
     EventualRedis,
 }
 
+/// The commands of the Redis port are attacked in two groups, because the second one needs other data.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub(crate) enum Group {
+    /// Strings, keys and the connection, together with the other ports.
+    Strings,
+    /// Collections, scripts and channels.
+    Collections,
+}
+
+impl Group {
+    fn of(command: &ringkeep_gateway::command::Command) -> Self {
+        let is_named = command.uses_channels() || matches!(command.name, "keys" | "script" | "wait");
+        if is_named || matches!(command.run, Run::Extension(_) | Run::Script) {
+            Self::Collections
+        } else {
+            Self::Strings
+        }
+    }
+}
+
 pub(crate) struct Generator {
+    /// The indexes of the Redis commands of its group.
+    commands: Vec<usize>,
     random: Env,
     topology: Arc<Topology>,
     subcommands: Vec<Vec<String>>,
@@ -92,13 +114,19 @@ fn transaction(commands: Vec<Message>) -> Vec<Message> {
 }
 
 impl Generator {
-    pub(crate) fn new(seed: u64, topology: Arc<Topology>, subcommands: Vec<Vec<String>>) -> Self {
+    pub(crate) fn new(
+        seed: u64,
+        topology: Arc<Topology>,
+        subcommands: Vec<Vec<String>>,
+        group: Group,
+    ) -> Self {
         let random = Env::new(tokio::runtime::Handle::current(), Arc::new(SystemClock), seed, String::new());
         let decode =
             |bytes: Bytes| FrameDecoder::new(1 << 20).decode(&mut BytesMut::from(bytes)).unwrap().unwrap();
         let frames = vectors("wire.json").map(decode).map(|frame| (frame.kind, frame.body));
         let frames = frames.chain(vectors("control.json").map(|body| (Kind::ControlRequest, body))).collect();
-        Self { random, topology, subcommands, frames, filler: vec![b'x'; 8 << 20].into() }
+        let commands = (0..COMMANDS.len()).filter(|index| Group::of(&COMMANDS[*index]) == group).collect();
+        Self { commands, random, topology, subcommands, frames, filler: vec![b'x'; 8 << 20].into() }
     }
 
     fn below(&self, bound: usize) -> usize {
@@ -127,14 +155,14 @@ impl Generator {
     }
 
     fn redis(&self, index: usize) -> Vec<Message> {
-        let (entry, subcommands) = (&COMMANDS[index], &self.subcommands[index]);
+        let (entry, subcommands) = (&COMMANDS[self.commands[index]], &self.subcommands[self.commands[index]]);
         let more = if entry.arity < 0 { self.pick(&[0, 0, 1, 2, 4, 1_000, 40_000]) } else { 0 };
         let mut arguments = vec![Bytes::from(entry.name)];
         if !subcommands.is_empty() {
             arguments.push(self.pick(subcommands).into());
         }
         let (count, mut bytes) = (usize::try_from(entry.arity.abs()).unwrap() + more, 0);
-        let has_collection = matches!(entry.run, Run::Extension(command) if command.group != "string");
+        let has_collection = matches!(entry.run, Run::Extension(command) if command.group != "bitmap");
         let collection =
             COLLECTIONS.iter().find(|(letter, ..)| has_collection && entry.name.starts_with(*letter));
         let key = || collection.map_or_else(|| self.key(), |(_, key, _)| Bytes::from(*key));
@@ -190,7 +218,9 @@ impl Generator {
         let (name, latest) = (self.pick(&["default", "eventual"]), self.topology.epoch);
         match &mut request {
             Request::Transact(_) => {
-                let (command, count) = (self.pick(Command::ALL), self.pick(&[1, 1, 2, 4, KEYS_MAX]));
+                // `attacks_on_collections` has the commands of the extension.
+                let own = &Command::ALL[..Command::ExtensionRead as usize];
+                let (command, count) = (self.pick(own), self.pick(&[1, 1, 2, 4, KEYS_MAX]));
                 let (arguments, length) = (self.pick(&[1, 1, 2, 3, 60]), self.pick(&[1, 2, KEYS_MAX]));
                 let calls = (0..count).map(|_| match self.below(2) {
                     0 => Call::check(self.key(), Expected::Present),
@@ -256,7 +286,7 @@ impl Generator {
     }
 
     fn entries(&self, port: Port) -> usize {
-        [self.frames.len(), COMMANDS.len(), ROUTES.len(), COMMANDS.len()][port as usize]
+        [self.frames.len(), self.commands.len(), ROUTES.len(), self.commands.len()][port as usize]
     }
 
     fn messages(&self, port: Port, index: usize) -> Vec<Message> {
@@ -269,14 +299,14 @@ impl Generator {
     }
 
     /// One attack for each entry of the tables.
-    pub(crate) fn attack_with_each(&self) -> Vec<Attack> {
+    pub(crate) fn attack_with_each(&self, ports: &[Port]) -> Vec<Attack> {
         let mut attacks = Vec::new();
-        for port in [Port::Wire, Port::Redis, Port::Http] {
+        for &port in ports {
             for index in 0..self.entries(port) {
                 // A reader's other requests are only refused, so they need no long attack.
                 let reads = match port {
                     Port::Wire => self.frames[index].0.is_coordinated(),
-                    Port::Redis | Port::EventualRedis => !COMMANDS[index].writes,
+                    Port::Redis | Port::EventualRedis => !COMMANDS[self.commands[index]].writes,
                     Port::Http => ROUTES[index].right == ringkeep_admin::Right::Watch,
                 };
                 let attack = self.attack(port, self.messages(port, index), if reads { 100 } else { 10 });
@@ -290,7 +320,7 @@ impl Generator {
     pub(crate) fn mixed_attack(&self, port: Port) -> Attack {
         let reads = |index: &usize| match port {
             Port::Wire => self.frames[*index].0.is_coordinated() || self.below(8) == 0,
-            Port::Redis | Port::EventualRedis => !COMMANDS[*index].writes,
+            Port::Redis | Port::EventualRedis => !COMMANDS[self.commands[*index]].writes,
             Port::Http => true,
         };
         let chosen = std::iter::repeat_with(|| self.below(self.entries(port))).filter(reads).take(4);
@@ -372,6 +402,24 @@ impl Generator {
             .collect()
     }
 
+    /// Valid commands on whole collections, which chance rarely finds, also wrapped for the wire.
+    pub(crate) fn attacks_on_collections(&self) -> Vec<Attack> {
+        let mut attacks = Vec::new();
+        let union = format!("SUNION{}", " {a}set".repeat(100));
+        for line in
+            ["LRANGE {a}list 0 -1", "XRANGE {a}stream - +", "ZRANDMEMBER {a}zset -20", "KEYS *0*0*1", &union]
+        {
+            let words: Vec<Bytes> = line.split(' ').map(|word| word.to_owned().into()).collect();
+            attacks.push((Port::Redis, repeated(command(&words), 50)));
+            if let Run::Extension(extension) = ringkeep_gateway::command::find(&words[0]).unwrap().run {
+                let call = extension.call(words[1].clone(), &words[1..], false, None);
+                attacks.push((Port::Wire, repeated(frame(&self.transact([call].into_iter(), 1, false)), 50)));
+            }
+        }
+        let attack = |(port, messages)| Attack { connections: 4, ..self.attack(port, messages, 100) };
+        attacks.into_iter().map(attack).collect()
+    }
+
     /// Attacks that have worked before, or that need a sequence which chance rarely finds.
     pub(crate) fn known_attacks(&self) -> Vec<Attack> {
         let key = |number: usize| Bytes::from(LARGE_KEYS[number % 3]);
@@ -389,15 +437,6 @@ impl Generator {
             (Port::Wire, repeated(gets(2), 60)),
             (Port::Wire, repeated(frame(&self.transact(checks, KEYS_MAX, false)), 10)),
             (Port::Redis, names),
-            (Port::Redis, transaction(repeated(command(&["LRANGE", "{a}list", "0", "-1"]), 100))),
-            (Port::Redis, repeated(command(&["ZRANDMEMBER", "{a}zset", "-100", "WITHSCORES"]), 10)),
-            (
-                Port::Redis,
-                repeated(
-                    command(&["SUNION", "{a}set"].into_iter().chain(["{a}set"; 100]).collect::<Vec<_>>()),
-                    10,
-                ),
-            ),
             (Port::Redis, vec![command(&watch)]),
             (Port::Redis, transaction(repeated(command(&["COMMAND", "DOCS"]), 20_000))),
             (Port::Redis, transaction(repeated(command(&["GET", MEDIUM_KEYS[0]]), 250))),
