@@ -12,6 +12,9 @@ use ringkeep_base::inner;
 use ringkeep_commands::collections::Type;
 use ringkeep_commands::{Done, Keys, Reply, ShardRules, Stop, Ticket, View, check_key};
 
+/// The work of an argument, in bytes. Most cause a search in a tree, and a part of the reply.
+const ARGUMENT_WORK: usize = 1 << 10;
+
 /// The state of a command that may block.
 pub(crate) struct Waiting {
     pub(crate) attempt: Attempt,
@@ -38,6 +41,7 @@ pub(crate) fn topic(kind: Type, key: &[u8]) -> Vec<u8> {
 impl Context<'_> {
     /// Checks the keys of a command, and runs it.
     pub(crate) fn run(&mut self, command: &Command, args: Args<'_>) -> Done {
+        self.view.work(args.len() * ARGUMENT_WORK)?;
         // A script may be given keys that it does not use.
         if !command.is_script() {
             self.check_keys(command.keys, args)?;
