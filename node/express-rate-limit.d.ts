@@ -1,3 +1,5 @@
+// A store for express-rate-limit, with which all replicas share one count for each client.
+
 import type { Store } from './index.js'
 
 export interface RateLimitStoreOptions {

@@ -1,3 +1,5 @@
+// A store for express-session, with which all replicas share the sessions.
+
 import { type SessionData, Store as BaseStore } from 'express-session'
 import type { Store } from './index.js'
 

@@ -1,3 +1,5 @@
+// An adapter for Socket.IO, which passes events to the sockets of all replicas.
+
 import type { Adapter, ClusterAdapterOptions } from 'socket.io-adapter'
 import type { Store } from './index.js'
 

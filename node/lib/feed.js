@@ -22,6 +22,7 @@ class Feed {
   #closed = false
   /** Set if the feed's own signal has closed it. */
   #aborted
+  #last
 
   constructor(native, operation, codec, signal) {
     this.#native = native
@@ -32,7 +33,13 @@ class Feed {
     else signal?.addEventListener('abort', this.#abort)
   }
 
-  async next(o = {}) {
+  /** Calls without options take turns, so they get their items in order, as those of a generator do. */
+  next(o) {
+    const step = () => this.#next(o)
+    return o === undefined ? (this.#last = this.#last?.then(step, step) ?? step()) : step()
+  }
+
+  async #next(o = {}) {
     checkNames(o, ['wait', 'signal'])
     const [wait, signal, began] = [milliseconds('wait', o.wait), signalOf(o), performance.now()]
     while (!this.#closed) {

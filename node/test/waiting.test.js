@@ -156,6 +156,14 @@ test('get_or_set_keeps_a_value_that_is_put_while_it_computes', async (t) => {
   assert.equal(await json.get('k'), 'new')
 })
 
+test('concurrent_steps_get_their_messages_in_order', async (t) => {
+  const { json } = await opened(t)
+  const messages = await json.subscribe('c')
+  const steps = times(20, () => messages.next())
+  for (const number of steps.keys()) await json.publish('c', number)
+  assert.deepEqual((await Promise.all(steps)).map(({ value }) => value.value), [...steps.keys()])
+})
+
 test('a_loop_can_be_ended_while_it_waits', async (t) => {
   const changes = (await opened(t)).db.watch('k')[Symbol.asyncIterator]()
   const pending = changes.next()

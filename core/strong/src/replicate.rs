@@ -43,6 +43,9 @@ pub(crate) const MESSAGE_BYTES: usize = 256 << 10;
 const COMMIT_WAIT: Duration = Duration::from_millis(100);
 /// Pauses after a peer failed to answer.
 const BACKOFF: Backoff = Backoff::from_ms(20, 1_000);
+/// How long pages must succeed before the pauses are short again. A full follower refuses each page, but answers the
+/// question before it.
+const PAGES_PROBATION: Duration = Duration::from_secs(3);
 
 /// An update in flight.
 struct Sent {
@@ -108,16 +111,17 @@ impl Replicator {
 
     /// Sends updates to one peer for as long as the node runs.
     async fn send(self: Arc<Self>, node: NodeNumber, lane: Lane, channel: Arc<Channel>) {
-        let mut backoff = BACKOFF;
+        let (mut backoff, mut probation) = (BACKOFF, self.deps.env.deadline(Duration::ZERO));
         let most = if lane == Lane::Pages { 1 } else { UPDATES_MAX };
         loop {
             let taken = channel.take(most).await;
             let failed = self.send_message(node, lane, taken, &channel).await;
-            if failed.is_empty() {
-                backoff = BACKOFF;
-            } else {
+            if !failed.is_empty() {
                 self.deps.env.sleep(backoff.pause()).await;
+                probation = self.deps.env.deadline(PAGES_PROBATION);
                 failed.into_iter().for_each(|(shard, term)| channel.push(shard, term));
+            } else if lane != Lane::Pages || probation.passed() {
+                backoff = BACKOFF;
             }
         }
     }

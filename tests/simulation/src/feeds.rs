@@ -63,7 +63,7 @@ struct State {
     report: Report,
     /// Keys that are written once and deleted at most once: whether they have a value, and since when that is certain.
     certain: BTreeMap<String, (bool, u64)>,
-    /// What each running watcher has reported, and whether each running subscriber has the last message.
+    /// The contents that each running watcher has reported, and whether each running subscriber has the last message.
     views: BTreeMap<String, Contents>,
     has_last: BTreeMap<String, bool>,
 }

@@ -117,6 +117,8 @@ impl Coordinator {
         };
         let deadline = self.peer_deadline(request.deadline);
         let mut received = self.ask_all(inspect, deadline, Coverage::all(others), accept).await;
+        // Many requests may have waited, and each reads a record now.
+        ringkeep_base::account::turn().await;
         let mut held = |node: NodeNumber| {
             if node == self.me() {
                 return own();

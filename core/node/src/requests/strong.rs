@@ -387,7 +387,9 @@ impl NodeCore {
         };
         let limit = self.env.deadline(Duration::from_millis(self.settings.timeouts.peer_ms));
         let limit = request.deadline.min(limit);
-        let others = members.into_iter().filter(|node| *node != replica.number());
+        // A member that hangs would delay each page. If it still leads a shard, the caller finds that out.
+        let others =
+            members.into_iter().filter(|node| *node != replica.number() && self.peers.reaches(*node));
         let accept = |response| match response {
             Response::Listed(listed) => Ok(listed),
             other => Err(other),

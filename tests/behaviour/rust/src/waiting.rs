@@ -21,7 +21,7 @@ pub(crate) const STEPS: [&str; 19] = [
 ];
 const ABSENT: Gave = Gave::Value(None);
 
-/// What steps have started, by name.
+/// The handles that steps have started, by name.
 #[derive(Default)]
 pub(crate) struct Handles {
     claims: BTreeMap<String, Claim>,

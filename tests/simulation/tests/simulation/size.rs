@@ -331,3 +331,38 @@ fn a_deleted_key_leaves_the_index_by_time() {
         assert_eq!([0, 1, 2].map(entries), [0; 3]);
     });
 }
+
+#[test]
+fn a_full_replica_is_offered_few_pages() {
+    with_shard(3, async |world, owners| {
+        let (leader, full) = (owners[0], owners[2]);
+        world.cluster.network().set_usual(LinkQuality::default());
+        world.cluster.apply(&Fault::Kill { node: full });
+        for number in 0..KEYS {
+            jobs(world, leader).put(key(number), vec![2; VALUE_BYTES]).await.unwrap();
+        }
+        world.cluster.apply(&Fault::Restart { node: full });
+        world.cluster.apply(&Fault::Fill { node: full, full: true });
+        world.env.sleep(Duration::from_secs(20)).await;
+        received(world);
+        world.env.sleep(Duration::from_secs(20)).await;
+        let bytes = received(world)[full as usize];
+        assert!((1..SHARD_BYTES).contains(&bytes), "{bytes}");
+    });
+}
+
+#[test]
+fn scans_wait_only_once_for_a_member_that_hangs() {
+    with_shard(3, async |world, owners| {
+        world.cluster.network().set_usual(LinkQuality::default());
+        world.cluster.apply(&Fault::Pause { node: owners[0] });
+        let (db, options) = (jobs(world, owners[1]), ringkeep::ScanOptions::default);
+        let _first = db.scan(options()).next().await;
+        let (began_ms, mut scan, mut count) = (world.stopwatch.elapsed_ms(), db.scan(options()), 0);
+        while scan.next().await.unwrap().is_some() {
+            count += 1;
+        }
+        assert_eq!(count, KEYS);
+        assert!(world.stopwatch.elapsed_ms() - began_ms < 1_000);
+    });
+}
