@@ -29,7 +29,7 @@ test('strings, expiry, scans and pipelines', async () => {
     const counts = Array.from({ length: 50 }, () => client.multi().incr('io:{n}a').incrby('io:{n}b', 2).exec())
     assert.deepStrictEqual((await Promise.all(counts)).at(-1), [[null, 50], [null, 100]])
     assert.strictEqual(await client.del('io:{n}a', 'io:{n}b'), 2)
-    await assert.rejects(client.lpush('io:a', 'x'), /unknown command 'lpush'/)
+    await assert.rejects(client.pfadd('io:a', 'x'), /unknown command 'pfadd'/)
   } finally {
     client.disconnect()
   }
