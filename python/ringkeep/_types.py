@@ -1,7 +1,5 @@
 """Types used in signatures: keys, values, consistency levels, options and settings."""
 
-from __future__ import annotations
-
 import os
 from collections.abc import Mapping
 from datetime import timedelta

@@ -154,6 +154,8 @@ SCRIPTS = [
     "return redis.pcall('get', 'h')", "\nredis.call('get', 'h')", "return {pcall(redis.call, 'get', 'h')}", "return redis.call('nope')",
     "return redis.call('get')", "return redis.call('get', {})", "error('own')", "error({err='MY own'})", "return missing", "made = 1",
     "redis.call('set', 'kept', 1) error('later')", "return redis.call('getdel', 'kept')", "return redis.call('blpop', 'none', 0)",
+    "return {math.max('10', '9'), math.min('3', 10), tonumber('inf') > 5, tonumber(10, 16), string.len(10 / 2), redis.sha1hex(10 / 2)}",
+    "local c = {a=1, __add=function() return 2 end} local o = setmetatable({}, c) c.__index = c return {o.a, o + o, getmetatable(o) == c}",
     "#!lua flags=no-writes\nreturn redis.pcall('del', 'h')", "return redis.call('publish', 'c', 1)",
 ]  # fmt: skip
 

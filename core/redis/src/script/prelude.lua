@@ -21,6 +21,25 @@ local function text(value)
   return value
 end
 
+local UNUSUAL = { inf = 1 / 0, ['+inf'] = 1 / 0, ['-inf'] = -1 / 0 }
+
+function G.tonumber(value, base)
+  if base then return tonumber(tostring(text(value)), base) end
+  return tonumber(value) or UNUSUAL[value]
+end
+
+-- Lua 5.4 would compare strings as strings.
+for _, name in next, { 'max', 'min' } do
+  local choose = math[name]
+  math[name] = function(...)
+    local values = pack(...)
+    for at = 1, values.n do
+      values[at] = G.tonumber(values[at]) or error('number expected, got ' .. type(values[at]), 2)
+    end
+    return choose(unpack(values, 1, values.n))
+  end
+end
+
 local function whole(value)
   return (modf(tonumber(value) or error('number expected, got ' .. type(value), 3)))
 end
@@ -63,10 +82,31 @@ end
 
 -- Tables
 
--- Finalizers would run without limits.
+-- Finalizers, `__close` and weak tables cause work that no hook can end. A script could add them to a metatable later,
+-- so tables get a private copy with the harmless events. Only `__index` follows later changes, as classes need.
+local EVENTS = {
+  '__add', '__call', '__concat', '__div', '__eq', '__le', '__lt', '__metatable', '__mod', '__mul', '__newindex',
+  '__pow', '__sub', '__tostring', '__unm',
+}
+local getmetatable = getmetatable
+
 function G.setmetatable(target, meta)
-  if type(meta) == 'table' and rawget(meta, '__gc') ~= nil then error('__gc is not available', 2) end
-  return setmetatable(target, meta)
+  if type(meta) ~= 'table' then return setmetatable(target, meta) end
+  if rawget(meta, '__gc') ~= nil then error('__gc is not available', 2) end
+  local copy = { [EVENTS] = meta }
+  for _, event in next, EVENTS do copy[event] = rawget(meta, event) end
+  function copy.__index(own, key)
+    local index = rawget(meta, '__index')
+    if type(index) == 'function' then return index(own, key) end
+    return index and index[key]
+  end
+  return setmetatable(target, copy)
+end
+
+function G.getmetatable(target)
+  if type(target) == 'string' then return { __index = string } end
+  local copy = getmetatable(target)
+  return type(copy) == 'table' and rawget(copy, EVENTS) or copy
 end
 
 function G.collectgarbage() return 0 end
@@ -116,6 +156,11 @@ function table.sort(list, before)
 end
 
 -- Strings
+
+for _, name in next, { 'byte', 'len', 'lower', 'reverse', 'upper' } do
+  local own = string[name]
+  string[name] = function(subject, ...) return own(text(subject), ...) end
+end
 
 function string.rep(part, count)
   if part == '' then return '' end
@@ -236,7 +281,7 @@ cmsgpack = { pack = native.pack, unpack = native.unpack }
 
 redis = {
   pcall = call,
-  sha1hex = native.sha1hex,
+  sha1hex = function(value) return native.sha1hex(text(value)) end,
   setresp = function(version) native.setresp(version) end,
   status_reply = function(status) return { ok = status } end,
   log = function() end,

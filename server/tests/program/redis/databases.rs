@@ -223,6 +223,10 @@ async fn a_script_that_exceeds_a_limit_changes_nothing() {
         "xpcall(function() local s = 'x' while true do s = s .. s end end, type)",
         "string.find(string.rep('a', 999), string.rep('.-', 9) .. 'b', 1)",
         "table.insert({}, -2 ^ 50, 1)",
+        "local function f() while true do end end local m = {} local t = setmetatable({}, m) m.__close = f pcall(function() local x <close> = t f() end) f()",
+        "local function f() while true do end end getmetatable('').__close = f pcall(function() for _ in next, {1}, nil, '' do f() end end) f()",
+        // A weak table would let these strings be collected.
+        "local t = setmetatable({}, {__mode = 'k'}) for i = 1, 100 do t[{string.rep('x', 2 ^ 20)}] = 1 end",
         "local t = {string.rep('x', 2 ^ 20)} for i = 1, 11 do t = {t, t, t, t} end return t",
         "local t = {} for i = 1, 15 do t = {t, t, t, t} end cmsgpack.pack(t)",
     ] {
