@@ -1,4 +1,4 @@
-"""Compares the Redis gateway with redis-server: GET and SET, one at a time and 16 pipelined.
+"""Compares the Redis gateway with redis-server: strings and collections, one at a time and 16 pipelined.
 
 Measures one node in memory, and one node of a ring of three on disk. Usage: `gateway.py PROGRAM`, with the path of
 `ringkeep`. The servers take turns. Prints medians, the CPU time of all processes of a server per operation, and the
@@ -20,6 +20,8 @@ import time
 ROUNDS = int(os.environ.get("BENCH_ROUNDS", 3))
 SECONDS = float(os.environ.get("BENCH_SECONDS", 2))
 DEPTHS = (1, 16)
+# Each LPOP finds an element, because as many were pushed before.
+OPERATIONS = ("set", "get", "lpush", "lpop", "hset", "sadd", "zadd")
 # Approximate operations per second of a busy core. Only determines the duration of a round.
 RATE = {1: 50_000, 16: 300_000}
 # A ring answers fewer requests.
@@ -89,7 +91,7 @@ def compare(servers):
     """Measures all servers in turns and prints one line per operation, pipeline depth and server."""
     print(f"{'50 connections':18}{'server':>10}{'ops/s':>12}{'p50 µs':>9}{'CPU µs/op':>11}{'÷ redis':>9}")
     for depth in DEPTHS:
-        for operation in ("set", "get"):
+        for operation in OPERATIONS:
             runs = {name: [] for name in servers}
             for _ in range(ROUNDS):
                 for name, (processes, port) in servers.items():
@@ -97,7 +99,7 @@ def compare(servers):
             medians = {name: [statistics.median(column) for column in zip(*rows)] for name, rows in runs.items()}
             for name, (rate, latency, cpu) in medians.items():
                 ratio = f"{rate / medians['redis'][0]:9.2f}" if "redis" in medians else ""
-                print(f"{operation} × {depth:<12}{name:>10}{rate:12,.0f}{latency:9.0f}{cpu:11.2f}{ratio}")
+                print(f"{operation:5} × {depth:<10}{name:>10}{rate:12,.0f}{latency:9.0f}{cpu:11.2f}{ratio}")
 
 
 def main():
