@@ -2,7 +2,7 @@
 //! stored keys and published messages until its store polls. Writers and publishers never wait for a session: a full
 //! one drops its news, and its next page says so.
 
-use std::collections::{BTreeMap, BTreeSet, VecDeque};
+use std::collections::{BTreeMap, VecDeque};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
 use std::time::Duration;
@@ -61,7 +61,8 @@ struct BucketSessions {
 
 #[derive(Debug, Default)]
 struct Session {
-    topics: BTreeSet<Topic>,
+    /// Each with the number of its listeners.
+    topics: BTreeMap<Topic, u32>,
     topic_bytes: usize,
     keys: BTreeMap<Bytes, Time>,
     key_bytes: usize,
@@ -73,6 +74,8 @@ struct Session {
     page: FeedPage,
     has_news: bool,
     was_polled: bool,
+    /// When its last poll began.
+    polled: Option<Instant>,
     /// Whether it had to give way to other sessions. It takes no messages until its next poll.
     is_stalled: bool,
     news: Arc<Notify>,
@@ -146,6 +149,27 @@ impl Sessions {
         Ok(())
     }
 
+    /// Counts the subscribers of a channel in other processes. Those of a store that has stopped to poll are left out.
+    pub fn subscribers(&self, bucket: BucketId, channel: &Bytes, with_prefixes: bool) -> u32 {
+        let (buckets, now, mut count) = (self.buckets.lock(), self.env.now(), 0_u32);
+        let Some(BucketSessions { followers, sessions }) = buckets.get(&bucket) else { return 0 };
+        let is_alive =
+            |one: &&Session| one.polled.is_some_and(|at| now.saturating_duration_since(at) < WAIT_MAX);
+        followers.visit_topics(true, channel, |prefix, ids| {
+            let topic = Topic {
+                is_channel: true,
+                is_prefix: prefix.is_some(),
+                name: prefix.unwrap_or(channel).clone(),
+            };
+            account::work(ids.len() * ITEM_BYTES);
+            let distant =
+                ids.iter().filter(|(account, _)| account.is_some() && (with_prefixes || prefix.is_none()));
+            let listeners = distant.filter_map(|id| sessions.get(id).filter(is_alive)?.topics.get(&topic));
+            count = listeners.copied().fold(count, u32::saturating_add);
+        });
+        count
+    }
+
     /// Opens a session for the running request's client.
     ///
     /// # Errors
@@ -177,7 +201,7 @@ impl Sessions {
         if sessions.get_mut(&id).is_some_and(|session| std::mem::take(&mut session.was_polled)) {
             return true;
         }
-        for topic in sessions.remove(&id).into_iter().flat_map(|session| session.topics) {
+        for topic in sessions.remove(&id).into_iter().flat_map(|session| session.topics.into_keys()) {
             followers.remove(&topic, &id);
             self.watched.fetch_sub(usize::from(!topic.is_channel), Ordering::SeqCst);
         }
@@ -196,23 +220,25 @@ impl Sessions {
         bucket: BucketId,
         session: u64,
         revision: u64,
-        topics: &[(Topic, bool)],
+        topics: &[(Topic, u32)],
     ) -> Result<()> {
         let (id, mut buckets) = (id_of(session), self.buckets.lock());
         let BucketSessions { followers, sessions } = buckets.get_mut(&bucket).ok_or_else(ended)?;
         let session = sessions.get_mut(&id).ok_or_else(ended)?;
-        for (topic, follows) in topics {
+        for (topic, listeners) in topics {
             let (bytes, keys) = (TOPIC_BYTES + topic.name.len(), usize::from(!topic.is_channel));
             account::work(bytes);
-            if *follows && !session.topics.contains(topic) {
+            if let Some(known) = session.topics.get_mut(topic).filter(|_| *listeners > 0) {
+                *known = *listeners;
+            } else if *listeners > 0 {
                 let all = session.byte_len() + bytes;
                 session.charge.iter_mut().try_for_each(|charge| charge.set(all))?;
                 let topic = Topic { name: Bytes::copy_from_slice(&topic.name), ..*topic };
                 followers.add(&topic, id);
-                session.topics.insert(topic);
+                session.topics.insert(topic, *listeners);
                 session.topic_bytes += bytes;
                 self.watched.fetch_add(keys, Ordering::SeqCst);
-            } else if !*follows && session.topics.remove(topic) {
+            } else if session.topics.remove(topic).is_some() {
                 followers.remove(topic, &id);
                 session.topic_bytes -= bytes;
                 self.watched.fetch_sub(keys, Ordering::SeqCst);
@@ -239,7 +265,10 @@ impl Sessions {
         interrupt: impl Future<Output = ()>,
     ) -> Result<FeedPage> {
         let (id, began) = (id_of(session), self.env.now());
-        let news = self.with(bucket, id, |session| Arc::clone(&session.news))?;
+        let news = self.with(bucket, id, |session| {
+            session.polled = Some(began);
+            Arc::clone(&session.news)
+        })?;
         let notified = news.notified();
         if !self.with(bucket, id, |session| session.has_news)? {
             if self.is_closed.load(Ordering::SeqCst) {

@@ -26,24 +26,40 @@ impl<T> Default for Followers<T> {
 }
 
 impl<T: Ord> Followers<T> {
-    /// Adds a follower. Returns whether the topic had none.
-    pub fn add(&mut self, topic: &Topic, follower: T) -> bool {
+    /// Adds a follower. Returns how many the topic has now.
+    pub fn add(&mut self, topic: &Topic, follower: T) -> usize {
         let names = self.topics.entry((topic.is_channel, topic.is_prefix)).or_default();
         let followers = names.entry(topic.name.clone()).or_default();
-        followers.insert(follower) && followers.len() == 1
+        followers.insert(follower);
+        followers.len()
     }
 
-    /// Removes a follower. Returns whether it was the last one of the topic.
-    pub fn remove(&mut self, topic: &Topic, follower: &T) -> bool {
-        let Some(names) = self.topics.get_mut(&(topic.is_channel, topic.is_prefix)) else { return false };
-        let was_last = |followers: &mut BTreeSet<T>| followers.remove(follower) && followers.is_empty();
-        names.get_mut(&topic.name).is_some_and(was_last) && names.remove(&topic.name).is_some()
+    /// Removes a follower. Returns how many the topic has now.
+    pub fn remove(&mut self, topic: &Topic, follower: &T) -> usize {
+        let Some(names) = self.topics.get_mut(&(topic.is_channel, topic.is_prefix)) else { return 0 };
+        let Some(followers) = names.get_mut(&topic.name) else { return 0 };
+        followers.remove(follower);
+        let left = followers.len();
+        if left == 0 {
+            names.remove(&topic.name);
+        }
+        left
     }
 
     /// Visits the followers of each topic that includes a key or a channel.
     pub fn visit(&self, is_channel: bool, name: &[u8], mut visit: impl FnMut(&T)) {
+        self.visit_topics(is_channel, name, |_, followers| followers.iter().for_each(&mut visit));
+    }
+
+    /// Visits each topic that includes a key or a channel: its prefix if it is one, and its followers.
+    pub fn visit_topics(
+        &self,
+        is_channel: bool,
+        name: &[u8],
+        mut visit: impl FnMut(Option<&Bytes>, &BTreeSet<T>),
+    ) {
         let exact = self.topics.get(&(is_channel, false)).and_then(|names| names.get(name));
-        exact.into_iter().flatten().for_each(&mut visit);
+        exact.into_iter().for_each(|followers| visit(None, followers));
         let Some(prefixes) = self.topics.get(&(is_channel, true)) else { return };
         // All further prefixes of the name are at or before `bound`.
         let mut bound = Some(name);
@@ -52,7 +68,7 @@ impl<T: Ord> Followers<T> {
         }) {
             let common = prefix.iter().zip(name).take_while(|(one, other)| one == other).count();
             if common == prefix.len() {
-                followers.iter().for_each(&mut visit);
+                visit(Some(prefix), followers);
                 bound = common.checked_sub(1).and_then(|shorter| name.get(..shorter));
             } else {
                 bound = name.get(..common);
@@ -90,8 +106,9 @@ mod tests {
             name: names[index / 4].into(),
         };
         let mut followers = Followers::default();
-        assert!((0..32).all(|index| followers.add(&topic(index), index)));
-        assert!(followers.remove(&topic(9), &9) && !followers.remove(&topic(9), &9));
+        assert!((0..32).all(|index| followers.add(&topic(index), index) == 1));
+        assert_eq!(followers.add(&topic(9), 99), 2);
+        assert_eq!([99, 9, 9].map(|follower| followers.remove(&topic(9), &follower)), [1, 0, 0]);
         for name in names.into_iter().chain(["aaa", "abc", "c"]) {
             let mut found = Vec::new();
             followers.visit(false, name.as_bytes(), |index| found.push(*index));

@@ -48,8 +48,8 @@ pub enum FeedAction {
         opens: bool,
         /// A number that the following pages repeat. 0 keeps the last one.
         revision: u64,
-        /// Topics, each with whether the session follows it from now on.
-        topics: Vec<(Topic, bool)>,
+        /// Topics, each with the number of its listeners in the store. With 0, the session follows it no longer.
+        topics: Vec<(Topic, u32)>,
     },
     /// Takes the next page of a session. Waits until there is news.
     Poll {
@@ -62,6 +62,13 @@ pub enum FeedAction {
     Publish {
         /// The message.
         message: Published,
+    },
+    /// Counts the subscribers of a channel outside the process of the member.
+    Count {
+        /// The channel.
+        channel: Bytes,
+        /// Whether the subscribers of its prefixes count, too.
+        with_prefixes: bool,
     },
 }
 
@@ -78,7 +85,7 @@ pub struct Published {
     pub value: Bytes,
 }
 
-/// The news of a session since its last page. Empty in the answer to other actions than `Poll`.
+/// The news of a session since its last page. Only the answer to `Poll` has any.
 #[derive(Clone, PartialEq, Eq, Default, Debug)]
 pub struct FeedPage {
     /// The member's epoch.
@@ -89,6 +96,8 @@ pub struct FeedPage {
     pub revision: u64,
     /// How long the member has waited for news, in milliseconds.
     pub waited_ms: u32,
+    /// The answer to `Count`.
+    pub subscribers: u32,
     /// Whether messages were published at this member before the session began.
     pub began_late: bool,
     /// Whether keys are missing in this page.
@@ -107,6 +116,7 @@ layout!(enum FeedAction {
     0 => Follow { session, opens, revision, topics: (TOPICS_MAX, ((), ())) },
     1 => Poll { session, wait_ms },
     2 => Publish { message },
+    3 => Count { channel: KEY_BYTES_MAX, with_prefixes },
 });
 layout!(Published { publisher, route, channel: KEY_BYTES_MAX, value: MESSAGE_BYTES_MAX });
 layout!(FeedPage {
@@ -114,6 +124,7 @@ layout!(FeedPage {
     now,
     revision,
     waited_ms,
+    subscribers,
     began_late,
     lacks_keys,
     lacks_messages,

@@ -1,5 +1,5 @@
 //! Publish and subscribe. As in Redis, all databases share their channels: those of the bucket of database 0. Messages
-//! reach the subscribers on all nodes. As in Redis Cluster, replies count only those of this port.
+//! reach the subscribers on all nodes. This port counts its own, and its member knows those of other processes.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -226,6 +226,13 @@ pub(super) fn unsubscribe<'a>(
     })
 }
 
+/// The subscribers of a channel in other processes. There are none before the bucket of the channels exists.
+async fn distant(keyspace: &Keyspace, channel: &Bytes, with_patterns: bool) -> usize {
+    account::work(8 * REQUEST_WORK);
+    account::turn().await;
+    keyspace.database(0).distant_subscribers(channel.clone(), with_patterns).await.unwrap_or(0) as usize
+}
+
 /// Publishes a message.
 pub(super) async fn send(keyspace: &Keyspace, channel: Bytes, message: Bytes) -> Result<()> {
     let channels = keyspace.database(0);
@@ -241,7 +248,7 @@ pub(super) fn publish<'a>(
     Box::pin(async move {
         let (channel, subscribers) = (argument(request, 1), &session.shared.subscribers);
         // Count first, because a subscriber may leave as soon as it has the message.
-        let mut count = subscribers.of_channel(&channel);
+        let mut count = subscribers.of_channel(&channel) + distant(keyspace, &channel, true).await;
         let patterns = subscribers.patterns(|pattern| channel.starts_with(glob::prefix(pattern)));
         if let Err(error) = send(keyspace, channel.clone(), argument(request, 2)).await {
             return error.into();
@@ -255,18 +262,31 @@ pub(super) fn publish<'a>(
     })
 }
 
-pub(super) fn pubsub(session: &mut Session, request: &Request) -> Reply {
-    let (subcommand, subscribers) = (argument(request, 1).to_ascii_lowercase(), &session.shared.subscribers);
-    let counted = |name: &Bytes| [Reply::Bulk(name.clone()), Reply::count(subscribers.of_channel(name))];
-    match (subcommand.as_slice(), request.get(2..).unwrap_or_default()) {
-        (b"channels", pattern @ ([] | [_])) => subscribers
-            .channels(pattern.first().map_or(b"*", |pattern| pattern))
-            .unwrap_or_else(|refusal| refusal),
-        (b"numsub", names) => Reply::Array(names.iter().flat_map(counted).collect()),
-        (b"numpat", []) => Reply::count(subscribers.patterns(|_| true).len()),
-        (b"channels" | b"numpat", _) => {
-            Reply::wrong_arity(&format!("pubsub|{}", String::from_utf8_lossy(&subcommand)))
+pub(super) fn pubsub<'a>(
+    session: &'a mut Session,
+    keyspace: &'a Keyspace,
+    request: &'a Request,
+) -> BoxFuture<'a, Reply> {
+    Box::pin(async move {
+        let (subcommand, subscribers) =
+            (argument(request, 1).to_ascii_lowercase(), &session.shared.subscribers);
+        match (subcommand.as_slice(), request.get(2..).unwrap_or_default()) {
+            (b"channels", pattern @ ([] | [_])) => subscribers
+                .channels(pattern.first().map_or(b"*", |pattern| pattern))
+                .unwrap_or_else(|refusal| refusal),
+            (b"numsub", names) => {
+                let mut replies = Vec::new();
+                for name in names {
+                    let count = subscribers.of_channel(name) + distant(keyspace, name, false).await;
+                    replies.extend([Reply::Bulk(name.clone()), Reply::count(count)]);
+                }
+                Reply::Array(replies)
+            }
+            (b"numpat", []) => Reply::count(subscribers.patterns(|_| true).len()),
+            (b"channels" | b"numpat", _) => {
+                Reply::wrong_arity(&format!("pubsub|{}", String::from_utf8_lossy(&subcommand)))
+            }
+            _ => other_subcommand("PUBSUB", help::PUBSUB, request),
         }
-        _ => other_subcommand("PUBSUB", help::PUBSUB, request),
-    }
+    })
 }

@@ -76,7 +76,7 @@ const DOCS: [Docs; 34] = [
         "pubsub loading stale fast",
         "Sends a message to the subscribers of a channel.",
     ),
-    docs("pubsub", "pubsub", "", "Describes the subscriptions on this node."),
+    docs("pubsub", "pubsub", "", "Describes the subscriptions."),
     docs("punsubscribe", "pubsub", SUBSCRIPTION, "Ends subscriptions to patterns."),
     docs("quit", "connection", SESSION, "Closes the connection."),
     docs("readonly", "cluster", "loading stale fast", "Does nothing: every node answers reads."),

@@ -15,8 +15,8 @@ use super::keys::shard_key;
 use super::keyspace::Keyspace;
 use super::reply::Reply;
 use super::request::Request;
+use super::scripts;
 use super::session::Session;
-use super::{channels, scripts};
 
 /// Maximum size of the commands of a transaction.
 const QUEUE_BYTES_MAX: usize = 16 << 20;
@@ -93,7 +93,7 @@ impl Queue {
         }
         let is_allowed = match command.run {
             Run::Store(_) => self.colocated && ringkeep_redis::find(command.name.as_bytes()).is_some(),
-            Run::Alone(_) => command.name == "publish",
+            Run::Alone(_) => matches!(command.name, "publish" | "pubsub"),
             Run::Subscription(_) => false,
             Run::Now(_) | Run::Keys(_) | Run::Extension(_) | Run::Script => true,
         };
@@ -287,7 +287,8 @@ async fn run_queue(session: &mut Session, keyspace: &Keyspace) -> Result<Reply> 
             }
             (Some(Err(refusal)), _) => refusal,
             (None, Run::Now(run)) => run(session, request),
-            (None, _) => channels::publish(session, keyspace, request).await,
+            (None, Run::Alone(run)) => run(session, keyspace, request).await,
+            (None, _) => Reply::Null,
         };
         account::turn().await;
         account::work(REQUEST_WORK + reply.byte_len());

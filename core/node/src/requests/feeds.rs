@@ -58,6 +58,10 @@ impl NodeCore {
                 }
                 self.sessions.publish(bucket, &message).map(|()| FeedPage::default())
             }
+            FeedAction::Count { channel, with_prefixes } => {
+                let subscribers = self.sessions.subscribers(bucket, &channel, with_prefixes);
+                Ok(FeedPage { subscribers, ..FeedPage::default() })
+            }
         }
     }
 

@@ -158,6 +158,19 @@ impl Bucket {
         self.subscribe_to(Topic { is_channel: false, is_prefix: true, name: prefix.into() })
     }
 
+    /// Counts the subscribers of a channel in other processes than that of the store's member. Only for the crates of
+    /// Ringkeep.
+    ///
+    /// # Errors
+    /// `NoSuchBucket`, and `QuorumUnavailable` if the store has no member.
+    #[doc(hidden)]
+    pub async fn distant_subscribers(&self, channel: Bytes, with_prefixes: bool) -> Result<u32> {
+        let (backend, action) = (&self.store.backend, FeedAction::Count { channel, with_prefixes });
+        let member = backend.home().ok_or_else(ringkeep_peers::no_cluster)?;
+        let request = FeedRequest { bucket: self.resolve()?.id, member, action };
+        Ok(Arc::clone(backend).feed(request, self.deadline(None)?).await?.subscribers)
+    }
+
     fn subscribe_to(&self, topic: Topic) -> Subscribe {
         Subscribe { bucket: self.clone(), topic, timeout: None }
     }

@@ -57,7 +57,7 @@ impl Inbox {
     /// Subscribes to a channel. With a label, it subscribes to all channels with this prefix.
     ///
     /// # Errors
-    /// As for `Bucket::subscribe`.
+    /// `InvalidArgument` for a name that is too long, `NoSuchBucket`, `Closed`, and `QuorumUnavailable`.
     pub async fn listen(
         &self,
         name: Bytes,
@@ -72,7 +72,7 @@ impl Inbox {
     /// Waits until later messages reach this subscription and all earlier ones.
     ///
     /// # Errors
-    /// As for `Bucket::subscribe`.
+    /// `QuorumUnavailable` if too few members answer, `NoSuchBucket`, and `Closed`.
     pub async fn confirm(&self, Listening(last): &Listening) -> Result<()> {
         last.feed.confirm(last.revision, self.bucket.deadline(None)?).await
     }

@@ -1,7 +1,7 @@
 //! The task of a feed. It keeps a session open at each member, passes the pages to the listeners, and follows the
 //! topology. After any error it opens a new session, so no page is ever repeated.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeSet;
 use std::convert::Infallible;
 use std::sync::Arc;
 use std::time::Duration;
@@ -133,8 +133,8 @@ impl Feed {
     async fn run_session(&self, member: NodeNumber, session: u64) -> Result<Infallible> {
         {
             let state = &mut *self.state.lock();
-            let topics = state.listeners.values().map(|entry| (entry.topic.clone(), true));
-            state.unsent.insert(session, topics.collect::<BTreeMap<_, _>>());
+            let unsent = state.unsent.entry(session).or_default();
+            state.listeners.values().for_each(|entry| *unsent.entry(entry.topic.clone()).or_default() += 1);
         }
         let mut sent = self.send_topics(member, session, true).await?;
         let revising = async {

@@ -87,8 +87,8 @@ struct State {
     /// The topology of the last review.
     topology: Arc<Topology>,
     coverage: Coverage,
-    /// For each open session, the changes of topics that it has not been sent yet.
-    unsent: BTreeMap<u64, BTreeMap<Topic, bool>>,
+    /// For each open session, the numbers of listeners that it has not been sent yet.
+    unsent: BTreeMap<u64, BTreeMap<Topic, u32>>,
     routes: Routes,
     /// A member's clock in Unix milliseconds, and when it was received.
     clock: (u64, Instant),
@@ -192,9 +192,8 @@ impl Feed {
         let mut state = self.state.lock();
         state.ended.clone().map_or(Ok(()), Err)?;
         let revision = self.revise(&mut state);
-        if state.followers.add(topic, revision) {
-            state.unsent.values_mut().for_each(|unsent| _ = unsent.insert(topic.clone(), true));
-        }
+        let listeners = state.followers.add(topic, revision);
+        state.announce(topic, listeners);
         let entry = Entry { topic: topic.clone(), partition: *partition, listener: Arc::clone(listener) };
         state.listeners.insert(revision, entry);
         Ok(Registration { feed: Arc::clone(self), revision, partition: *partition })
@@ -250,10 +249,17 @@ impl Registration {
         let mut state = self.feed.state.lock();
         let Some(Entry { topic, listener, .. }) = state.listeners.remove(&self.revision) else { return };
         listener.ended(reason);
-        if state.followers.remove(&topic, &self.revision) {
-            state.unsent.values_mut().for_each(|unsent| _ = unsent.insert(topic.clone(), false));
-            self.feed.revise(&mut state);
-        }
+        let listeners = state.followers.remove(&topic, &self.revision);
+        state.announce(&topic, listeners);
+        self.feed.revise(&mut state);
+    }
+}
+
+impl State {
+    /// Notes the number of a topic's listeners for all sessions.
+    fn announce(&mut self, topic: &Topic, listeners: usize) {
+        let listeners = u32::try_from(listeners).unwrap_or(u32::MAX);
+        self.unsent.values_mut().for_each(|unsent| _ = unsent.insert(topic.clone(), listeners));
     }
 }
 

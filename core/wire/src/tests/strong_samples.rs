@@ -107,10 +107,11 @@ pub(super) fn requests(route: Route) -> Vec<(&'static str, Request)> {
         ("list", Request::List(listing)),
         (
             "follow",
-            feed(FeedAction::Follow { session: 5, opens: true, revision: 2, topics: vec![(topic, true)] }),
+            feed(FeedAction::Follow { session: 5, opens: true, revision: 2, topics: vec![(topic, 3)] }),
         ),
         ("poll", feed(FeedAction::Poll { session: 5, wait_ms: 1_000 })),
         ("publish", feed(FeedAction::Publish { message: published() })),
+        ("count", feed(FeedAction::Count { channel: bytes("room:1"), with_prefixes: true })),
         ("lease", Request::Lease(LeaseRequest { process: 9, releases: false, shards: vec![(SHARD, TERM)] })),
     ]
 }
