@@ -16,12 +16,12 @@ import redis
 
 GROUPS = """append copy dbsize decr decrby delete dump echo exists expire expireat expiretime flushdb get getdel getex getrange getset incr
 incrby incrbyfloat keys mget move mset msetnx object persist pexpire pexpireat pexpiretime ping psetex pttl randomkey rename renamenx restore
-scan set setex setnx setrange strlen substr time touch ttl type unlink
+scan sort set setex setnx setrange strlen substr time touch ttl type unlink
 bitcount bitfield bitop bitpos getbit setbit h(?!ello|ex|p|ttl|getdel|getex|setex)\\w+ hexists b?l(?:index|insert|len|move|mpop|pop|pos|push|pushx|range|rem|set|trim)
 b?r(?:pop|poplpush|push|pushx) s(?:add|card|diff|inter|is|m|pop|rand|rem|scan|union)\\w* b?z\\w+ x(?:add|del|len|range|read|revrange|trim)""".split()
 #: Errors of the gateway that explain a failed test: missing commands, and the empty key.
 MISSING = re.compile(
-    r"unknown command '(DUMP|MOVE|OBJECT|RANDOMKEY)'|COPY with DB is refused|the key is empty"
+    r"unknown command '(DUMP|MOVE|OBJECT|RANDOMKEY)'|the key is empty"
 )
 CASE = "tests/test_commands.py::TestRedisCommands"
 

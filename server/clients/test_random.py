@@ -31,15 +31,16 @@ XREAD BLOCK i STREAMS x $|XREAD STREAMS x id id?"""
 STRINGS = """SET t v|SET t v NX|SET k v GET|GET k|MGET k k|APPEND k v|STRLEN k|INCR k|GETDEL k|GETRANGE k 0 1|SETNX k v|GETEX k|MSETNX k v k v?
 SETBIT t i bit|GETBIT t i|BITCOUNT t|BITCOUNT t i i unit?|BITPOS t bit i*|BITPOS t bit i i unit|BITOP op t t t?|BITFIELD_RO t GET type i
 BITFIELD t OVERFLOW over SET type i i INCRBY type #1 i GET type i|BITFIELD t w*"""
+SORTS = """SORT k ALPHA? DESC? LIMIT i i|SORT_RO s BY tby GET by GET by|SORT s ALPHA GET by STORE l|SORT_RO l w w?"""
 KEYS = "TYPE k|EXISTS k k|DEL k|RENAME k k|RENAMENX k k|COPY k k REPLACE?|EXPIREAT k 9999999999|EXPIRETIME k|PERSIST k|KEYS p|DBSIZE"
-TEMPLATES = [line.split() for group in (HASHES, LISTS, SETS, SORTED, STREAMS, STRINGS, KEYS) for line in group.replace("\n", "|").split("|")]
+TEMPLATES = [line.split() for group in (HASHES, LISTS, SETS, SORTED, STREAMS, STRINGS, SORTS, KEYS) for line in group.replace("\n", "|").split("|")]
 #: The commands that remove most of a collection.
 SHRINKS = ("DEL", "LTRIM", "RENAME", "XTRIM", "ZREMRANGEBYRANK", "ZREMRANGEBYSCORE")
 UNORDERED = "HGETALL HKEYS HVALS HRANDFIELD HSCAN SMEMBERS SINTER SUNION SDIFF SRANDMEMBER SSCAN ZRANDMEMBER ZSCAN KEYS".split()
 CHOICES = {
     "add": "NX XX GT LT CH INCR", "where": "BEFORE after x", "end": "LEFT right LEFT RIGHT x", "pop": "MIN max MAX x", "bit": "0 1 0 1 2",
     "unit": "BIT byte x", "op": "AND OR XOR not x", "over": "WRAP SAT FAIL x", "type": "u1 u4 i5 u8 i8 i64 u63 u64", "p": "* m1* ?1 [hl]* *2",
-    "w": "COUNT LIMIT WITHSCORES WEIGHTS AGGREGATE MAXLEN GET 1 x",
+    "tby": "t* h*->m1", "by": "t* h*->m1 l* # none", "w": "COUNT LIMIT WITHSCORES WEIGHTS AGGREGATE MAXLEN GET 1 x",
 }  # fmt: skip
 
 
@@ -72,8 +73,8 @@ class Generator:
         counts = {"?": [0, 1], "*": [0, 1, 2, 3]}
         words = [[word[:-1]] * self.random.choice(counts[word[-1]]) if word[-1] in counts else [word] for word in template]
         words = [self.argument(word) for some in words for word in some]
-        # Without its count, `SPOP` removes a random member.
-        is_cut = self.random.random() < 0.02 and words[0] != "SPOP"
+        # Without their count, `SPOP` removes a random member, and a scan ends at a random place.
+        is_cut = self.random.random() < 0.02 and words[0] != "SPOP" and "SCAN" not in words[0]
         return words[: self.random.randrange(1, len(words) + 1)] if is_cut else words
 
     def commands(self, count):
@@ -99,8 +100,8 @@ def normal(command, told):
     return sorted(told) if command[0] in UNORDERED else told
 
 
-def replies(name, protocol, commands):
-    """Runs commands in database 3. Those that may block, and some others, get a transaction."""
+def replies(name, protocol, commands, wraps=True):
+    """Runs commands in database 3. Those that may block get a transaction, and with `wraps` some others."""
     with connect(name) as connection, connection.makefile("rb") as stream:
 
         def ask(lines):
@@ -112,7 +113,7 @@ def replies(name, protocol, commands):
         heard = []
         for start in range(0, len(commands), 20):
             some = commands[start : start + 20]
-            apart = [line[0][:2] in ("BL", "BR", "BZ") or line[0] == "XREAD" or start % 100 == 0 for line in some]
+            apart = [line[0][:2] in ("BL", "BR", "BZ") or line[0] == "XREAD" or wraps and start % 100 == 0 for line in some]
             told = iter(ask([sent for line, is_apart in zip(some, apart) for sent in ([["MULTI"], line, ["EXEC"]] if is_apart else [line])]))
             heard += [normal(line, (next(told), next(told), next(told)) if is_apart else next(told)) for line, is_apart in zip(some, apart)]
         return heard
@@ -128,12 +129,22 @@ def test_random_commands_get_the_replies_of_redis(seed, protocol, size, count):
     assert not different, "\n".join(different[:5])
 
 
+def test_copies_to_other_databases_and_unsorted_sorts_get_the_replies_of_redis():
+    commands = [f"{line} {' 1 m 2 n' * 300}" for line in ("HSET h", "RPUSH l", "SADD s", "ZADD z")] + ["XADD x 1 a b", "SET t v EXAT 9999999999"]
+    commands += ["SELECT 4", "FLUSHDB", "SET l other", "SELECT 3"] + [f"COPY {key} {key} DB 4" for key in "hlszxtn"]
+    commands += [f"COPY l {rest}" for rest in ("l DB 4 REPLACE", "l DB 3", "m DB 3", "m DB 16", "m DB x", "m DB")]
+    commands += ["SELECT 4", "HGETALL h", "LRANGE l 0 -1", "SMEMBERS s", "ZSCORE z n", "XADD x 1 c d", "XRANGE x - +", "GET t", "EXPIRETIME t"]
+    commands += ["SORT l BY none DESC LIMIT 1 5", "SORT z BY none GET # GET h*->1", "SORT z BY t ALPHA DESC STORE l", "LRANGE l 0 -1"]
+    commands = [line.split() for line in [*commands, "FLUSHDB"]]
+    assert replies("GATEWAY", "2", commands, wraps=False) == replies("REDIS", "2", commands, wraps=False)
+
+
 SCRIPTS = [
     "return {1, 2.9, -2.9, 'a', true, false, {3, {ok='fine'}}, nil, 4}", "return {KEYS, ARGV}", "return redis.error_reply('MY own')",
     "return redis.status_reply('A')", "return {double=1.5}", "return {map={a=1}}", "return {set={a=true}}", "return nil",
     "return 'k' .. 10 / 2 .. ':' .. 2 ^ 10 .. 0.1 + 0.2 .. 1e100", "return tostring(9 / 3) .. table.concat({4 / 2, 'a', 1.5}, ',')",
     "return string.format('%d %5.2f %s %x %% %-3s|', 7.9, 1 / 3, 6 / 2, 255, 'a')", "return {'a\\.b', [[..]], #'\\065\\n'} -- it's",
-    "return {unpack({1, 2, 3}, 2)}", "return {table.getn({1, 2}), math.pow(2, 5), math.floor(-1.5), 7 % -3, tonumber('0x10')}",
+    "return {unpack({1, 2, 3}, 3 / 2, 2.5)}", "return {table.getn({1, 2}), math.pow(2, 5), math.floor(-1.5), 7 % -3, tonumber('0x10')}",
     "local t = {3, 1, 2} table.sort(t) table.insert(t, 1, 9) table.insert(t, 8) return {table.remove(t, 2), table.remove(t), t}",
     "local t = {'b', 'c', 'a'} table.sort(t, function(a, b) return a > b end) return t", "return {('ab'):rep(2), ('abc'):sub(-2), ('a'):upper()}",
     "return {string.find('a.b', '.', 1, true)}", "return {string.find('key:12:x', '(%d+):()')}", "return {string.match(' a b ', '^%s*(.-)%s*$')}",
@@ -156,6 +167,11 @@ SCRIPTS = [
     "redis.call('set', 'kept', 1) error('later')", "return redis.call('getdel', 'kept')", "return redis.call('blpop', 'none', 0)",
     "return {math.max('10', '9'), math.min('3', 10), tonumber('inf') > 5, tonumber(10, 16), string.len(10 / 2), redis.sha1hex(10 / 2)}",
     "local c = {a=1, __add=function() return 2 end} local o = setmetatable({}, c) c.__index = c return {o.a, o + o, getmetatable(o) == c}",
+    "local n = 1 for i = 1, 25 do n = n * i end return n .. ' ' .. 4294967296 * 4294967296 .. ' ' .. tonumber('1700000000000') * 0x1000",
+    "return {5 % 0 ~= 5 % 0, 1e-3 * 2e+3, .5 * 4, bit.bswap(0x12345678), select(2, 'a', 'b'), string.char(65), ('abc'):byte(-1)}",
+    "local a = math.floor(2 ^ 32 + 0.5) return '1700000000000' * '10000000' .. ' ' .. a * a .. ' ' .. -'3' + '0x10' - '1' % '2' .. ('inf' + 1)",
+    "local t = {1, 2, 3} table.remove(t, 1.5) table.insert(t, 1.5, 7) return {t, cjson.decode('[-Infinity]')[1] < 0}",
+    "#!lua flags=no-writes\nreturn redis.pcall('publish', 'c', 1)",
     "#!lua flags=no-writes\nreturn redis.pcall('del', 'h')", "return redis.call('publish', 'c', 1)",
 ]  # fmt: skip
 

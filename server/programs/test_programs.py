@@ -3,12 +3,14 @@
 `make test` runs those whose names contain `sample`. `scripts/soak redis` installs and runs all.
 """
 
+import contextlib
 import os
 import subprocess
 import sys
 from pathlib import Path
 
 import pytest
+import redis
 from conftest import TIMEOUT, until
 
 HERE = Path(__file__).parent
@@ -63,6 +65,28 @@ def test_sample_of_a_reliable_queue(ring):
             ring.client.rpush("jobs", "stop", "stop")
         assert [worker.result() for worker in workers] == [None, None]
     assert sorted(ring.client.lrange("done", 0, -1)) == jobs
+
+
+def test_sample_of_workers_that_die_with_their_node(ring):
+    from concurrent.futures import ThreadPoolExecutor
+
+    def work(node):
+        with redis.Redis.from_url(node.url, socket_timeout=TIMEOUT) as client, contextlib.suppress(redis.ConnectionError):
+            while (job := client.blpop("jobs")[1]) != b"stop":
+                done.append(int(job))
+
+    done = []
+    with ThreadPoolExecutor(3) as pool:
+        workers = [pool.submit(work, node) for node in ring.nodes]
+        try:
+            ring.client.rpush("jobs", *range(500))
+            until(lambda: len(done) > 10)
+            ring.kill_leader()
+            ring.client.rpush("jobs", *range(500, 600))
+        finally:
+            ring.client.rpush("jobs", *["stop"] * 3)
+        assert [worker.result() for worker in workers] == [None] * 3
+    assert len(done) == len(set(done)) >= 600 - 1
 
 
 @pytest.mark.parametrize("queue", WORKERS)

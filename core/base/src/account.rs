@@ -14,8 +14,8 @@ use super::env::Env;
 use super::error::{Error, ErrorKind, Result};
 use super::settings::Settings;
 pub use scope::{
-    Scope, attempt, check_room, hold, is_left_out, is_repeated, is_turn_over, keep, page_bytes, read_disk,
-    turn, work,
+    Scope, attempt, check_room, hold, is_left_out, is_reader, is_repeated, is_turn_over, keep, page_bytes,
+    read_disk, turn, work,
 };
 
 mod scope;

@@ -81,6 +81,16 @@ impl Call {
         Command::Check.call([key.into(), state])
     }
 
+    /// Turns a `put` or a `delete` into one that refuses a collection. It must read the key for that.
+    #[must_use]
+    pub fn sparing_collections(self) -> Self {
+        match self.command {
+            Command::Set => Self { command: Command::Put, ..self },
+            Command::Del => Self { command: Command::Delete, ..self },
+            _ => self,
+        }
+    }
+
     /// Runs the command.
     ///
     /// # Errors
@@ -116,7 +126,7 @@ impl Call {
     #[must_use]
     pub fn values(&self) -> &[Bytes] {
         match self.command {
-            Command::Push | Command::Restore => self.arguments.get(1..2).unwrap_or_default(),
+            Command::Push | Command::Put | Command::Restore => self.arguments.get(1..2).unwrap_or_default(),
             command if command.spec().group.is_empty() => &[],
             _ => self.options(1),
         }

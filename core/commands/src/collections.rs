@@ -16,6 +16,9 @@ use ringkeep_base::inner;
 const MARK: &[u8] = b"\xFFringkeep\x00\x9C\x4E\xD1\x27\xB8";
 /// The error for a command on a key of another type.
 pub const WRONG_TYPE: &str = "WRONGTYPE Operation against a key holding the wrong kind of value";
+/// The same in the words of Ringkeep's own API.
+pub const NOT_A_STRING: &str = "the key holds a hash, list, set or stream of a Redis client: use it through the Redis \
+    port, or take another key";
 
 /// The type of a collection.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
@@ -62,16 +65,21 @@ impl Type {
     /// The type of a stored value. `None` for a string.
     #[must_use]
     pub fn of(value: &[u8]) -> Option<Self> {
-        let code = *value.strip_prefix(MARK)?.first()?;
+        Self::from_code(*value.strip_prefix(MARK)?.first()?)
+    }
+
+    /// The type with this number.
+    #[must_use]
+    pub fn from_code(code: u8) -> Option<Self> {
         [Self::Hash, Self::List, Self::Set, Self::SortedSet, Self::Stream]
             .into_iter()
             .find(|one| *one as u8 == code)
     }
 
-    /// Begins a head. The caller appends its contents.
+    /// Begins a head. The caller appends its contents, which have about this many bytes.
     #[must_use]
-    pub fn head(self, pages: Option<&Pages>) -> Vec<u8> {
-        let mut head = Vec::with_capacity(256);
+    pub fn head(self, pages: Option<&Pages>, bytes: usize) -> Vec<u8> {
+        let mut head = Vec::with_capacity(32 + pages.map_or(0, |pages| pages.name.len()) + bytes);
         head.put_slice(MARK);
         head.put_u8(self as u8);
         head.put_u8(u8::from(pages.is_some()));
@@ -146,6 +154,15 @@ impl Pages {
     pub fn put_anchor(&self, view: &mut dyn View, number: u64, due_ms: u64, owner: &[u8]) -> Result<()> {
         view.put(&self.anchor(number)?, anchor_value(due_ms, owner), Expiry::Never)
     }
+
+    /// Lets the leader free all pages soon.
+    ///
+    /// # Errors
+    /// Those of the view.
+    pub fn release(&self, view: &mut dyn View) -> Result<()> {
+        let now_ms = view.now_ms();
+        self.put_anchor(view, 0, now_ms, b"")
+    }
 }
 
 /// Whether a key is that of an anchor.
@@ -171,7 +188,5 @@ pub fn anchor_due_ms(key: &[u8], value: &[u8]) -> Option<u64> {
 /// # Errors
 /// Those of the view.
 pub fn release_pages(view: &mut dyn View, value: &Bytes) -> Result<()> {
-    let Some(pages) = Pages::of(value) else { return Ok(()) };
-    let now_ms = view.now_ms();
-    pages.put_anchor(view, 0, now_ms, b"")
+    Pages::of(value).map_or(Ok(()), |pages| pages.release(view))
 }

@@ -128,6 +128,7 @@ pub(crate) fn persist(view: &mut dyn View, call: &Call) -> Done {
 }
 
 pub(crate) fn refresh(view: &mut dyn View, call: &Call) -> Done {
+    get_string(view, call.key())?;
     change(view, call.key(), call.expiry, |_| true)
 }
 

@@ -76,6 +76,7 @@ struct Line {
 struct Place {
     topic: Bytes,
     ticket: Ticket,
+    is_marked: bool,
     _charge: Option<Charge>,
 }
 
@@ -140,20 +141,34 @@ impl Lines {
         self.sessions.is_empty()
     }
 
-    /// The ticket with its time of arrival. A newcomer comes last.
-    fn complete(&self, ticket: Ticket) -> Ticket {
-        let place = self.sessions.get(&ticket.session).and_then(|one| one.places.get(&ticket.waiter));
-        let arrival = if ticket.arrival == 0 { u64::MAX } else { ticket.arrival };
-        place.map_or(Ticket { arrival, ..ticket }, |place| place.ticket)
+    fn place(&self, ticket: Ticket) -> Option<&Place> {
+        self.sessions.get(&ticket.session)?.places.get(&ticket.waiter)
     }
 
-    /// Whether at least this many waiters have arrived before this one.
+    /// Marks a waiter until it joins again. Redis marks those that wait at the right end of a list.
+    pub fn mark(&mut self, ticket: Ticket) {
+        let place = self.sessions.get_mut(&ticket.session).and_then(|one| one.places.get_mut(&ticket.waiter));
+        place.into_iter().for_each(|place| place.is_marked = true);
+    }
+
+    /// Whether a waiter is marked.
     #[must_use]
-    pub fn has_ahead(&self, topic: &[u8], ticket: Ticket, count: usize) -> bool {
-        let Some(line) = self.lines.get(topic) else { return count == 0 };
+    pub fn is_marked(&self, ticket: Ticket) -> bool {
+        self.place(ticket).is_some_and(|place| place.is_marked)
+    }
+
+    /// The ticket with its time of arrival. A newcomer comes last.
+    fn complete(&self, ticket: Ticket) -> Ticket {
+        let arrival = if ticket.arrival == 0 { u64::MAX } else { ticket.arrival };
+        self.place(ticket).map_or(Ticket { arrival, ..ticket }, |place| place.ticket)
+    }
+
+    /// The waiters that have arrived before this one.
+    pub fn ahead(&self, topic: &[u8], ticket: Ticket) -> impl Iterator<Item = Ticket> {
         let ticket = self.complete(ticket);
-        let awake = line.awake.range(..ticket).map(|(ticket, _)| ticket);
-        awake.chain(line.asleep.range(..ticket)).take(count).count() == count
+        self.lines.get(topic).into_iter().flat_map(move |line| {
+            line.awake.range(..ticket).map(|(ticket, _)| ticket).chain(line.asleep.range(..ticket)).copied()
+        })
     }
 
     /// Lets a waiter sleep in a line. Returns its arrival and the incarnation of its session. If it `waits` no longer, it
@@ -178,6 +193,7 @@ impl Lines {
         let place = Place {
             topic: Bytes::copy_from_slice(topic),
             ticket,
+            is_marked: false,
             _charge: charge(ENTRY_BYTES + topic.len())?,
         };
         let topic = place.topic.clone();

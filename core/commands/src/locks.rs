@@ -44,7 +44,7 @@ pub(crate) fn acquire(view: &mut dyn View, call: &Call) -> Done {
         return Err(Stop::Refused(Some(found.clone())));
     }
     let (free, lines) = (all.len() - taken().count(), view.lines()?);
-    let is_next = !lines.has_ahead(key, ticket, free);
+    let is_next = lines.ahead(key, ticket).take(free).count() < free;
     planted!(NewcomersOvertake => let is_next = true);
     let end_ms = taken().filter_map(|found| found.expires).min().unwrap_or(u64::MAX);
     let (reply, free) = match all.iter().find(|(_, found)| found.is_none() && is_next) {

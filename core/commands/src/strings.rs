@@ -3,7 +3,7 @@
 use bytes::Bytes;
 
 use super::call::{Call, number};
-use super::collections::{is_collection, wrong_type};
+use super::collections::{NOT_A_STRING, is_collection, wrong_type};
 use super::decimal::Decimal;
 use super::expiry::parse_ttl;
 use super::reply::{Done, NOT_AN_INTEGER, OVERFLOW, Reply, Stop, TOO_LONG};
@@ -106,6 +106,14 @@ pub(crate) fn set(view: &mut dyn View, call: &Call) -> Done {
         (false, true) => Reply::Ok,
         (false, false) => Reply::Null,
     })
+}
+
+/// `Put` and `Delete`.
+pub(crate) fn replace(view: &mut dyn View, call: &Call) -> Done {
+    if view.get(call.key())?.is_some_and(|found| is_collection(&found.value)) {
+        return Err(Error::invalid(NOT_A_STRING).into());
+    }
+    if call.command == Command::Put { set(view, call) } else { super::keys::del(view, call) }
 }
 
 /// `SETEX` and `PSETEX`.

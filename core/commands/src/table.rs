@@ -250,6 +250,10 @@ table! {
     /// Like `Get` for a value of any type, but no read lease applies: it waits for the batches that the leader has
     /// begun.
     GetLatest("getlatest", 2, First, Read, keys::get_any, "", ""),
+    /// Like `Set` without options, but a collection makes the transaction fail.
+    Put("put", 3, First, Write, strings::replace, "", ""),
+    /// Like `Del` for one key, but a collection makes the transaction fail.
+    Delete("delete", 2, First, Write, strings::replace, "", ""),
     /// A command of the leader's `Extension` that only reads. The key selects the shard.
     ExtensionRead("extensionread", -4, First, Read, keys::extension, "", ""),
     /// Any command of the leader's `Extension`.

@@ -115,7 +115,7 @@ pub trait Extension: Send + Sync + std::fmt::Debug {
     /// Runs `ExtensionRead`, `ExtensionWrite` or `Collect`.
     ///
     /// # Errors
-    /// As for any command.
+    /// The error reply of the command, or the reason to end the transaction.
     fn run(&self, view: &mut dyn View, call: &Call, shard: ShardRules<'_>) -> Done;
 }
 

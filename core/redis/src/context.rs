@@ -1,5 +1,7 @@
 //! The surroundings of a running command: its shard, the protocol of its client, and its places if it may block.
 
+use std::ops::Range;
+
 use bytes::Bytes;
 
 use super::Attempt;
@@ -20,6 +22,27 @@ pub(crate) struct Waiting {
     pub(crate) attempt: Attempt,
     /// The reply, once it has joined its lines.
     pub(crate) blocked: Option<Reply>,
+}
+
+/// The elements of a list or a sorted set that a client gets.
+#[derive(Clone, Copy, Debug)]
+pub(crate) struct Turn {
+    pub(crate) at_right: bool,
+    /// The elements at that end which belong to earlier waiters. So all can fetch theirs at the same time.
+    pub(crate) skipped: u64,
+}
+
+impl Turn {
+    /// The turn of a client that nobody precedes.
+    pub(crate) fn first(at_right: bool) -> Self {
+        Self { at_right, skipped: 0 }
+    }
+
+    /// The ranks of this many elements, among `length`.
+    pub(crate) fn ranks(self, count: u64, length: u64) -> Range<u64> {
+        let (near, far) = (self.skipped.min(length), self.skipped.saturating_add(count).min(length));
+        if self.at_right { length - far..length - near } else { near..far }
+    }
 }
 
 /// The surroundings of a command.
@@ -100,26 +123,36 @@ impl Context<'_> {
         &mut self,
         keys: &[Bytes],
         kind: Type,
+        at_right: bool,
         timeout_ms: u64,
-    ) -> Result<Option<Collection>, Stop> {
+    ) -> Result<Option<(Collection, Turn)>, Stop> {
         for (position, key) in keys.iter().enumerate() {
             let collection = self.open_awaited(key, kind)?;
             let length = index(collection.len());
             match self.ticket(position) {
                 _ if length == 0 => {}
-                None => return Ok(Some(collection)),
+                None => return Ok(Some((collection, Turn::first(at_right)))),
                 Some(ticket) => {
                     let (lines, topic) = (self.view.lines()?, topic(kind, key));
-                    if !lines.has_ahead(&topic, ticket, length) {
+                    let (mut ahead, mut skipped) = (0, 0);
+                    for other in lines.ahead(&topic, ticket).take(length) {
+                        (ahead, skipped) =
+                            (ahead + 1, skipped + u64::from(lines.is_marked(other) == at_right));
+                    }
+                    if ahead < length {
                         lines.remove(ticket);
-                        return Ok(Some(collection));
+                        return Ok(Some((collection, Turn { at_right, skipped })));
                     }
                     // After an election, the earlier waiters have no signal yet.
                     lines.signal_first(&topic, length);
                 }
             }
         }
-        self.block(keys, kind, timeout_ms, Vec::new()).map(|()| None)
+        self.block(keys, kind, timeout_ms, Vec::new())?;
+        for ticket in self.waiting.iter().flat_map(|waiting| &waiting.attempt.tickets).filter(|_| at_right) {
+            self.view.lines()?.mark(*ticket);
+        }
+        Ok(None)
     }
 
     /// Joins the lines of some keys, if the command may block. `arguments` are those of its later attempts.

@@ -8,7 +8,7 @@ use super::collection::Collection;
 use super::context::Context;
 use super::float::parse_float;
 use super::members;
-use super::tree::{Reader, put_number};
+use super::page::{Reader, put_number};
 use ringkeep_base::error::Result;
 use ringkeep_commands::collections::Type;
 use ringkeep_commands::{Decimal, Done, OVERFLOW, Reply, Stop, number};
@@ -33,7 +33,7 @@ fn set(cx: &mut Context<'_>, hash: &mut Collection, field: &[u8], value: &[u8]) 
     hash.numbers[0] = hash.numbers[0].saturating_add(before.is_none().into());
     put_number(&mut stored, before.as_ref().map_or(hash.numbers[0], |before| split(before).0));
     stored.extend_from_slice(value);
-    hash.set(cx, field, stored.into()).map(|()| before.is_none())
+    hash.set(cx, field, &stored).map(|()| before.is_none())
 }
 
 /// `HSET` and `HMSET`.

@@ -5,18 +5,14 @@ use bytes::Bytes;
 use super::arguments::{Args, refusal, syntax_error};
 use super::collection::{Collection, delete};
 use super::context::Context;
+use super::page::{Reader, put_number};
 use super::{glob, members};
-use ringkeep_base::inner;
+use ringkeep_base::{account, inner};
 use ringkeep_commands::collections::{Type, type_name};
-use ringkeep_commands::{Done, Expiry, FoundValue, Reply, Stop, put_string};
+use ringkeep_commands::{Done, Expiry, Reply, Stop, put_string};
 
 /// The keys that a list reads at a time.
 const PAGE_KEYS: usize = 256;
-
-/// Writes a string with the expiry that it has.
-fn put_copy(cx: &mut Context<'_>, key: &Bytes, found: FoundValue) -> Result<(), Stop> {
-    Ok(put_string(cx.view, key, found.value, found.expires.map_or(Expiry::Never, Expiry::AtMs))?)
-}
 
 /// `RENAME` and `RENAMENX`.
 pub(crate) fn rename(cx: &mut Context<'_>, args: Args<'_>) -> Done {
@@ -27,36 +23,65 @@ pub(crate) fn rename(cx: &mut Context<'_>, args: Args<'_>) -> Done {
         delete(cx.view, target)?;
         match Type::of(&found.value) {
             Some(kind) => Collection::open(cx, source, kind)?.rename(cx, target)?,
-            None => cx.view.delete(source).map_err(Stop::from).and_then(|()| put_copy(cx, target, found))?,
+            None => {
+                cx.view.delete(source)?;
+                put_string(cx.view, target, found.value, found.expires.map_or(Expiry::Never, Expiry::AtMs))?;
+            }
         }
     }
     Ok(if replaces { Reply::Ok } else { Reply::Integer(moves.into()) })
 }
 
+/// `COPY` within a database. The Redis port copies to another one with `dump` and `restore`.
 pub(crate) fn copy(cx: &mut Context<'_>, args: Args<'_>) -> Done {
-    let (source, target) = (args.at(0), args.at(1));
     for at in 2..args.len() {
         match &args.word(at)[..] {
             b"REPLACE" => {}
             b"DB" if at + 1 < args.len() => {
-                return Err(refusal("COPY with DB is refused: each database is a bucket"));
+                return Err(refusal("COPY with DB cannot be part of a transaction or a script"));
             }
             _ => return Err(syntax_error()),
         }
     }
-    if source == target {
+    if args.at(0) == args.at(1) {
         return Err(refusal("source and destination objects are the same"));
     }
-    let is_free = args.len() > 2 || cx.view.get(target)?.is_none();
-    let Some(found) = cx.view.get(source)?.filter(|_| is_free) else { return Ok(Reply::Integer(0)) };
-    delete(cx.view, target)?;
-    match Type::of(&found.value) {
-        Some(kind) => {
-            let mut copy = Collection::new(target, kind);
-            Collection::open(cx, source, kind)?.copy_to(cx, &mut copy)?;
-            copy.save(cx)?;
-        }
-        None => put_copy(cx, target, found)?,
+    let Reply::Bulk(dumped) = dump(cx, args)? else { return Ok(Reply::Integer(0)) };
+    store(cx, args.at(1), &dumped, args.len() > 2)
+}
+
+/// `RINGKEEP.DUMP`: the expiry, the type, and the contents.
+pub(crate) fn dump(cx: &mut Context<'_>, args: Args<'_>) -> Done {
+    let Some(found) = cx.view.get(args.at(0))? else { return Ok(Reply::Null) };
+    let (kind, mut out) = (Type::of(&found.value), Vec::new());
+    put_number(&mut out, found.expires.unwrap_or(0));
+    put_number(&mut out, kind.map_or(0, |kind| kind as u64));
+    match kind {
+        Some(kind) => Collection::open(cx, args.at(0), kind)?.dump(cx, &mut out)?,
+        None => account::hold(found.value.len()).map(|()| out.extend_from_slice(&found.value))?,
+    }
+    Ok(Reply::Bulk(out.into()))
+}
+
+/// `RINGKEEP.RESTORE`.
+pub(crate) fn restore(cx: &mut Context<'_>, args: Args<'_>) -> Done {
+    if args.len() > 3 || args.len() == 3 && args.word(2) != b"REPLACE" {
+        return Err(syntax_error());
+    }
+    store(cx, args.at(0), args.at(1), args.len() == 3)
+}
+
+/// Writes the reply of `dump`. Replies whether it has.
+fn store(cx: &mut Context<'_>, key: &Bytes, dumped: &Bytes, replaces: bool) -> Done {
+    if !replaces && cx.view.get(key)?.is_some() {
+        return Ok(Reply::Integer(0));
+    }
+    let mut reader = Reader::new(dumped);
+    let expiry = Some(reader.number()?).filter(|at_ms| *at_ms > 0).map_or(Expiry::Never, Expiry::AtMs);
+    delete(cx.view, key)?;
+    match u8::try_from(reader.number()?).ok().and_then(Type::from_code) {
+        Some(kind) => Collection::new(key, kind).restore(cx, reader, expiry)?,
+        None => put_string(cx.view, key, reader.rest(), expiry)?,
     }
     Ok(Reply::Integer(1))
 }

@@ -4,13 +4,14 @@ use bytes::Bytes;
 
 use super::arguments::{Args, index, positions, refusal, syntax_error};
 use super::collection::Collection;
-use super::context::Context;
+use super::context::{Context, Turn};
+use super::tree::ENTRY_WORK;
 use ringkeep_base::error::Result;
 use ringkeep_commands::collections::Type;
 use ringkeep_commands::{Done, Reply, Stop};
 
-/// The elements that a search reads at a time.
-const CHUNK: u64 = 64;
+/// The elements that a search reads at a time: at first, and at most.
+const CHUNK: (u64, u64) = (16, 4_096);
 /// The words for the ends of a list.
 const ENDS: [&[u8]; 2] = [b"LEFT", b"RIGHT"];
 
@@ -22,43 +23,42 @@ fn array(values: impl IntoIterator<Item = Bytes>) -> Reply {
     Reply::Array(values.into_iter().map(Reply::Bulk).collect())
 }
 
-fn insert(cx: &mut Context<'_>, list: &mut Collection, rank: u64, value: &Bytes) -> Result<()> {
-    list.insert(cx, Some(rank), (Bytes::new(), value.clone()))
-}
-
 fn push(cx: &mut Context<'_>, list: &mut Collection, at_right: bool, value: &Bytes) -> Result<()> {
-    let rank = if at_right { list.len() } else { 0 };
-    insert(cx, list, rank, value)
+    list.insert_at(cx, if at_right { list.len() } else { 0 }, value)
 }
 
-/// Removes elements from one end, and returns them in that order.
-fn pop(cx: &mut Context<'_>, list: &mut Collection, at_right: bool, count: u64) -> Result<Vec<Bytes>> {
-    let length = list.len();
-    let range = if at_right { length.saturating_sub(count)..length } else { 0..count.min(length) };
+/// Removes elements from one end, after those that it leaves to earlier waiters. Returns them in that order.
+fn pop(cx: &mut Context<'_>, list: &mut Collection, turn: Turn, count: u64) -> Result<Vec<Bytes>> {
+    list.fill_end(cx, turn.at_right)?;
+    let range = turn.ranks(count, list.len());
     let values = list.read(cx, range.clone())?.into_iter().map(|(_, value)| value);
     list.remove(cx, range)?;
-    Ok(if at_right { values.rev().collect() } else { values.collect() })
+    Ok(if turn.at_right { values.rev().collect() } else { values.collect() })
 }
 
 /// The positions of at most `most` elements that equal a value, among the first `within` from one end.
 fn search(
     cx: &mut Context<'_>,
     list: &mut Collection,
-    (value, from_right): (&Bytes, bool),
+    (value, at_right): (&Bytes, bool),
     most: u64,
     within: u64,
 ) -> Result<Vec<u64>> {
-    let (length, mut found, mut seen) = (list.len(), Vec::new(), 0);
-    while seen < within.min(length) && (found.len() as u64) < most {
-        let end = (seen + CHUNK).min(within).min(length);
-        let range = if from_right { length - end..length - seen } else { seen..end };
-        let entries = list.read(cx, range.clone())?.into_iter().zip(range);
-        let mut equal: Vec<_> = entries.filter(|((_, other), _)| other == value).map(|(_, at)| at).collect();
-        if from_right {
+    let (length, mut found, mut skipped) = (list.len(), Vec::new(), 0);
+    while skipped < within.min(length) && (found.len() as u64) < most {
+        let count = skipped.clamp(CHUNK.0, CHUNK.1).min(within - skipped);
+        let (range, mut equal) = (Turn { at_right, skipped }.ranks(count, length), Vec::new());
+        let mut ranks = range.clone();
+        list.visit(cx.view, &range, &mut |_, slot| {
+            equal.extend(ranks.next().filter(|_| slot.value == value));
+            Ok(())
+        })?;
+        cx.view.work(equal.len().min(index(most)) * ENTRY_WORK)?;
+        if at_right {
             equal.reverse();
         }
         found.append(&mut equal);
-        seen = end;
+        skipped += count;
     }
     found.truncate(index(most));
     Ok(found)
@@ -81,7 +81,8 @@ pub(crate) fn lpop(cx: &mut Context<'_>, args: Args<'_>) -> Done {
         return Err(Reply::wrong_arity(cx.name).into());
     }
     let (count, mut list) = (args.count(1)?, open(cx, args)?);
-    let (mut values, existed) = (pop(cx, &mut list, cx.name == "rpop", count.unwrap_or(1))?, list.exists);
+    let (mut values, existed) =
+        (pop(cx, &mut list, Turn::first(cx.name == "rpop"), count.unwrap_or(1))?, list.exists);
     list.save(cx)?;
     Ok(match count {
         None => Reply::value(values.pop()),
@@ -93,8 +94,9 @@ pub(crate) fn lpop(cx: &mut Context<'_>, args: Args<'_>) -> Done {
 /// `BLPOP` and `BRPOP`.
 pub(crate) fn blpop(cx: &mut Context<'_>, args: Args<'_>) -> Done {
     let (keys, timeout_ms) = (args.0.split_at(args.len() - 1).0, args.timeout_ms(args.len() - 1)?);
-    let Some(mut list) = cx.first_ready(keys, Type::List, timeout_ms)? else { return Ok(Reply::NullArray) };
-    let (values, key) = (pop(cx, &mut list, cx.name == "brpop", 1)?, list.key.clone());
+    let ready = cx.first_ready(keys, Type::List, cx.name == "brpop", timeout_ms)?;
+    let Some((mut list, turn)) = ready else { return Ok(Reply::NullArray) };
+    let (values, key) = (pop(cx, &mut list, turn, 1)?, list.key.clone());
     list.save(cx)?;
     Ok(array([key].into_iter().chain(values)))
 }
@@ -104,8 +106,9 @@ pub(crate) fn lmpop(cx: &mut Context<'_>, args: Args<'_>) -> Done {
     let blocks = cx.name == "blmpop";
     let (keys, at_right, count) = Args(args.from(blocks.into())).multi_pop(ENDS)?;
     let timeout_ms = if blocks { args.timeout_ms(0)? } else { 0 };
-    let Some(mut list) = cx.first_ready(keys, Type::List, timeout_ms)? else { return Ok(Reply::NullArray) };
-    let (values, key) = (pop(cx, &mut list, at_right, count)?, list.key.clone());
+    let ready = cx.first_ready(keys, Type::List, at_right, timeout_ms)?;
+    let Some((mut list, turn)) = ready else { return Ok(Reply::NullArray) };
+    let (values, key) = (pop(cx, &mut list, turn, count)?, list.key.clone());
     list.save(cx)?;
     Ok(Reply::Array(vec![Reply::Bulk(key), array(values)]))
 }
@@ -117,7 +120,8 @@ pub(crate) fn lmove(cx: &mut Context<'_>, args: Args<'_>) -> Done {
     let (from_right, to_right) =
         if cx.name.ends_with("move") { (is_right(2)?, is_right(3)?) } else { (true, false) };
     let timeout_ms = if cx.name.starts_with('b') { args.timeout_ms(args.len() - 1)? } else { 0 };
-    let Some(mut source) = cx.first_ready(std::slice::from_ref(args.at(0)), Type::List, timeout_ms)? else {
+    let ready = cx.first_ready(std::slice::from_ref(args.at(0)), Type::List, from_right, timeout_ms)?;
+    let Some((mut source, turn)) = ready else {
         return Ok(if cx.waiting.is_some() { Reply::NullArray } else { Reply::Null });
     };
     let mut target = match Collection::open(cx, args.at(1), Type::List) {
@@ -125,7 +129,7 @@ pub(crate) fn lmove(cx: &mut Context<'_>, args: Args<'_>) -> Done {
         // The next waiter may have a better target.
         Err(stop) => return source.signal(cx).map_err(Stop::from).and(Err(stop)),
     };
-    let value = pop(cx, &mut source, from_right, 1)?.pop().unwrap_or_default();
+    let value = pop(cx, &mut source, turn, 1)?.pop().unwrap_or_default();
     push(cx, target.as_mut().unwrap_or(&mut source), to_right, &value)?;
     [source].into_iter().chain(target).try_for_each(|list| list.save(cx))?;
     Ok(Reply::Bulk(value))
@@ -156,7 +160,7 @@ pub(crate) fn lset(cx: &mut Context<'_>, args: Args<'_>) -> Done {
         return Err(refusal("index out of range"));
     }
     list.remove(cx, range.clone())?;
-    insert(cx, &mut list, range.start, args.at(2))?;
+    list.insert_at(cx, range.start, args.at(2))?;
     list.save(cx)?;
     Ok(Reply::Ok)
 }
@@ -180,7 +184,7 @@ pub(crate) fn linsert(cx: &mut Context<'_>, args: Args<'_>) -> Done {
     let Some(at) = search(cx, &mut list, (args.at(2), false), 1, u64::MAX)?.pop() else {
         return Ok(Reply::Integer(-i64::from(list.exists)));
     };
-    insert(cx, &mut list, at + offset, args.at(3))?;
+    list.insert_at(cx, at + offset, args.at(3))?;
     let length = list.len();
     list.save(cx)?;
     Ok(Reply::count(length))
@@ -191,7 +195,10 @@ pub(crate) fn lrem(cx: &mut Context<'_>, args: Args<'_>) -> Done {
     let most = if count == 0 { u64::MAX } else { count.unsigned_abs() };
     let mut found = search(cx, &mut list, (args.at(2), count < 0), most, u64::MAX)?;
     found.sort_unstable();
-    found.iter().rev().try_for_each(|at| list.remove(cx, *at..at + 1))?;
+    for run in found.chunk_by(|at, next| at + 1 == *next).rev() {
+        let start = run.first().copied().unwrap_or(0);
+        list.remove(cx, start..start + run.len() as u64)?;
+    }
     list.save(cx)?;
     Ok(Reply::count(found.len()))
 }

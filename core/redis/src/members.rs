@@ -60,7 +60,7 @@ pub(crate) fn exists(cx: &mut Context<'_>, args: Args<'_>) -> Done {
 pub(crate) fn remove(cx: &mut Context<'_>, args: Args<'_>) -> Done {
     let (mut collection, mut removed) = (Collection::open(cx, args.at(0), kind_of(cx.name))?, 0);
     for name in args.from(1) {
-        removed += i64::from(collection.unset(cx, name)?.is_some());
+        removed += i64::from(collection.unset(cx, name)?);
     }
     collection.save(cx)?;
     Ok(Reply::Integer(removed))
@@ -101,7 +101,7 @@ pub(crate) fn scan(cx: &mut Context<'_>, args: Args<'_>) -> Done {
     let (cursor, kind) = (cursor(args.at(1))?, kind_of(cx.name));
     let mut collection = Collection::open(cx, args.at(0), kind)?;
     let (pattern, count, _) = scan_options(if collection.exists { args.from(2) } else { &[] }, false)?;
-    let (length, mut next) = (collection.len(), 0);
+    let (length, mut next) = (collection.name_count(), 0);
     let mut range = 0..length;
     if length > SMALL_MAX {
         range.start = collection.rank_of_hash(cx, cursor)?;
@@ -116,7 +116,7 @@ pub(crate) fn scan(cx: &mut Context<'_>, args: Args<'_>) -> Done {
     let (mut entries, mut replies) = (collection.names(cx, range)?, Vec::new());
     sort(kind, &mut entries);
     for (name, stored) in entries {
-        if matches(cx, pattern, &name)? {
+        if matches(cx, pattern, &name)? && !collection.is_stale(cx, &name, &stored)? {
             replies.push(Reply::Bulk(name));
             replies.extend(match kind {
                 Type::Hash => Some(Reply::Bulk(hashes::split(&stored).1)),
@@ -132,7 +132,7 @@ pub(crate) fn scan(cx: &mut Context<'_>, args: Args<'_>) -> Done {
 pub(crate) fn choose(cx: &mut Context<'_>, collection: &mut Collection, count: i64) -> Result<Vec<Entry>> {
     let (length, wanted) = (collection.len(), count.unsigned_abs());
     if length == 0 || count >= 0 && wanted >= length {
-        return collection.names(cx, 0..length);
+        return collection.members(cx, 0..length);
     }
     let (mut entries, mut taken) = (Vec::new(), BTreeSet::new());
     for number in 0..wanted {
@@ -141,9 +141,9 @@ pub(crate) fn choose(cx: &mut Context<'_>, collection: &mut Collection, count: i
         let rank = cx.shard.env.random_below(last + 1);
         let rank = if count < 0 || taken.insert(rank) { rank } else { last };
         taken.insert(rank);
-        let chosen = collection.names(cx, rank..rank + 1)?;
+        let chosen = collection.members(cx, rank..rank + 1)?;
         cx.view.work(
-            chosen.iter().map(|(name, value)| 4 * ENTRY_WORK + name.len() + value.len()).sum::<usize>(),
+            chosen.iter().map(|(name, value)| 2 * ENTRY_WORK + name.len() + value.len()).sum::<usize>(),
         )?;
         entries.extend(chosen);
     }

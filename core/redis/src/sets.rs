@@ -20,7 +20,7 @@ fn open(cx: &mut Context<'_>, key: &Bytes) -> Result<Collection, Stop> {
 
 /// Adds a member. Returns whether it is new.
 fn add(cx: &mut Context<'_>, set: &mut Collection, member: &[u8]) -> Result<bool> {
-    Ok(set.get(cx, member)?.is_none() && set.set(cx, member, Bytes::new()).map(|()| true)?)
+    Ok(set.get(cx, member)?.is_none() && set.set(cx, member, &[]).map(|()| true)?)
 }
 
 fn reply(mut entries: Vec<Entry>) -> Reply {
@@ -53,7 +53,7 @@ pub(crate) fn smove(cx: &mut Context<'_>, args: Args<'_>) -> Done {
         return Ok(Reply::Integer(0));
     }
     let mut target = open(cx, args.at(1))?;
-    let is_member = source.unset(cx, member)?.is_some();
+    let is_member = source.unset(cx, member)?;
     if is_member && source.key != target.key {
         add(cx, &mut target, member)?;
         source.save(cx)?;
@@ -80,7 +80,7 @@ fn combine(cx: &mut Context<'_>, keys: &[Bytes]) -> Result<Vec<Entry>, Stop> {
     if cx.name.starts_with("sunion") {
         let mut all = BTreeSet::new();
         for mut set in sets {
-            cx.view.work(index(set.len()).saturating_mul(4 * ENTRY_WORK))?;
+            cx.view.work(index(set.len()).saturating_mul(2 * ENTRY_WORK))?;
             all.extend(set.names(cx, 0..u64::MAX)?);
         }
         return Ok(all.into_iter().collect());
@@ -110,7 +110,7 @@ pub(crate) fn combined(cx: &mut Context<'_>, args: Args<'_>) -> Done {
 /// `SUNIONSTORE`, `SINTERSTORE` and `SDIFFSTORE`.
 pub(crate) fn store(cx: &mut Context<'_>, args: Args<'_>) -> Done {
     let (entries, mut set) = (combine(cx, args.from(1))?, Collection::replacing(cx, args.at(0), Type::Set)?);
-    entries.iter().try_for_each(|(member, _)| set.set(cx, member, Bytes::new()))?;
+    entries.iter().try_for_each(|(member, _)| set.set(cx, member, &[]))?;
     set.save(cx)?;
     Ok(Reply::count(entries.len()))
 }

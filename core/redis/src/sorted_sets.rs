@@ -7,14 +7,17 @@ use std::ops::Range;
 use bytes::Bytes;
 
 use super::arguments::{Args, index, positions, refusal, syntax_error};
-use super::collection::{Collection, OPEN_BYTES, delete};
-use super::context::Context;
+use super::collection::{Collection, OPEN_BYTES, SCORE_BYTES};
+use super::context::{Context, Turn};
 use super::float::{parse_float, score_of, sortable};
 use super::tree::ENTRY_WORK;
 use ringkeep_base::account;
 use ringkeep_base::error::Result;
 use ringkeep_commands::collections::Type;
 use ringkeep_commands::{Done, Reply, Stop};
+
+/// The most members of a range whose names are removed at once. Those of a longer one become stale.
+const UNSET_MAX: u64 = 256;
 
 /// A member with its score.
 type Scored = (Bytes, f64);
@@ -23,8 +26,8 @@ fn open(cx: &mut Context<'_>, key: &Bytes) -> Result<Collection, Stop> {
     Collection::open(cx, key, Type::SortedSet)
 }
 
-fn key_of(score: f64, member: &[u8]) -> Bytes {
-    [&sortable(score).to_be_bytes(), member].concat().into()
+fn key_of(score: f64, member: &[u8]) -> Vec<u8> {
+    [&sortable(score).to_be_bytes(), member].concat()
 }
 
 fn score(cx: &mut Context<'_>, set: &mut Collection, member: &[u8]) -> Result<Option<f64>> {
@@ -40,8 +43,9 @@ fn unlink(cx: &mut Context<'_>, set: &mut Collection, member: &[u8], score: f64)
 /// Sets the score of a member that is not in the sequence.
 fn link(cx: &mut Context<'_>, set: &mut Collection, member: &[u8], score: f64) -> Result<()> {
     let key = key_of(score, member);
-    set.set(cx, member, key.slice(..8))?;
-    set.insert(cx, None, (key, Bytes::new()))
+    set.set(cx, member, key.split_at(SCORE_BYTES).0)?;
+    set.insert(cx, &key, &[])?;
+    set.sweep(cx)
 }
 
 fn read(
@@ -50,21 +54,18 @@ fn read(
     range: Range<u64>,
     reversed: bool,
 ) -> Result<Vec<Scored>> {
-    let entries =
-        set.read(cx, range)?.into_iter().map(|(key, _)| (key.slice(key.len().min(8)..), score_of(&key)));
+    let entries = set.members(cx, range)?.into_iter().map(|(member, score)| (member, score_of(&score)));
     Ok(if reversed { entries.rev().collect() } else { entries.collect() })
 }
 
-/// Removes the members with these ranks, and returns them.
-fn take(
-    cx: &mut Context<'_>,
-    set: &mut Collection,
-    range: Range<u64>,
-    reversed: bool,
-) -> Result<Vec<Scored>> {
-    let taken = read(cx, set, range.clone(), reversed)?;
-    taken.iter().try_for_each(|(member, _)| set.unset(cx, member).map(drop))?;
-    set.remove(cx, range).map(|()| taken)
+/// Removes the members with these ranks.
+fn remove(cx: &mut Context<'_>, set: &mut Collection, range: Range<u64>) -> Result<()> {
+    let count = range.end - range.start;
+    if count <= UNSET_MAX {
+        set.members(cx, range.clone())?.iter().try_for_each(|(member, _)| set.unset(cx, member).map(drop))?;
+    }
+    set.remove(cx, range)?;
+    if count > UNSET_MAX && set.name_count() > 2 * set.len() { set.rebuild_names(cx) } else { Ok(()) }
 }
 
 /// Replaces a key with a sorted set, and replies its size.
@@ -129,8 +130,9 @@ pub(crate) fn zadd(cx: &mut Context<'_>, args: Args<'_>) -> Done {
 pub(crate) fn zrem(cx: &mut Context<'_>, args: Args<'_>) -> Done {
     let (mut set, mut removed) = (open(cx, args.at(0))?, 0);
     for member in args.from(1) {
-        if let Some(stored) = set.unset(cx, member)? {
-            unlink(cx, &mut set, member, score_of(&stored))?;
+        if let Some(score) = score(cx, &mut set, member)? {
+            set.unset(cx, member)?;
+            unlink(cx, &mut set, member, score)?;
             removed += 1;
         }
     }
@@ -248,12 +250,8 @@ pub(crate) fn zcount(cx: &mut Context<'_>, args: Args<'_>) -> Done {
 pub(crate) fn zremrange(cx: &mut Context<'_>, args: Args<'_>) -> Done {
     let (span, mut set) = (By::of(cx.name).parse([args.at(1), args.at(2)])?, open(cx, args.at(0))?);
     let ranks = span.ranks(cx, &mut set)?;
-    if ranks == (0..set.len()) {
-        delete(cx.view, args.at(0))?;
-    } else {
-        take(cx, &mut set, ranks.clone(), false)?;
-        set.save(cx)?;
-    }
+    remove(cx, &mut set, ranks.clone())?;
+    set.save(cx)?;
     Ok(Reply::count(ranks.end - ranks.start))
 }
 
@@ -301,10 +299,10 @@ pub(crate) fn zrange(cx: &mut Context<'_>, all: Args<'_>) -> Done {
 }
 
 /// Removes the members with the lowest or the highest scores, and saves the set.
-fn pop(cx: &mut Context<'_>, mut set: Collection, highest: bool, count: u64) -> Result<Vec<Scored>> {
-    let length = set.len();
-    let ranks = if highest { length.saturating_sub(count)..length } else { 0..count.min(length) };
-    let taken = take(cx, &mut set, ranks, highest)?;
+fn pop(cx: &mut Context<'_>, mut set: Collection, turn: Turn, count: u64) -> Result<Vec<Scored>> {
+    let ranks = turn.ranks(count, set.len());
+    let taken = read(cx, &mut set, ranks.clone(), turn.at_right)?;
+    remove(cx, &mut set, ranks)?;
     set.save(cx).map(|()| taken)
 }
 
@@ -314,7 +312,7 @@ pub(crate) fn zpop(cx: &mut Context<'_>, args: Args<'_>) -> Done {
         return Err(syntax_error());
     }
     let (count, set) = (args.count(1)?, open(cx, args.at(0))?);
-    let taken = pop(cx, set, cx.name == "zpopmax", count.unwrap_or(1))?;
+    let taken = pop(cx, set, Turn::first(cx.name == "zpopmax"), count.unwrap_or(1))?;
     let pairs = with_scores(cx, taken);
     Ok(if count.is_some() { cx.pairs(pairs) } else { Reply::Array(pairs.flatten().collect()) })
 }
@@ -322,8 +320,9 @@ pub(crate) fn zpop(cx: &mut Context<'_>, args: Args<'_>) -> Done {
 /// `BZPOPMIN` and `BZPOPMAX`.
 pub(crate) fn bzpop(cx: &mut Context<'_>, args: Args<'_>) -> Done {
     let (keys, timeout_ms) = (args.0.split_at(args.len() - 1).0, args.timeout_ms(args.len() - 1)?);
-    let Some(set) = cx.first_ready(keys, Type::SortedSet, timeout_ms)? else { return Ok(Reply::NullArray) };
-    let (key, taken) = (Reply::Bulk(set.key.clone()), pop(cx, set, cx.name == "bzpopmax", 1)?);
+    let ready = cx.first_ready(keys, Type::SortedSet, cx.name == "bzpopmax", timeout_ms)?;
+    let Some((set, turn)) = ready else { return Ok(Reply::NullArray) };
+    let (key, taken) = (Reply::Bulk(set.key.clone()), pop(cx, set, turn, 1)?);
     Ok(Reply::Array([key].into_iter().chain(with_scores(cx, taken).flatten()).collect()))
 }
 
@@ -332,8 +331,9 @@ pub(crate) fn zmpop(cx: &mut Context<'_>, args: Args<'_>) -> Done {
     let blocks = cx.name == "bzmpop";
     let (keys, highest, count) = Args(args.from(blocks.into())).multi_pop([b"MIN", b"MAX"])?;
     let timeout_ms = if blocks { args.timeout_ms(0)? } else { 0 };
-    let Some(set) = cx.first_ready(keys, Type::SortedSet, timeout_ms)? else { return Ok(Reply::NullArray) };
-    let (key, taken) = (Reply::Bulk(set.key.clone()), pop(cx, set, highest, count)?);
+    let ready = cx.first_ready(keys, Type::SortedSet, highest, timeout_ms)?;
+    let Some((set, turn)) = ready else { return Ok(Reply::NullArray) };
+    let (key, taken) = (Reply::Bulk(set.key.clone()), pop(cx, set, turn, count)?);
     let pairs = with_scores(cx, taken).map(|pair| Reply::Array(pair.into()));
     Ok(Reply::Array(vec![key, Reply::Array(pairs.collect())]))
 }
@@ -402,8 +402,8 @@ impl Combination {
         let mut all = BTreeMap::<Bytes, f64>::new();
         for (position, (mut set, weight)) in sets.into_iter().enumerate() {
             if position == 0 || is_union {
-                for (member, stored) in set.names(cx, 0..u64::MAX)? {
-                    cx.view.work(4 * ENTRY_WORK)?;
+                for (member, stored) in set.members(cx, 0..u64::MAX)? {
+                    cx.view.work(2 * ENTRY_WORK)?;
                     let new = or_zero(score(&stored, weight));
                     all.entry(member).and_modify(|old| *old = (self.aggregate)(*old, new)).or_insert(new);
                 }

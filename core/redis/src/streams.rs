@@ -7,7 +7,8 @@ use bytes::Bytes;
 use super::arguments::{Args, refusal, syntax_error};
 use super::collection::Collection;
 use super::context::Context;
-use super::tree::{Entry, Reader, put_bytes};
+use super::page::{Reader, put_bytes};
+use super::tree::Entry;
 use ringkeep_base::error::Result;
 use ringkeep_commands::collections::Type;
 use ringkeep_commands::{Done, Reply, Stop, number};
@@ -186,7 +187,7 @@ pub(crate) fn xadd(cx: &mut Context<'_>, args: Args<'_>) -> Done {
     }
     let mut value = Vec::new();
     fields.iter().for_each(|field| put_bytes(&mut value, field));
-    stream.insert(cx, None, (Bytes::copy_from_slice(&id.to_be_bytes()), value.into()))?;
+    stream.insert(cx, &id.to_be_bytes(), &value)?;
     stream.numbers = parts(id);
     trim.apply(cx, &mut stream)?;
     stream.save(cx)?;

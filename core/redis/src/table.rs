@@ -2,7 +2,7 @@
 
 use super::arguments::Args;
 use super::context::Context;
-use super::{bits, hashes, keys, lists, members, script, sets, sorted_sets, streams};
+use super::{bits, hashes, keys, lists, members, script, sets, sort, sorted_sets, streams};
 use ringkeep_commands::{Done, Keys};
 
 /// A command.
@@ -117,6 +117,8 @@ table! {
     "msetnx", -3, Pairs, keys::msetnx, "string", "write denyoom", "Sets several keys unless one exists.";
     "rename", 3, FirstTwo, keys::rename, "generic", "write", "Renames a key.";
     "renamenx", 3, FirstTwo, keys::rename, "generic", "write fast", "Renames a key unless the new one exists.";
+    "ringkeep.dump", 2, First, keys::dump, "generic", "readonly", "Returns a value of any type with its expiry.";
+    "ringkeep.restore", -3, First, keys::restore, "generic", "write denyoom", "Stores the reply of RINGKEEP.DUMP.";
     "rpop", -2, First, lists::lpop, "list", "write fast", "Removes the last elements.";
     "rpoplpush", 3, FirstTwo, lists::lmove, "list", "write denyoom", "Moves the last element to another list.";
     "rpush", -3, First, lists::lpush, "list", "write denyoom fast", "Appends elements.";
@@ -134,6 +136,8 @@ table! {
     "smembers", 2, First, sets::smembers, "set", "readonly", "Returns all members.";
     "smismember", -3, First, sets::smismember, "set", "readonly fast", "Says which members exist.";
     "smove", 4, FirstTwo, sets::smove, "set", "write fast", "Moves a member to another set.";
+    "sort", -2, First, sort::sort, "generic", "write denyoom movablekeys", "Sorts the elements of a collection.";
+    "sort_ro", -2, First, sort::sort, "generic", "readonly movablekeys", "Like SORT, but only reads.";
     "spop", -2, First, sets::spop, "set", "write fast", "Removes random members.";
     "srandmember", -2, First, members::random, "set", "readonly", "Returns random members.";
     "srem", -3, First, members::remove, "set", "write fast", "Removes members.";

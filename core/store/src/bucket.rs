@@ -16,7 +16,7 @@ use ringkeep_base::env::{Deadline, Env};
 use ringkeep_base::error::{Error, ErrorKind, Result};
 use ringkeep_base::ids::{BucketId, PartitionId};
 use ringkeep_causality::{ContextKey, Payload, Record, Sibling};
-use ringkeep_commands::{Calls, check_key, check_value};
+use ringkeep_commands::{Call, Calls, check_key, check_value};
 use ringkeep_peers::{Caller, TransactRequest, no_cluster};
 use ringkeep_ring::need_of;
 use ringkeep_ring::{BucketSettings, Consistency, Kind, Level, RequestedLevel, Resolver, Topology};
@@ -271,6 +271,11 @@ impl Resolved {
 
     pub(crate) fn partition(&self, key: &[u8]) -> PartitionId {
         self.topology.partition_of(self.id, key)
+    }
+
+    /// Prepares a `put` or a `delete`. In a colocated bucket, they refuse collections. Elsewhere a put reads nothing.
+    pub(crate) fn change(&self, call: Call) -> Call {
+        if self.settings().is_some_and(|bucket| bucket.colocated) { call.sparing_collections() } else { call }
     }
 
     /// The request for one transaction on a strong bucket.

@@ -83,8 +83,10 @@ pub(super) async fn put(
         };
         return each(bucket, "put", options.timeout, items, put).await;
     };
-    let calls: Vec<_> =
-        items.into_iter().map(|(key, value)| Call::put(key, value, expiry(options.ttl))).collect();
+    let calls: Vec<_> = items
+        .into_iter()
+        .map(|(key, value)| resolved.change(Call::put(key, value, expiry(options.ttl))))
+        .collect();
     let results = bucket
         .run_each(&resolved, &calls, Many { limit, caller: caller(options.event_loop), stale: false })
         .await;

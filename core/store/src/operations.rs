@@ -321,6 +321,12 @@ async fn store(bucket: &Bucket, key: &Bytes, change: Payload, options: &WriteOpt
             Payload::Value(value) => Call::put(key.clone(), value, expiry(options.ttl)),
             Payload::Tombstone => Call::delete(key.clone()),
         };
+        // `clear` deletes collections by their version.
+        let call = if matches!(options.condition, Some(Condition::Version(_))) {
+            call
+        } else {
+            resolved.change(call)
+        };
         let request = strong::conditional(bucket, &resolved, call, options, deadline);
         let version = strong::transact(bucket, &resolved, request).await?.version;
         return Ok(strong::receipt(&resolved, key, version));

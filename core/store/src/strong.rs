@@ -17,7 +17,7 @@ use super::slow::timed;
 use super::version::{Condition, Version};
 use ringkeep_base::env::{BoxFuture, Deadline};
 use ringkeep_base::error::{Detail, Error, ErrorKind, Result};
-use ringkeep_commands::collections::{WRONG_TYPE, is_collection};
+use ringkeep_commands::collections::{NOT_A_STRING, WRONG_TYPE, is_collection};
 use ringkeep_commands::{
     Call, Calls, Command, FoundValue, NOT_AN_INTEGER, OVERFLOW, Outcome, Replies, Reply, TOO_LONG,
 };
@@ -101,14 +101,10 @@ impl Executed {
     }
 }
 
-/// The error for a key that a Redis client has given another type than string.
-const COLLECTION: &str = "the key holds a hash, list, set or stream of a Redis client: read it through the Redis port, \
-    or use another key";
-
 /// The value in the reply to a read.
 pub(super) fn found(reply: Reply) -> Result<Option<FoundValue>> {
     match reply {
-        Reply::Error(text) if text == WRONG_TYPE => Err(Error::invalid(COLLECTION)),
+        Reply::Error(text) if text == WRONG_TYPE => Err(Error::invalid(NOT_A_STRING)),
         reply => Ok(reply.into_found()),
     }
 }
@@ -349,7 +345,7 @@ impl Bucket {
                 let most = self.store.backend.settings().limits.value_bytes;
                 format!("the value of {key:?} would have more than {most} bytes: continue under another key")
             }
-            WRONG_TYPE => COLLECTION.to_owned(),
+            WRONG_TYPE => NOT_A_STRING.to_owned(),
             other => other.to_owned(),
         })
     }

@@ -466,6 +466,8 @@ impl Transaction {
                 Some(value) => Call::put(key, value, expiry(change.ttl)),
                 None => Call::delete(key),
             });
+        let resolved = self.bucket.resolve().ok();
+        let changes = changes.map(|call| resolved.iter().fold(call, |call, resolved| resolved.change(call)));
         let (pushes, mut all) = (std::mem::take(&mut steps.pushes), contention.reserve(0));
         all.extend(steps.checks().chain(changes).chain(pushes));
         steps.seen.clear();

@@ -22,7 +22,7 @@ use ringkeep_storage::key::after;
 /// Most bytes of values that one transaction may read or write. It cannot yield, because it holds the lock
 /// of its shard. Enough to check and replace two values of the largest size.
 const WORK_BYTES_MAX: usize = 33 << 20;
-/// The same for a transaction that writes to a colocated bucket. Each command on a collection rewrites some pages.
+/// The same in a colocated bucket, unless the client may only read. Each command on a collection needs some pages.
 const COLOCATED_WORK_BYTES_MAX: usize = 256 << 20;
 /// The work of one lookup in the engine, in bytes.
 const LOOKUP_BYTES: usize = 2 << 10;
@@ -127,7 +127,7 @@ pub(crate) fn execute_at<'a>(
     read: &'a mut dyn FnMut(&[u8]) -> Result<Option<Record>>,
 ) -> Result<(Outcome, WriteSet)> {
     let (writes, expired) = (WriteSet::default(), WriteSet::default());
-    let is_large = rules.colocated && calls.iter().any(Call::writes);
+    let is_large = rules.colocated && (calls.iter().any(Call::writes) || !account::is_reader());
     let work_max = if is_large { COLOCATED_WORK_BYTES_MAX } else { WORK_BYTES_MAX };
     let mut view = ShardView { policy, rules, read, leader, writes, expired, worked: 0, work_max };
     let outcome = commands::execute(calls, &mut view, |reply| reserve(room, reply, calls.len() > 1));

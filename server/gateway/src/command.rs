@@ -161,7 +161,7 @@ const OWN: [Command; 39] = [
     now("ping", -1, Session::ping),
     subscription("psubscribe", -2, channels::subscribe),
     Command { writes: true, ..alone("publish", 3, Keys::None, channels::publish) },
-    now("pubsub", -2, channels::pubsub),
+    alone("pubsub", -2, Keys::None, channels::pubsub),
     subscription("punsubscribe", -1, channels::unsubscribe),
     now("quit", -1, Session::quit),
     now("readonly", 1, Session::nothing),
@@ -207,6 +207,11 @@ impl Command {
     #[must_use]
     pub fn uses_channels(&self) -> bool {
         matches!(self.run, Run::Subscription(_)) || matches!(self.name, "publish" | "pubsub")
+    }
+
+    /// Whether `keys_of` returns all keys that the command may use.
+    pub(super) fn names_its_keys(&self) -> bool {
+        self.keys != Keys::Everything && !self.name.starts_with("sort")
     }
 
     /// Returns the keys of a request.

@@ -66,7 +66,7 @@ struct Touched {
 impl Touched {
     /// In a colocated bucket, all commands keep their order, as in Redis.
     fn by(command: &Command, request: &Request, colocated: bool, charge: Charge) -> Self {
-        let few = !colocated && command.keys != Keys::Everything && request.len() <= KEYS_COMPARED_MAX;
+        let few = !colocated && command.names_its_keys() && request.len() <= KEYS_COMPARED_MAX;
         let keys = few.then(|| command.keys_of(request).cloned().collect());
         Self { keys, writes: command.writes, _charge: charge }
     }
@@ -412,7 +412,8 @@ impl Connection {
         let run = Some(command.run).filter(|run| matches!(run, Run::Keys(_) | Run::Extension(_)))?;
         let has_one_key = command.keys == Keys::First || command.keys == Keys::All && request.len() == 2;
         let kind = || self.keyspace.known_rules().is_some_and(|rules| rules.kind == Kind::Strong);
-        let is_plain = has_one_key && !self.gone && !self.session.transaction.has_begun();
+        let is_plain =
+            has_one_key && command.names_its_keys() && !self.gone && !self.session.transaction.has_begun();
         (is_plain && *is_strong.get_or_insert_with(kind) && self.session.allows(command)).then_some(run)
     }
 
@@ -480,6 +481,9 @@ impl Connection {
             }
             Run::Alone(run) | Run::Subscription(run) => return self.run_alone(command, run, &request).await,
             Run::Script => return self.run_alone(command, scripts::eval, &request).await,
+            Run::Extension(_) if command.name == "copy" => {
+                return self.run_alone(command, keys::copy, &request).await;
+            }
             Run::Extension(extension) if extension.blocks() => {
                 return Box::pin(self.block(command, extension, &request)).await;
             }

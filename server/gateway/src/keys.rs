@@ -8,7 +8,7 @@ use ringkeep_base::env::BoxFuture;
 use ringkeep_commands::{COLOCATED_KEYS_MAX, Call, Command};
 use ringkeep_ring::hash::tag;
 
-use super::command::Running;
+use super::command::{Running, argument};
 use super::eventual;
 use super::keyspace::{Keyspace, Rules};
 use super::reply::Reply;
@@ -73,6 +73,49 @@ pub(super) fn start_extension(
             Err(refusal) => Ok(refusal),
         }
     })
+}
+
+/// `COPY` with options. To another database it takes two steps, because each is a bucket.
+pub(super) fn copy<'a>(
+    session: &'a mut Session,
+    keyspace: &'a Keyspace,
+    request: &'a Request,
+) -> BoxFuture<'a, Reply> {
+    let run = async |bucket: &Keyspace, request: Request| match request
+        .first()
+        .and_then(|name| ringkeep_redis::find(name))
+    {
+        Some(command) => start_extension(bucket, command, request, false).await,
+        None => Reply::Null,
+    };
+    let copy = async move {
+        let (mut database, mut replaces, mut options) = (session.database, None, request.iter().skip(3));
+        while let Some(option) = options.next() {
+            if option.eq_ignore_ascii_case(b"REPLACE") {
+                replaces = Some(option.clone());
+            } else {
+                let number = options.next().filter(|_| option.eq_ignore_ascii_case(b"DB"));
+                database = session.database_of(number.ok_or_else(|| Reply::error("syntax error"))?)?;
+            }
+        }
+        let words = |name: &'static str, keys: [Bytes; 2]| {
+            [name.into()].into_iter().chain(keys).chain(replaces).collect()
+        };
+        let (source, target) = (argument(request, 1), argument(request, 2));
+        if database == session.database {
+            return Ok(run(keyspace, words("copy", [source, target])).await);
+        } else if !session.may_use(database) {
+            return Err(Reply::Error(format!("NOPERM this token is not valid for database {database}")));
+        }
+        Ok(match run(keyspace, Request::from_iter(["ringkeep.dump".into(), source])).await {
+            Reply::Bulk(dumped) => {
+                run(&keyspace.database(database), words("ringkeep.restore", [target, dumped])).await
+            }
+            Reply::Null => Reply::Integer(0),
+            refusal => refusal,
+        })
+    };
+    Box::pin(async move { copy.await.unwrap_or_else(|refusal: Reply| refusal) })
 }
 
 /// Runs a command on one shard.

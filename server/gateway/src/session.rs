@@ -138,7 +138,7 @@ impl Session {
         }
         if command.name == "select"
             && self.transaction.is_used()
-            && self.database_of(request).is_ok_and(|other| other != self.database)
+            && self.database_of(&command::argument(request, 1)).is_ok_and(|other| other != self.database)
         {
             return Err(Reply::error("SELECT cannot change the database after MULTI or WATCH"));
         }
@@ -148,7 +148,7 @@ impl Session {
             let text = format!("{} takes at most {ARGUMENTS_MAX} arguments", command.name);
             return Err(Reply::error(text));
         }
-        if matches!(command.run, Run::Now(_))
+        if (matches!(command.run, Run::Now(_)) || command.name == "pubsub")
             && !matches!(command.name, "echo" | "ping" | "script")
             && request.iter().map(Bytes::len).sum::<usize>() > ARGUMENT_BYTES_MAX
         {
@@ -244,14 +244,15 @@ impl Session {
     }
 
     /// The database that a `SELECT` names.
-    fn database_of(&self, request: &Request) -> Result<usize, Reply> {
-        let index = number(&command::argument(request, 1)).ok_or_else(|| Reply::error(NOT_AN_INTEGER))?;
+    /// Parses the number of a database.
+    pub(super) fn database_of(&self, text: &[u8]) -> Result<usize, Reply> {
+        let index = number(text).ok_or_else(|| Reply::error(NOT_AN_INTEGER))?;
         let index = usize::try_from(index).ok().filter(|index| *index < self.shared.buckets.len());
         index.ok_or_else(|| Reply::error("DB index is out of range"))
     }
 
     pub(super) fn select(&mut self, request: &Request) -> Reply {
-        match self.database_of(request) {
+        match self.database_of(&command::argument(request, 1)) {
             Ok(database) => self.database = database,
             Err(refusal) => return refusal,
         }

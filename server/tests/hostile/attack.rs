@@ -134,14 +134,14 @@ async fn greet(transport: &TcpTransport, address: &str) -> Option<Duplex> {
     (answer.kind == Kind::Hello).then_some(duplex)
 }
 
-/// Runs commands 8 times each, with a further argument of 1 kB. `#` stands for the number of the run.
+/// Runs commands 300 times each, with a further argument of 1 kB. `#` stands for the number of the run.
 pub(crate) async fn fill(node: &NodeProcess, commands: [&str; 5]) {
     let (mut stream, mut replies) = (connect(node.address(Port::Redis), Port::Redis).await, String::new());
     let line = |command: &str, number: u32| {
         format!("{} {number:01000}\r\n", command.replace('#', &number.to_string()))
     };
     let lines: String =
-        commands.iter().flat_map(|command| (0..8).map(|number| line(command, number))).collect();
+        commands.iter().flat_map(|command| (0..300).map(|number| line(command, number))).collect();
     stream.write_all(format!("AUTH admin\r\n{lines}QUIT\r\n").as_bytes()).await.unwrap();
     stream.read_to_string(&mut replies).await.unwrap();
     assert!(!replies.contains("\n-") && replies.ends_with("+OK\r\n"), "{replies}");

@@ -35,8 +35,10 @@ pub(crate) const COLLECTIONS: [(char, &str, &str); 5] = [
     ('x', "{a}stream", "XADD {a}stream * #"),
     ('z', "{a}zset", "ZADD {a}zset #"),
 ];
-const WORDS: [&str; 12] =
-    ["0", "1", "-1", "3", "10000", "8000000", "*", "*0*0*0*1", "MATCH", "COUNT", "get", "all"];
+const WORDS: [&str; 15] = [
+    "0", "1", "-1", "3", "10000", "8000000", "-8000000", "-", "+", "*", "*0*0*0*1", "MATCH", "COUNT", "get",
+    "all",
+];
 /// Most bytes that one connection sends.
 const SENT_BYTES_MAX: usize = 24 << 20;
 
@@ -387,8 +389,8 @@ impl Generator {
         let requests = (0..40 * sessions.min(12)).flat_map(|number| {
             let (session, count) = (number % sessions, if number < 40 { TOPICS_MAX } else { 1 });
             let name = |index| format!("{number:02000}{index:02000}").into();
-            let topics = (0..count)
-                .map(|index| (Topic { is_channel: false, is_prefix: true, name: name(index) }, true));
+            let topics =
+                (0..count).map(|index| (Topic { is_channel: false, is_prefix: true, name: name(index) }, 1));
             let follow = FeedAction::Follow {
                 session,
                 opens: number < sessions,
@@ -405,10 +407,16 @@ impl Generator {
     /// Valid commands on whole collections, which chance rarely finds, also wrapped for the wire.
     pub(crate) fn attacks_on_collections(&self) -> Vec<Attack> {
         let mut attacks = Vec::new();
-        let union = format!("SUNION{}", " {a}set".repeat(100));
-        for line in
-            ["LRANGE {a}list 0 -1", "XRANGE {a}stream - +", "ZRANDMEMBER {a}zset -20", "KEYS *0*0*1", &union]
-        {
+        let union = format!("SUNION{}", " {a}set".repeat(900));
+        for line in [
+            "LRANGE {a}list 0 -1",
+            "XRANGE {a}stream - +",
+            "ZRANDMEMBER {a}zset -8000000 WITHSCORES",
+            "KEYS *0*0*1",
+            "RINGKEEP.DUMP {a}hash",
+            "SORT_RO {a}list ALPHA GET # GET {a}*",
+            &union,
+        ] {
             let words: Vec<Bytes> = line.split(' ').map(|word| word.to_owned().into()).collect();
             attacks.push((Port::Redis, repeated(command(&words), 50)));
             if let Run::Extension(extension) = ringkeep_gateway::command::find(&words[0]).unwrap().run {
@@ -416,6 +424,7 @@ impl Generator {
                 attacks.push((Port::Wire, repeated(frame(&self.transact([call].into_iter(), 1, false)), 50)));
             }
         }
+        attacks.push((Port::Redis, transaction(repeated(command(&["LRANGE", "{a}list", "0", "-1"]), 200))));
         let attack = |(port, messages)| Attack { connections: 4, ..self.attack(port, messages, 100) };
         attacks.into_iter().map(attack).collect()
     }

@@ -21,6 +21,8 @@ impl Redis {
     fn start() -> Option<Self> {
         let port = std::net::TcpListener::bind("127.0.0.1:0").unwrap().local_addr().unwrap().port();
         let mut command = Command::new("redis-server");
+        // `SORT` follows the locale.
+        command.env("LC_ALL", "C");
         command.args(["--save", "", "--bind", "127.0.0.1", "--port", &port.to_string()]);
         Some(Self(command.stdout(Stdio::null()).spawn().ok()?, port))
     }

@@ -192,6 +192,12 @@ where
     }
 }
 
+/// Whether the running request is that of a client that may only read.
+#[must_use]
+pub fn is_reader() -> bool {
+    SCOPE.try_with(|scope| !scope.account.principal().writes).unwrap_or(false)
+}
+
 /// Charges a result until the running `attempt` ends. Call it right after the read, before any wait or write.
 ///
 /// # Errors

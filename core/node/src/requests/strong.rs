@@ -326,7 +326,7 @@ fn has_one_owner(topology: &Topology, bucket: &BucketSettings) -> bool {
 pub(crate) fn operation<'a>(calls: impl Iterator<Item = &'a Call>) -> Operation {
     let mut operation = Operation::Read;
     for call in calls.filter(|call| call.writes()) {
-        if !matches!(call.command, Command::Del | Command::Unlink | Command::GetDel) {
+        if !matches!(call.command, Command::Del | Command::Delete | Command::Unlink | Command::GetDel) {
             return Operation::Put;
         }
         operation = Operation::Delete;

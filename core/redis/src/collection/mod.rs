@@ -3,15 +3,22 @@
 //! The *sequence* has the elements of a list, the entries of a stream, or the members of a sorted set by score. The
 //! *names* have the fields of a hash, or the members of a set or sorted set. They sort by their hash, which is the
 //! cursor of a scan.
+//!
+//! A list also keeps a leaf for each of its *ends* in the head, so most pushes and pops write only that.
+//!
+//! A sorted set that loses many members at once leaves their names behind, because these lie in as many pages. A name
+//! is *stale* if the sequence lacks its member. Later insertions remove them.
 
 use std::ops::Range;
 
-use bytes::Bytes;
+use bytes::{Buf, Bytes};
 use xxhash_rust::xxh3::xxh3_64;
 
 use super::arguments::index;
 use super::context::{Context, topic};
-use super::tree::{ENTRY_WORK, Entry, Page, Pager, Reader, damaged, put_number};
+use super::page::{Page, Place, Reader, Slot, damaged, put_bytes, put_number};
+use super::tree::{ENTRY_WORK, Entry, Pager, Visitor, overlap};
+use ringkeep_base::account::{self, ITEM_BYTES};
 use ringkeep_base::error::Result;
 use ringkeep_commands::collections::{Pages, Type, release_pages, split_head, wrong_type};
 use ringkeep_commands::{Call, Done, Expiry, Reply, Stop, View, unpack};
@@ -20,9 +27,15 @@ use ringkeep_commands::{Call, Done, Expiry, Reply, Stop, View, unpack};
 /// and the like replace a head without releasing its pages, because they do not read it.
 const CHECK_INTERVAL_MS: u64 = 3_600_000;
 /// The memory of an open collection, with full roots.
-pub(crate) const OPEN_BYTES: usize = 16 << 10;
+pub(crate) const OPEN_BYTES: usize = 12 << 10;
 /// The bytes of the hash before each name.
 const HASH_BYTES: usize = 4;
+/// The bytes of the score before each member of a sorted set.
+pub(crate) const SCORE_BYTES: usize = 8;
+/// The names that each insertion checks while some are stale. So about one in this many stays stale under load.
+const SWEPT_NAMES: u64 = 4;
+/// The most members whose names are written anew, and their bytes.
+const REBUILT_MAX: (u64, usize) = (4_096, 1 << 20);
 
 /// An open collection. It changes nothing until `save`.
 #[derive(Debug)]
@@ -31,10 +44,12 @@ pub(crate) struct Collection {
     kind: Type,
     pub(crate) expiry: Expiry,
     pub(crate) exists: bool,
-    /// A hash counts its insertions here. A stream keeps its last id.
+    /// A hash counts its insertions here. A stream keeps its last id, and a sorted set the next name to check.
     pub(crate) numbers: [u64; 2],
     pub(crate) is_changed: bool,
-    sequence: Page,
+    has_stale_names: bool,
+    /// The left end, the tree, and the right end.
+    sequence: [Page; 3],
     names: Page,
     pager: Pager,
 }
@@ -44,16 +59,36 @@ pub(crate) fn hash_of(name: &[u8]) -> u32 {
     u32::try_from(xxh3_64(name) >> 32).unwrap_or(0)
 }
 
-fn name_key(name: &[u8]) -> Bytes {
-    [&hash_of(name).to_be_bytes(), name].concat().into()
+fn name_key(name: &[u8]) -> Vec<u8> {
+    [&hash_of(name).to_be_bytes(), name].concat()
+}
+
+/// Collects the entries that `visit` passes to its visitor, and charges them to the client.
+fn collect_entries(
+    view: &mut dyn View,
+    count: u64,
+    visit: impl FnOnce(&mut dyn View, Visitor<'_>) -> Result<()>,
+) -> Result<Vec<Entry>> {
+    view.work(index(count).saturating_mul(ENTRY_WORK))?;
+    account::hold(index(count) * ITEM_BYTES)?;
+    let (mut entries, mut last_leaf) = (Vec::with_capacity(index(count)), None);
+    visit(view, &mut |leaf, slot| {
+        // The entries keep their leaf in memory.
+        if last_leaf.replace(leaf.body.as_ptr()) != Some(leaf.body.as_ptr()) {
+            account::hold(leaf.body.len())?;
+        }
+        entries.push((leaf.body.slice_ref(slot.key), leaf.body.slice_ref(slot.value)));
+        Ok(())
+    })?;
+    Ok(entries)
 }
 
 impl Collection {
     /// Creates an empty collection.
     pub(crate) fn new(key: &Bytes, kind: Type) -> Self {
-        let (sequence, names, pager) = Default::default();
-        let (key, expiry) = (key.clone(), Expiry::Bucket);
-        Self { key, kind, expiry, exists: false, numbers: [0; 2], is_changed: false, sequence, names, pager }
+        let (numbers, sequence, names, pager) = Default::default();
+        let (key, expiry, [exists, is_changed, has_stale_names]) = (key.clone(), Expiry::Bucket, [false; 3]);
+        Self { key, kind, expiry, exists, numbers, is_changed, has_stale_names, sequence, names, pager }
     }
 
     /// Opens the collection of a key. An absent one is empty. Fails with `WRONGTYPE` if the key has another type.
@@ -64,16 +99,23 @@ impl Collection {
         }
         let (pages, contents) = split_head(&found.value).ok_or_else(damaged)?;
         let mut reader = Reader::new(&contents);
+        let (pager, numbers) = (Pager::new(pages, reader.number()?), [reader.number()?, reader.number()?]);
+        let mut page = || Page::decode(&mut reader);
+        let (sequence, names) = ([page()?, page()?, page()?], page()?);
+        if !sequence[0].is_leaf() || !sequence[2].is_leaf() {
+            return Err(damaged().into());
+        }
         Ok(Self {
             key: key.clone(),
             kind,
             expiry: found.expires.map_or(Expiry::Never, Expiry::AtMs),
             exists: true,
+            numbers,
             is_changed: false,
-            pager: Pager::new(pages, reader.number()?),
-            numbers: [reader.number()?, reader.number()?],
-            sequence: Page::decode(&mut reader)?,
-            names: Page::decode(&mut reader)?,
+            has_stale_names: kind == Type::SortedSet && names.len > sequence[1].len,
+            sequence,
+            names,
+            pager,
         })
     }
 
@@ -85,62 +127,176 @@ impl Collection {
 
     /// The number of elements.
     pub(crate) fn len(&self) -> u64 {
-        self.sequence.len().max(self.names.len())
+        match self.kind {
+            Type::Hash | Type::Set => self.names.len,
+            _ => self.sequence.iter().map(|root| root.len).sum(),
+        }
+    }
+
+    /// The number of names, including stale ones.
+    pub(crate) fn name_count(&self) -> u64 {
+        self.names.len
+    }
+
+    /// Visits the entries of the sequence with these ranks.
+    pub(crate) fn visit(
+        &mut self,
+        view: &mut dyn View,
+        range: &Range<u64>,
+        visitor: Visitor<'_>,
+    ) -> Result<()> {
+        let mut start = 0;
+        for root in &self.sequence {
+            let part = overlap(range, start, root.len);
+            start += root.len;
+            if !part.is_empty() {
+                self.pager.visit(view, root, &part, visitor)?;
+            }
+        }
+        Ok(())
     }
 
     /// The entries of the sequence with these ranks.
     pub(crate) fn read(&mut self, cx: &mut Context<'_>, range: Range<u64>) -> Result<Vec<Entry>> {
-        let mut entries = Vec::new();
-        self.pager.read(cx.view, &self.sequence, &range, &mut entries).map(|()| entries)
+        let count = range.end.min(self.len()).saturating_sub(range.start);
+        collect_entries(cx.view, count, |view, visitor| self.visit(view, &range, visitor))
     }
 
     /// The number of entries in the sequence whose keys are less, and the value of the key.
     pub(crate) fn find(&mut self, cx: &mut Context<'_>, key: &[u8]) -> Result<(u64, Option<Bytes>)> {
-        self.pager.find(cx.view, &self.sequence, key)
+        self.pager.find(cx.view, &self.sequence[1], key)
     }
 
-    /// Inserts an entry into the sequence at a rank, or else by its key.
-    pub(crate) fn insert(&mut self, cx: &mut Context<'_>, rank: Option<u64>, entry: Entry) -> Result<()> {
+    /// Inserts an entry into the sequence of a sorted set or a stream.
+    pub(crate) fn insert(&mut self, cx: &mut Context<'_>, key: &[u8], value: &[u8]) -> Result<()> {
         self.is_changed = true;
-        self.pager.insert(cx.view, &mut self.sequence, rank, entry)
+        self.pager.insert(cx.view, &mut self.sequence[1], Place::Key(key), &[Slot::entry(key, value)])
     }
 
-    /// Removes the entries of the sequence with these ranks.
-    pub(crate) fn remove(&mut self, cx: &mut Context<'_>, range: Range<u64>) -> Result<()> {
-        if range.is_empty() {
+    /// Inserts an element into a list. An end that is full moves into the tree.
+    pub(crate) fn insert_at(&mut self, cx: &mut Context<'_>, rank: u64, value: &[u8]) -> Result<()> {
+        self.is_changed = true;
+        let ([left, tree, right], entry) = (&mut self.sequence, [Slot::entry(&[], value)]);
+        let (end, within, border) = match rank.saturating_sub(left.len) {
+            0 => (left, rank, 0),
+            rank if rank < tree.len => return self.pager.insert(cx.view, tree, Place::Rank(rank), &entry),
+            rank => (right, rank - tree.len, tree.len),
+        };
+        *end = end.replace(&end.entry(Place::Rank(within)), &entry);
+        if end.fits_into_end() {
             return Ok(());
         }
-        self.is_changed = true;
-        self.pager.remove(cx.view, &mut self.sequence, &range)
+        let full = std::mem::take(end);
+        self.pager.insert(cx.view, tree, Place::Rank(border), &full.slots().collect::<Vec<_>>())
+    }
+
+    /// Moves the next leaf of a large list into an end that is empty.
+    pub(crate) fn fill_end(&mut self, cx: &mut Context<'_>, is_right: bool) -> Result<()> {
+        let [left, tree, right] = &mut self.sequence;
+        let (end, rank) = if is_right { (right, tree.len) } else { (left, 0) };
+        if end.len == 0 && !tree.is_leaf() {
+            let (leaf, before) = self.pager.leaf(cx.view, tree, Place::Rank(rank))?;
+            if leaf.fits_into_end() {
+                self.pager.remove(cx.view, tree, &(before..before + leaf.len))?;
+                *end = leaf;
+            }
+        }
+        Ok(())
+    }
+
+    /// Removes the entries of the sequence with these ranks. Names that stay are stale.
+    pub(crate) fn remove(&mut self, cx: &mut Context<'_>, range: Range<u64>) -> Result<()> {
+        let mut start = 0;
+        for root in &mut self.sequence {
+            let part = overlap(&range, start, root.len);
+            start += root.len;
+            if !part.is_empty() {
+                self.is_changed = true;
+                self.pager.remove(cx.view, root, &part)?;
+            }
+        }
+        Ok(())
+    }
+
+    /// Whether a name with this value belongs to no element.
+    pub(crate) fn is_stale(&mut self, cx: &mut Context<'_>, name: &[u8], value: &[u8]) -> Result<bool> {
+        Ok(self.has_stale_names && self.find(cx, &[value, name].concat())?.1.is_none())
+    }
+
+    /// Replaces all names of a sorted set with those of its members, if these are few.
+    pub(crate) fn rebuild_names(&mut self, cx: &mut Context<'_>) -> Result<()> {
+        let (length, mut bytes) = (self.len(), 0);
+        if length > REBUILT_MAX.0 {
+            return Ok(());
+        }
+        self.visit(cx.view, &(0..length), &mut |_, slot| {
+            bytes += slot.key.len();
+            Ok(())
+        })?;
+        if bytes > REBUILT_MAX.1 {
+            return Ok(());
+        }
+        let all = 0..self.names.len;
+        self.pager.remove(cx.view, &mut self.names, &all)?;
+        self.members(cx, 0..length)?.iter().try_for_each(|(member, score)| self.set(cx, member, score))
+    }
+
+    /// Checks the next few names, and removes those that are stale.
+    pub(crate) fn sweep(&mut self, cx: &mut Context<'_>) -> Result<()> {
+        if self.has_stale_names {
+            let (start, mut kept) = (self.numbers[0].min(self.names.len), 0);
+            let is_last = start + SWEPT_NAMES >= self.names.len;
+            for (name, value) in self.names(cx, start..start + SWEPT_NAMES)? {
+                match self.is_stale(cx, &name, &value)? {
+                    true => drop(self.unset(cx, &name)?),
+                    false => kept += 1,
+                }
+            }
+            self.numbers[0] = if is_last { 0 } else { start + kept };
+        }
+        Ok(())
     }
 
     /// The value of a name.
     pub(crate) fn get(&mut self, cx: &mut Context<'_>, name: &[u8]) -> Result<Option<Bytes>> {
-        cx.view.work(4 * ENTRY_WORK + name.len())?;
-        Ok(self.pager.find(cx.view, &self.names, &name_key(name))?.1)
+        cx.view.work(ENTRY_WORK + name.len())?;
+        let Some(value) = self.pager.find(cx.view, &self.names, &name_key(name))?.1 else { return Ok(None) };
+        Ok((!self.is_stale(cx, name, &value)?).then_some(value))
     }
 
     /// Sets the value of a name.
-    pub(crate) fn set(&mut self, cx: &mut Context<'_>, name: &[u8], value: Bytes) -> Result<()> {
+    pub(crate) fn set(&mut self, cx: &mut Context<'_>, name: &[u8], value: &[u8]) -> Result<()> {
         self.is_changed = true;
-        self.pager.insert(cx.view, &mut self.names, None, (name_key(name), value))
+        let key = name_key(name);
+        self.pager.insert(cx.view, &mut self.names, Place::Key(&key), &[Slot::entry(&key, value)])
     }
 
-    /// Removes a name. Returns its value.
-    pub(crate) fn unset(&mut self, cx: &mut Context<'_>, name: &[u8]) -> Result<Option<Bytes>> {
+    /// Removes a name, also a stale one. Returns whether it was there.
+    pub(crate) fn unset(&mut self, cx: &mut Context<'_>, name: &[u8]) -> Result<bool> {
         let (rank, value) = self.pager.find(cx.view, &self.names, &name_key(name))?;
         if value.is_some() {
             self.is_changed = true;
             self.pager.remove(cx.view, &mut self.names, &(rank..rank + 1))?;
         }
-        Ok(value)
+        Ok(value.is_some())
     }
 
-    /// The names with these ranks, and their values.
+    /// The names with these ranks and their values, including stale ones.
     pub(crate) fn names(&mut self, cx: &mut Context<'_>, range: Range<u64>) -> Result<Vec<Entry>> {
-        let mut entries = Vec::new();
-        self.pager.read(cx.view, &self.names, &range, &mut entries)?;
-        entries.iter_mut().for_each(|(key, _)| *key = key.slice(key.len().min(HASH_BYTES)..));
+        let Self { pager, names, .. } = self;
+        let count = range.end.min(names.len).saturating_sub(range.start);
+        let mut entries = collect_entries(cx.view, count, |view, all| pager.visit(view, names, &range, all))?;
+        entries.iter_mut().for_each(|(key, _)| key.advance(key.len().min(HASH_BYTES)));
+        Ok(entries)
+    }
+
+    /// The fields of a hash or the members of any set with these ranks, and their values.
+    pub(crate) fn members(&mut self, cx: &mut Context<'_>, range: Range<u64>) -> Result<Vec<Entry>> {
+        if self.kind != Type::SortedSet {
+            return self.names(cx, range);
+        }
+        let mut entries = self.read(cx, range)?;
+        entries.iter_mut().for_each(|(key, score)| *score = key.split_to(key.len().min(SCORE_BYTES)));
         Ok(entries)
     }
 
@@ -148,17 +304,45 @@ impl Collection {
     pub(crate) fn rank_of_hash(&mut self, cx: &mut Context<'_>, hash: u64) -> Result<u64> {
         match u32::try_from(hash) {
             Ok(hash) => Ok(self.pager.find(cx.view, &self.names, &hash.to_be_bytes())?.0),
-            Err(_) => Ok(self.len()),
+            Err(_) => Ok(self.names.len),
         }
     }
 
-    /// Copies all elements into an empty collection.
-    pub(crate) fn copy_to(&mut self, cx: &mut Context<'_>, copy: &mut Self) -> Result<()> {
-        (copy.numbers, copy.expiry, copy.is_changed) = (self.numbers, self.expiry, true);
-        for (entry, rank) in self.read(cx, 0..u64::MAX)?.into_iter().zip(0..) {
-            copy.insert(cx, Some(rank), entry)?;
+    /// Appends the numbers and all entries.
+    pub(crate) fn dump(&mut self, cx: &mut Context<'_>, out: &mut Vec<u8>) -> Result<()> {
+        self.numbers.into_iter().for_each(|number| put_number(out, number));
+        let is_named = matches!(self.kind, Type::Hash | Type::Set);
+        for (key, value) in if is_named { self.names(cx, 0..u64::MAX) } else { self.read(cx, 0..u64::MAX) }? {
+            account::hold(key.len() + value.len())?;
+            put_bytes(out, &key);
+            put_bytes(out, &value);
         }
-        self.names(cx, 0..u64::MAX)?.into_iter().try_for_each(|(name, value)| copy.set(cx, &name, value))
+        Ok(())
+    }
+
+    /// Fills an empty collection with the output of `dump`, and saves it.
+    pub(crate) fn restore(
+        mut self,
+        cx: &mut Context<'_>,
+        mut dumped: Reader<'_>,
+        expiry: Expiry,
+    ) -> Result<()> {
+        (self.numbers, self.expiry, self.is_changed) = ([dumped.number()?, dumped.number()?], expiry, true);
+        while !dumped.is_empty() {
+            cx.view.work(ENTRY_WORK)?;
+            let (key, value) = (dumped.bytes()?, dumped.bytes()?);
+            match self.kind {
+                Type::Hash | Type::Set => self.set(cx, &key, &value)?,
+                Type::List => self.insert_at(cx, self.len(), &value)?,
+                Type::Stream => self.insert(cx, &key, &value)?,
+                Type::SortedSet => {
+                    let (score, member) = key.split_at_checked(SCORE_BYTES).ok_or_else(damaged)?;
+                    self.set(cx, member, score)?;
+                    self.insert(cx, &key, &[])?;
+                }
+            }
+        }
+        self.save(cx)
     }
 
     /// Moves the collection to a key without a value. Its pages stay where they are.
@@ -174,7 +358,7 @@ impl Collection {
         if !self.is_changed {
             return Ok(());
         }
-        let is_large = !self.sequence.is_leaf() || !self.names.is_leaf();
+        let is_large = !self.sequence[1].is_leaf() || !self.names.is_leaf();
         let pages = match self.pager.pages.take() {
             None if is_large => Some(new_pages(cx.view, &self.key)?),
             pages => pages,
@@ -186,14 +370,18 @@ impl Collection {
             }
         }
         if self.len() == 0 && self.kind != Type::Stream {
+            // Stale names may still have pages.
+            if let Some(pages) = pages.filter(|_| is_large) {
+                pages.release(cx.view)?;
+            }
             return cx.view.delete(&self.key);
         }
-        let mut head = self.kind.head(pages.as_ref().filter(|_| is_large));
+        let roots = || self.sequence.iter().chain([&self.names]);
+        let mut head = self.kind.head(pages.as_ref().filter(|_| is_large), roots().map(Page::byte_len).sum());
         for number in [if is_large { self.pager.last } else { 0 }, self.numbers[0], self.numbers[1]] {
             put_number(&mut head, number);
         }
-        self.sequence.encode(&mut head);
-        self.names.encode(&mut head);
+        roots().for_each(|root| root.encode(&mut head));
         cx.view.put(&self.key, head.into(), self.expiry)?;
         self.signal(cx)
     }
@@ -237,7 +425,7 @@ fn keep_pages(view: &mut dyn View, pages: &Pages, owner: &[u8]) -> Result<()> {
 pub(crate) fn collect(view: &mut dyn View, call: &Call) -> Done {
     let ((pages, number), [most]) = (Pages::of_anchor(call.key())?, unpack(call.argument(1))?);
     let Some(anchor) = view.get(call.key())? else { return Ok(Reply::Ok) };
-    let (owner, now_ms) = (anchor.value.slice(anchor.value.len().min(8)..), view.now_ms());
+    let owner = anchor.value.slice(anchor.value.len().min(8)..);
     if number > 0 {
         Pager::free_detached(view, &pages, number)?;
     } else if view.get(&owner)?.is_some_and(|head| Pages::of(&head.value).as_ref() == Some(&pages)) {
@@ -247,7 +435,7 @@ pub(crate) fn collect(view: &mut dyn View, call: &Call) -> Done {
         let found = view.range(&pages.page(0)?, &pages.page(u64::MAX)?, index(most))?;
         found.iter().try_for_each(|(key, _)| view.delete(key))?;
         if found.len() == index(most) {
-            pages.put_anchor(view, 0, now_ms, b"")?;
+            pages.release(view)?;
             return Ok(Reply::Ok);
         }
     }

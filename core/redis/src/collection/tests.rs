@@ -122,6 +122,53 @@ fn the_ends_of_a_long_list_cost_a_few_pages_however_many_elements_have_passed() 
 }
 
 #[test]
+fn most_pushes_and_pops_of_a_long_list_use_only_its_head() {
+    let mut shard = Shard::default();
+    shard.push(0..20_000, 100);
+    let push = format!("rpush k {:0100}", 7);
+    let lookups: usize = (0..1_000).map(|_| shard.cost(&push).0 + shard.cost("lpop k").0).sum();
+    assert!(lookups < 2_000 * 3 / 2, "{lookups} lookups");
+    assert!(shard.records.len() < 20_000 / 8, "the pages are not full: {}", shard.records.len());
+}
+
+#[test]
+fn a_sliding_window_drops_any_number_of_members_at_once_and_frees_their_names_later() {
+    let mut shard = Shard::default();
+    for round in 0..20 {
+        let members = (round * 5_000..(round + 1) * 5_000).map(|number| format!(" {number} m{number}"));
+        shard.run(&format!("zadd k{}", members.collect::<String>()));
+        let (lookups, written) = shard.cost(&format!("zremrangebyscore k 0 ({}", round * 5_000));
+        assert!(lookups < 20 && written < 20_000, "{lookups} lookups, {written} bytes");
+        shard.sweep();
+        assert!(shard.records.len() < 800, "{} records in round {round}", shard.records.len());
+    }
+    for (line, reply) in [("zcard k", 5_000), ("zrem k m94999 m95000", 1), ("zadd k nx 1 m94998", 1)] {
+        assert_eq!(shard.run(line), Reply::Integer(reply), "{line}");
+    }
+    assert_eq!(shard.run("zscore k m94997"), Reply::Null);
+    let Reply::Array(page) = shard.run("zscan k 0 match m94* count 4096") else { panic!() };
+    assert!(matches!(&page[1], Reply::Array(found) if found.len() <= 2), "{page:?}");
+    assert_eq!(shard.run("zunionstore other 1 k"), Reply::Integer(5_000));
+    ["zpopmin k 4998", "del other"].iter().for_each(|line| drop(shard.run(line)));
+    shard.sweep();
+    assert_eq!((shard.records.len(), shard.run("zrank k m99999")), (1, Reply::Integer(1)));
+}
+
+#[test]
+fn a_large_element_is_not_written_again_when_it_gets_a_neighbour() {
+    let (mut shard, large) = (Shard::default(), "v".repeat(50_000));
+    for number in 0..200 {
+        for line in [
+            format!("rpush k {large}"),
+            format!("lpush k {number}{large}"),
+            format!("hset h {number} {large}"),
+        ] {
+            assert!(shard.cost(&line).1 < 60_000, "{} {number}", &line[..5]);
+        }
+    }
+}
+
+#[test]
 fn removing_many_elements_writes_little_and_frees_their_pages_later() {
     for (line, left) in [("del k", 0), ("ltrim k 9000 9000", 1), ("pexpire k 0", 0), ("rename other k", 1)] {
         let mut shard = Shard::default();
@@ -159,7 +206,7 @@ proptest! {
     #![proptest_config(ProptestConfig::with_cases(24))]
 
     #[test]
-    fn a_list_of_any_height_has_the_elements_of_its_model(steps in prop::collection::vec((0..5, 0..3_000_usize, 1..900_usize), 1..25)) {
+    fn a_list_of_any_height_has_the_elements_of_its_model(steps in prop::collection::vec((0..8, 0..3_000_usize, 1..900_usize), 1..25)) {
         let (mut shard, mut model) = (Shard::default(), VecDeque::new());
         for (kind, at, count) in steps {
             match kind {
@@ -175,6 +222,22 @@ proptest! {
                 3 if at < model.len() => {
                     model[at] = "x".repeat(count * 9);
                     shard.run(&format!("lset k {at} {}", model[at]));
+                }
+                4 => {
+                    let values = (0..count / 9).map(|number| format!("{number:0digits$}", digits = at % 200));
+                    for value in values {
+                        shard.run(&format!("lpush k {value}"));
+                        model.push_front(value);
+                    }
+                }
+                5 => for _ in 0..count / 9 {
+                    let (line, value) = if at % 2 == 0 { ("lpop k", model.pop_front()) } else { ("rpop k", model.pop_back()) };
+                    prop_assert_eq!(shard.run(line), Reply::value(value.map(Bytes::from)));
+                },
+                6 if at < model.len() => {
+                    let value = model[at].clone();
+                    shard.run(&format!("lrem k 0 {value}"));
+                    model.retain(|other| *other != value);
                 }
                 _ => shard.sweep(),
             }

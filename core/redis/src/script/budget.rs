@@ -15,37 +15,31 @@ use ringkeep_base::error::Error;
 pub(super) const MEMORY_BYTES_MAX: usize = 64 << 20;
 /// The most instructions. They take a few tenths of a second, in which the shard serves nobody else.
 const STEPS_MAX: usize = 50_000_000;
-/// The longest time. It stops scripts whose instructions are slow, such as comparisons of long strings.
-const TIME_MAX: Duration = Duration::from_secs(5);
-/// The instructions between two checks.
-const CHECK_STEPS: u32 = 250;
+/// The longest time. It stops scripts whose instructions are slow, such as comparisons of long strings. The node may
+/// answer nobody meanwhile, so it is shorter than the time after which others replace it.
+const TIME_MAX: Duration = Duration::from_secs(1);
+/// The most instructions between two checks.
+const CHECK_STEPS_MAX: u32 = 128;
+/// The work of a millisecond, in bytes. So all scripts of a transaction get about two seconds.
+const MILLISECOND_WORK: usize = 128 << 10;
 
 /// The remaining work of a script.
 pub(super) struct Budget {
     steps: Cell<usize>,
     bytes: Cell<usize>,
-    deadline: Deadline,
+    clock: Deadline,
+    /// The time of the last check, and the longest time between two. That does not count, because the whole machine
+    /// may have stood still.
+    times: Cell<(Duration, Duration)>,
+    /// The instructions between two checks. 0 before the first.
+    interval: Cell<u32>,
     failure: OnceCell<Error>,
 }
 
 impl Budget {
     pub(super) fn new(env: &Env) -> Self {
-        Self {
-            steps: Cell::new(0),
-            bytes: Cell::new(0),
-            deadline: env.deadline(TIME_MAX),
-            failure: OnceCell::new(),
-        }
-    }
-
-    /// Applies the limits to an interpreter.
-    pub(super) fn watch(self: &Rc<Self>, lua: &Lua) -> mlua::Result<()> {
-        let budget = Rc::clone(self);
-        lua.set_memory_limit(MEMORY_BYTES_MAX)?;
-        lua.set_hook(HookTriggers::new().every_nth_instruction(CHECK_STEPS), move |_, _| {
-            budget.spend(CHECK_STEPS as usize)?;
-            budget.check().map(|()| VmState::Continue)
-        })
+        let (steps, bytes, times, interval, failure) = Default::default();
+        Self { steps, bytes, clock: env.deadline(TIME_MAX), times, interval, failure }
     }
 
     /// Ends the transaction with an error.
@@ -63,12 +57,27 @@ impl Budget {
         self.exceed(&format!("{MEMORY_BYTES_MAX} bytes"))
     }
 
-    fn check(&self) -> mlua::Result<()> {
-        match self.failure.get() {
-            Some(failure) => Err(mlua::Error::runtime(failure.message())),
-            None if self.deadline.passed() => Err(self.exceed(&format!("{} seconds", TIME_MAX.as_secs()))),
-            None => Ok(()),
+    /// Fails if the script must end. Otherwise plans the next check: an instruction may read all of the memory.
+    pub(super) fn check(self: &Rc<Self>, lua: &Lua) -> mlua::Result<()> {
+        let (now, (last, longest)) = (self.clock.age(), self.times.get());
+        let longest = longest.max(now.saturating_sub(last));
+        self.times.set((now, longest));
+        if let Some(failure) = self.failure.get() {
+            return Err(mlua::Error::runtime(failure.message()));
+        } else if now.saturating_sub(longest) > TIME_MAX {
+            return Err(self.exceed(&format!("{} second", TIME_MAX.as_secs())));
         }
+        let interval = MEMORY_BYTES_MAX / lua.used_memory().next_power_of_two();
+        let interval = u32::try_from(interval).unwrap_or(u32::MAX).clamp(2, CHECK_STEPS_MAX);
+        if self.interval.get() == 0 || interval < self.interval.get() {
+            self.interval.set(interval);
+            let budget = Rc::clone(self);
+            lua.set_hook(HookTriggers::new().every_nth_instruction(interval), move |lua, _| {
+                budget.spend(interval as usize)?;
+                budget.check(lua).map(|()| VmState::Continue)
+            })?;
+        }
+        Ok(())
     }
 
     /// Counts work of a library as instructions.
@@ -94,16 +103,24 @@ impl Budget {
     }
 
     /// The work that counts towards the limit of the transaction.
+    pub(super) fn work(&self) -> usize {
+        let (now, (last, longest)) = (self.clock.age(), self.times.get());
+        // A single pause counts only in part.
+        let time = now.saturating_sub(longest.max(now.saturating_sub(last)).saturating_sub(TIME_MAX / 2));
+        (self.steps.get() / 2).max(usize::try_from(time.as_millis()).unwrap_or(0) * MILLISECOND_WORK)
+    }
+
+    /// Ends the script.
     ///
     /// # Errors
     /// The reason for which the transaction fails.
-    pub(super) fn end(&self) -> Result<usize, Error> {
-        self.failure.get().cloned().map_or(Ok(self.steps.get() / 2), Err)
+    pub(super) fn end(&self) -> Result<(), Error> {
+        self.failure.get().cloned().map_or(Ok(()), Err)
     }
 }
 
-/// Takes an error that `pcall` has caught. Fails if the script must end. Otherwise returns the error, as a string if it
-/// comes from Rust.
+/// Takes an error that `pcall` has caught. Fails if the memory is used up. Otherwise returns the error, as a string
+/// if it comes from Rust.
 pub(super) fn caught(lua: &Lua, budget: &Budget, mut arguments: MultiValue) -> mlua::Result<MultiValue> {
     let error = match arguments.pop_front().unwrap_or_default() {
         Value::Error(error) => lua.pack(super::describe(&error))?,
@@ -112,5 +129,5 @@ pub(super) fn caught(lua: &Lua, budget: &Budget, mut arguments: MultiValue) -> m
     if error.as_string().is_some_and(|text| text == "not enough memory") {
         return Err(budget.exceed_memory());
     }
-    budget.check().and_then(|()| lua.pack_multi(error))
+    lua.pack_multi(error)
 }

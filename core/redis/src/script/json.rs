@@ -3,7 +3,7 @@
 use mlua::{Error, Lua, LuaString, MultiValue, Result, Table, Value};
 
 use super::budget::Budget;
-use super::values::number;
+use super::values::sorted_pairs;
 use crate::float::{format_float, parse_float};
 
 /// The most levels of tables. Each takes room on the stack of the thread.
@@ -83,10 +83,7 @@ fn write_table(table: &Table, budget: &Budget, depth: usize, out: &mut Vec<u8>) 
         out.push(b']');
         return Ok(());
     }
-    out.push(b'{');
-    for (pair, at) in table.pairs::<Value, Value>().zip(0..) {
-        let (key, value) = pair?;
-        out.extend((at > 0).then_some(b','));
+    let pairs = sorted_pairs(table, budget, |[key, value], out| {
         match key {
             Value::String(text) => write_string(&text.as_bytes(), budget, out)?,
             Value::Integer(number) => write_string(number.to_string().as_bytes(), budget, out)?,
@@ -94,8 +91,10 @@ fn write_table(table: &Table, budget: &Budget, depth: usize, out: &mut Vec<u8>) 
             _ => return Err(Error::runtime("Cannot serialise table: table key must be a number or string")),
         }
         out.push(b':');
-        write(&value, budget, depth, out)?;
-    }
+        write(&value, budget, depth, out)
+    })?;
+    out.push(b'{');
+    out.extend(pairs.join(&b','));
     out.push(b'}');
     Ok(())
 }
@@ -141,9 +140,14 @@ impl Parser<'_> {
                 return self.table(close, depth + 1);
             }
         }
-        for (word, value) in
-            [("true", Value::Boolean(true)), ("false", Value::Boolean(false)), ("null", Value::NULL)]
-        {
+        for (word, value) in [
+            ("true", Value::Boolean(true)),
+            ("false", Value::Boolean(false)),
+            ("null", Value::NULL),
+            ("NaN", Value::Number(f64::NAN)),
+            ("Infinity", Value::Number(f64::INFINITY)),
+            ("-Infinity", Value::Number(f64::NEG_INFINITY)),
+        ] {
             if self.accept(word) {
                 return Ok(value);
             }
@@ -152,7 +156,7 @@ impl Parser<'_> {
         let (digits, rest) = self.rest.split_at(length);
         let parsed = parse_float(digits).ok_or_else(|| self.expected("value"))?;
         self.rest = rest;
-        Ok(number(parsed))
+        Ok(Value::Number(parsed))
     }
 
     fn table(&mut self, close: &str, depth: usize) -> Result<Value> {

@@ -27,10 +27,12 @@ use ringkeep_base::error::Error;
 use ringkeep_base::hex;
 use ringkeep_commands::{Command as Basic, Done, Reply, Rights, Stop, takes};
 
-/// The most bytes of a script. Compiling cannot be interrupted.
+/// The most bytes of a script.
 pub const SCRIPT_BYTES_MAX: usize = 1 << 20;
 /// The most bytes of the compiled scripts that a node keeps.
 const COMPILED_BYTES_MAX: usize = 8 << 20;
+/// The most bytes of a message.
+const MESSAGE_BYTES_MAX: usize = 1 << 20;
 /// Prepares the globals, and returns the function that runs a script.
 const PRELUDE: &str = include_str!("prelude.lua");
 /// The name of a script in error messages.
@@ -61,13 +63,15 @@ fn compile(source: &[u8]) -> Result<Bytecode, Reply> {
     if source.len() > SCRIPT_BYTES_MAX {
         return Err(Reply::error(format!("a script has at most {SCRIPT_BYTES_MAX} bytes")));
     }
+    let too_long =
+        || Reply::error(format!("a script has at most {} names, numbers and strings", source::WORDS_MAX));
+    let (text, name) = match source == PRELUDE.as_bytes() {
+        true => (source.to_vec(), "=library"),
+        false => (source::adapt(source).ok_or_else(too_long)?, CHUNK_NAME),
+    };
     let dump = || {
         let lua = Lua::new_with(StdLib::NONE, LuaOptions::new())?;
         lua.set_memory_limit(MEMORY_BYTES_MAX)?;
-        let (text, name) = match source == PRELUDE.as_bytes() {
-            true => (source.to_vec(), "=library"),
-            false => (source::adapt(source), CHUNK_NAME),
-        };
         Ok(lua.load(text).set_name(name).set_mode(ChunkMode::Text).into_function()?.dump(false).into())
     };
     dump()
@@ -135,6 +139,14 @@ impl Run<'_, '_> {
         let now_ms = self.cx.view.now_ms();
         match (&name[..], args.0) {
             (b"publish", [channel, message]) => {
+                check(3, true)?;
+                if !(1..=self.cx.shard.key_bytes_max).contains(&channel.len())
+                    || message.len() > MESSAGE_BYTES_MAX
+                {
+                    return Err(refusal(
+                        "the channel is empty or too long, or the message has more than 1 MiB",
+                    ));
+                }
                 self.cx.view.work(channel.len() + message.len() + (2 << 10))?;
                 self.messages.extend([channel, message].map(|part| Reply::Bulk(part.clone())));
                 Ok(Reply::Integer(0))
@@ -180,7 +192,8 @@ impl Run<'_, '_> {
 fn natives(lua: &Lua, budget: &Rc<Budget>) -> mlua::Result<Table> {
     type Native = fn(&Lua, &Budget, MultiValue) -> mlua::Result<MultiValue>;
     let table = lua.create_table_with_capacity(0, 12)?;
-    let all: [(&str, Native); 8] = [
+    let all: [(&str, Native); 9] = [
+        ("check", |_, _, _| Ok(MultiValue::new())),
         ("search", patterns::search),
         ("encode", json::encode),
         ("decode", json::decode),
@@ -201,7 +214,11 @@ fn natives(lua: &Lua, budget: &Rc<Budget>) -> mlua::Result<Table> {
     ];
     for (name, native) in all {
         let budget = Rc::clone(budget);
-        table.raw_set(name, lua.create_function(move |lua, arguments| native(lua, &budget, arguments))?)?;
+        let checked = move |lua: &Lua, arguments| {
+            let results = native(lua, &budget, arguments)?;
+            budget.check(lua).map(|()| results)
+        };
+        table.raw_set(name, lua.create_function(checked)?)?;
     }
     table.raw_set("null", Value::NULL).map(|()| table)
 }
@@ -214,7 +231,7 @@ fn interpret(
     [keys, arguments]: [&[Bytes]; 2],
 ) -> mlua::Result<Result<Reply, (String, usize)>> {
     let lua = Lua::new_with(StdLib::STRING | StdLib::TABLE | StdLib::MATH, LuaOptions::new())?;
-    budget.watch(&lua)?;
+    lua.set_memory_limit(MEMORY_BYTES_MAX)?;
     let load = |bytecode: &[u8]| lua.load(bytecode).set_mode(ChunkMode::Binary).into_function();
     let list = |items: &[Bytes]| lua.create_sequence_from(items.iter().map(LuaString::wrap));
     let (natives, protocol) = (natives(&lua, budget)?, Cell::new(false));
@@ -225,7 +242,8 @@ fn interpret(
             // Converting a reply can start the collector, but no script has finalizers that could call again.
             let mut run = run.try_borrow_mut().map_err(mlua::Error::external)?;
             run.cx.resp3 = protocol.get();
-            run.call(lua, budget, &arguments)
+            let reply = run.call(lua, budget, &arguments)?;
+            budget.check(lua).map(|()| reply)
         })?;
         natives.raw_set("call", call)?;
         natives.raw_set(
@@ -233,6 +251,7 @@ fn interpret(
             scope.create_function(|_, version: u8| Ok(protocol.replace(version == 3)))?,
         )?;
         let start: Function = load(prelude)?.call((&natives, list(keys)?, list(arguments)?))?;
+        budget.check(&lua)?;
         Ok(match start.call::<(bool, Value, Option<usize>)>(load(script)?)? {
             (true, value, _) => Ok(values::to_reply(&value, budget, client_resp3, 0)?),
             (false, error, line) => Err((values::text_of(&error), line.unwrap_or(1))),
@@ -252,13 +271,14 @@ pub(crate) fn eval(cx: &mut Context<'_>, args: Args<'_>) -> Done {
     let (keys, arguments) = args.from(2).split_at_checked(index(count)).ok_or_else(too_many)?;
     // Many short scripts in one transaction must end, too.
     cx.view.work((64 << 10) + args.at(0).len())?;
-    let (prelude, script) = (cx.compiled.get(PRELUDE.as_bytes())?, cx.compiled.get(args.at(0))?);
     let (budget, may_write) =
         (Rc::new(Budget::new(cx.shard.env)), cx.name == "eval" && !source::has_no_writes(args.at(0)));
+    let compiled = cx.compiled.get(args.at(0)).inspect_err(|_| drop(cx.view.work(budget.work())));
+    let (prelude, script) = (cx.compiled.get(PRELUDE.as_bytes())?, compiled?);
     let run = RefCell::new(Run { cx, may_write, messages: Vec::new() });
     let ended = interpret(&run, &budget, [&prelude, &script], [keys, arguments]);
     let Run { cx, mut messages, .. } = run.into_inner();
-    cx.view.work(budget.end()?)?;
+    budget.end().and_then(|()| cx.view.work(budget.work()))?;
     messages.push(
         match ended.map_err(|error| Error::invalid(format!("the script has failed: {}", describe(&error))))? {
             Ok(reply) => reply,

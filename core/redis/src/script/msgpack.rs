@@ -4,7 +4,7 @@ use bytes::BufMut;
 use mlua::{Error, Lua, LuaString, MultiValue, Result, Value};
 
 use super::budget::Budget;
-use super::values::{array_length, number};
+use super::values::{array_length, number, sorted_pairs};
 use crate::arguments::index;
 
 /// Deeper tables are packed as nil, as in Redis.
@@ -70,12 +70,11 @@ fn write(value: &Value, budget: &Budget, depth: usize, out: &mut Vec<u8>) -> Res
                 table.sequence_values().try_for_each(|value| write(&value?, budget, depth + 1, out))?;
             }
             None => {
-                write_length(table.pairs::<Value, Value>().count(), (0x80, 16), &[(0xDE, 2), (0xDF, 4)], out);
-                for pair in table.pairs::<Value, Value>() {
-                    <[Value; 2]>::from(pair?)
-                        .iter()
-                        .try_for_each(|part| write(part, budget, depth + 1, out))?;
-                }
+                let pairs = sorted_pairs(table, budget, |pair, out| {
+                    pair.iter().try_for_each(|part| write(part, budget, depth + 1, out))
+                })?;
+                write_length(pairs.len(), (0x80, 16), &[(0xDE, 2), (0xDF, 4)], out);
+                out.extend(pairs.concat());
             }
         },
         _ => out.push(0xC0),

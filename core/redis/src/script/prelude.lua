@@ -24,8 +24,8 @@ end
 local UNUSUAL = { inf = 1 / 0, ['+inf'] = 1 / 0, ['-inf'] = -1 / 0 }
 
 function G.tonumber(value, base)
-  if base then return tonumber(tostring(text(value)), base) end
-  return tonumber(value) or UNUSUAL[value]
+  local number = base and tonumber(tostring(text(value)), base) or not base and tonumber(value)
+  return number and number + 0.0 or UNUSUAL[value]
 end
 
 -- Lua 5.4 would compare strings as strings.
@@ -43,6 +43,17 @@ end
 local function whole(value)
   return (modf(tonumber(value) or error('number expected, got ' .. type(value), 3)))
 end
+
+-- Integers would wrap around.
+local ceil, strings = math.ceil, getmetatable('')
+local function double(value) return G.tonumber(value) or error('attempt to perform arithmetic on a ' .. type(value) .. ' value', 3) end
+function math.floor(value) return floor(value) + 0.0 end
+function math.ceil(value) return ceil(value) + 0.0 end
+function strings.__add(one, other) return double(one) + double(other) end
+function strings.__sub(one, other) return double(one) - double(other) end
+function strings.__mul(one, other) return double(one) * double(other) end
+function strings.__mod(one, other) return double(one) % double(other) end
+function strings.__unm(value) return -double(value) end
 
 function G.tostring(value) return tostring(text(value)) end
 
@@ -111,7 +122,16 @@ end
 
 function G.collectgarbage() return 0 end
 
-G.unpack, table.getn = unpack, rawlen
+function G.unpack(list, first, last) return unpack(list, first and whole(first), last and whole(last)) end
+
+table.getn = rawlen
+
+function table.foreach(list, visit)
+  for key, value in next, list do
+    local result = visit(key, value)
+    if result ~= nil then return result end
+  end
+end
 
 function table.maxn(list)
   local highest = 0
@@ -123,14 +143,14 @@ end
 
 function table.insert(list, ...)
   local length, at, value = rawlen(list), ...
-  if select('#', ...) == 1 then at, value = length + 1, at end
+  if select('#', ...) == 1 then at, value = length + 1, at else at = whole(at) end
   for from = length, at, -1 do list[from + 1] = list[from] end
   list[at] = value
 end
 
 function table.remove(list, at)
   local length = rawlen(list)
-  at = at or length
+  at = at and whole(at) or length
   if at < 1 or at > length then return end
   local value = list[at]
   for to = at, length - 1 do list[to] = list[to + 1] end
@@ -164,7 +184,9 @@ end
 
 function string.rep(part, count)
   if part == '' then return '' end
-  return rep(text(part), whole(count))
+  local result = rep(text(part), whole(count))
+  native.check()
+  return result
 end
 
 function string.sub(subject, first, last) return sub(text(subject), whole(first), last and whole(last)) end
@@ -273,6 +295,7 @@ bit = {
   arshift = function(value, count) return tobit(value) // (1 << (tobit(count) & 31)) end,
   rol = function(value, count) return rotate(value, tobit(count)) end,
   ror = function(value, count) return rotate(value, -tobit(count)) end,
+  bswap = function(value) return (string.unpack('<i4', string.pack('>i4', tobit(value)))) end,
   tohex = function(value, digits) return sub(format('%08x', unsigned(value)), -(digits or 8)) end,
 }
 

@@ -1,10 +1,16 @@
 //! Adapts the text of a script for Lua 5.1 to Lua 5.4. Lines keep their numbers.
 //!
+//! Lua 5.1 has no integers, which wrap around. So each whole number gets a fraction.
+//!
 //! Lua 5.4 joins the result of `10 / 2` to a string as `5.0`, which would change keys. So each `..` gets an operand
 //! in between, whose metamethod formats numbers as Lua 5.1 does. Lua 5.1 also accepts unknown escapes in strings.
 
 /// Replaces `..`. The prelude defines the name.
 const JOIN: &[u8] = b" .. __join .. ";
+
+/// The most names, numbers and strings of a script. Compiling cannot be interrupted, and its time can grow with the
+/// square of their number.
+pub(super) const WORDS_MAX: usize = 16_384;
 
 /// The first line of a script, if that has its flags, and the rest.
 fn split_flags(source: &[u8]) -> (&[u8], &[u8]) {
@@ -59,13 +65,34 @@ fn copy_quoted<'a>(quote: u8, mut rest: &'a [u8], out: &mut Vec<u8>) -> &'a [u8]
     rest
 }
 
-/// Rewrites a script.
-pub(super) fn adapt(source: &[u8]) -> Vec<u8> {
+/// The length of the name or the number at the start of a text.
+fn word_length(text: &[u8]) -> usize {
+    let is_decimal = matches!(text, [b'0'..=b'9' | b'.', ..]) && !matches!(text, [b'0', b'x' | b'X', ..]);
+    let goes_on = |pair: &&[u8]| match pair {
+        [b'e' | b'E', b'+' | b'-'] | [_, b'.'] => is_decimal,
+        _ => pair.last().is_some_and(|byte| byte.is_ascii_alphanumeric() || *byte == b'_'),
+    };
+    1 + text.windows(2).take_while(goes_on).count()
+}
+
+/// Rewrites a script. `None` if it has too many words.
+pub(super) fn adapt(source: &[u8]) -> Option<Vec<u8>> {
     let (mut rest, mut out) = (split_flags(source).1, Vec::with_capacity(source.len() + 256));
-    loop {
+    let mut words = 0;
+    while words <= WORDS_MAX {
         let length = match rest {
-            [] => return out,
+            [] => return Some(out),
+            [b'a'..=b'z' | b'A'..=b'Z' | b'_' | b'0'..=b'9', ..] | [b'.', b'0'..=b'9', ..] => {
+                let word = rest.split_off(..word_length(rest))?;
+                let is_whole =
+                    word.iter().all(u8::is_ascii_digit) || matches!(word, [b'0', b'x' | b'X', _, ..]);
+                out.extend_from_slice(word);
+                out.extend_from_slice(if is_whole { b".0 " } else { b"" });
+                words += 1;
+                continue;
+            }
             [quote @ (b'"' | b'\''), after @ ..] => {
+                words += 1;
                 rest = copy_quoted(*quote, after, &mut out);
                 continue;
             }
@@ -76,10 +103,11 @@ pub(super) fn adapt(source: &[u8]) -> Vec<u8> {
                 continue;
             }
             [b'-', b'-', after @ ..] => 2 + long_length(after).unwrap_or_else(|| line_length(after)),
-            _ => long_length(rest).unwrap_or(1),
+            _ => long_length(rest).inspect(|_| words += 1).unwrap_or(1),
         };
         out.extend_from_slice(rest.split_off(..length).unwrap_or_default());
     }
+    None
 }
 
 #[cfg(test)]
@@ -87,14 +115,20 @@ mod tests {
     use super::*;
 
     #[test]
-    fn only_operators_and_unknown_escapes_change() {
-        let adapted = |text: &str| String::from_utf8(adapt(text.as_bytes())).unwrap();
-        for same in
-            ["f(...)", "'a..b'", r#""\"..\\" -- it's .."#, "[=[ ]] .. ]=]", "--[[ '\n.. ]] a[b[1]]", "'a"]
-        {
+    fn only_operators_whole_numbers_and_unknown_escapes_change() {
+        let adapted = |text: &str| String::from_utf8(adapt(text.as_bytes()).unwrap()).unwrap();
+        for same in [
+            "f(...)",
+            "'a..b'",
+            r#""\"..\\" -- it's .."#,
+            "[=[ ]] .. ]=]",
+            "--[[ '\n.. ]] a[b[c1]] .5 1e-3 2.5",
+            "'a",
+        ] {
             assert_eq!(adapted(same), same);
         }
         assert_eq!(adapted("#!lua flags=no-writes\n'\\.'..a"), "\n'.' .. __join .. a");
+        assert_eq!(adapted("7-0xFE-1"), "7.0 -0xFE.0 -1.0 ");
         assert!(has_no_writes(b"#!lua flags=a,no-writes\n") && !has_no_writes(b"-- no-writes"));
     }
 }

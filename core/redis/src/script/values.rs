@@ -36,6 +36,24 @@ pub(super) fn array_length(table: &Table, budget: &Budget) -> mlua::Result<Optio
     Ok(highest.filter(|highest| *highest == count))
 }
 
+/// Encodes each key of a table with its value, and sorts the results. Each interpreter has its own order of keys, but
+/// equal tables must give equal bytes.
+pub(super) fn sorted_pairs(
+    table: &Table,
+    budget: &Budget,
+    write: impl Fn([Value; 2], &mut Vec<u8>) -> mlua::Result<()>,
+) -> mlua::Result<Vec<Vec<u8>>> {
+    let mut parts = Vec::new();
+    for pair in table.pairs::<Value, Value>() {
+        let mut part = Vec::new();
+        write(pair?.into(), &mut part)?;
+        budget.spend(20 + part.len() / 16)?;
+        parts.push(part);
+    }
+    parts.sort_unstable();
+    Ok(parts)
+}
+
 /// Converts the reply of a command.
 pub(super) fn to_lua(lua: &Lua, reply: Reply, resp3: bool) -> mlua::Result<Value> {
     let tagged = |name: &str, value: Value| lua.create_table_from([(name, value)]).map(Value::Table);
@@ -58,7 +76,7 @@ pub(super) fn to_lua(lua: &Lua, reply: Reply, resp3: bool) -> mlua::Result<Value
         Reply::Ok => tagged("ok", lua.pack("OK")?),
         Reply::Simple(text) => tagged("ok", lua.pack(&*text)?),
         Reply::Error(text) => tagged("err", lua.pack(text)?),
-        Reply::Integer(number) => Ok(Value::Integer(number)),
+        Reply::Integer(number) => Ok(Value::Number(number as f64)),
         Reply::Double(text) => tagged("double", number(text.parse().unwrap_or(f64::NAN))),
         Reply::Bulk(bytes) | Reply::Value(FoundValue { value: bytes, .. }) => {
             lua.create_string(bytes).map(Value::String)

@@ -101,11 +101,18 @@ async fn the_api_refuses_collections_and_never_shows_their_records() {
     let (gateway, bucket) = (databases(&node).await, node.bucket("redis0"));
     let mut talk = Talk::to(&gateway).await;
     talk.ask(&format!("{}SET text v\r\n", long_list("list")), ":300\r\n+OK\r\n").await;
+    let transaction = bucket.begin(None).unwrap();
+    ["list", "other"].into_iter().for_each(|key| transaction.put(key, "v"));
     let errors = [
         bucket.get("list").await.unwrap_err(),
         bucket.get_many(["list"]).await.remove(0).unwrap_err(),
         bucket.incr("list", 1).await.unwrap_err(),
+        bucket.touch("list", TIMEOUT).await.unwrap_err(),
         bucket.update("list", |_| Ok(None)).await.unwrap_err(),
+        bucket.put("list", "v").await.unwrap_err(),
+        bucket.put_many([("list", "v"), ("text", "v")]).await.remove(0).unwrap_err(),
+        bucket.delete("list").await.unwrap_err(),
+        transaction.commit().await.unwrap_err(),
     ];
     for error in errors {
         assert!(error.kind() == ErrorKind::InvalidArgument && error.message().contains("Redis"), "{error}");
@@ -172,6 +179,21 @@ async fn waiting_clients_get_elements_in_the_order_of_their_arrival() {
 }
 
 #[tokio::test]
+async fn each_waiter_gets_its_own_of_several_elements_whichever_fetches_first() {
+    let node = alone().await;
+    let gateway = databases(&node).await;
+    let (mut pusher, mut waiters) = (Talk::to(&gateway).await, Vec::new());
+    pusher.ask("DEL q\r\n", ":0\r\n").await;
+    for (end, element) in [("L", "0"), ("L", "1"), ("R", "7"), ("L", "2"), ("R", "6"), ("L", "3")] {
+        waiters.push((blocked(&node, &gateway, &format!("B{end}POP q 0")).await, element));
+    }
+    pusher.ask("RPUSH q 0 1 2 3 4 5 6 7\r\n", ":8\r\n").await;
+    for (mut waiter, element) in waiters {
+        waiter.ask("", &bulks(&["q", element])).await;
+    }
+}
+
+#[tokio::test]
 async fn messages_reach_the_clients_of_all_nodes_and_the_api_in_order() {
     let cluster = three().await;
     let (node, other) = (cluster.node(0).unwrap(), cluster.node(1).unwrap());
@@ -194,6 +216,8 @@ async fn messages_reach_the_clients_of_all_nodes_and_the_api_in_order() {
     assert_eq!(subscription.next(Some(TIMEOUT)).await.unwrap().unwrap().value, "2");
     listener.ask("PING\r\nGET k\r\n", &format!("{}-ERR Can't execute 'get'", bulks(&["pong", ""]))).await;
     Talk::to(&near).await.ask("PUBLISH b3 5\r\nPUBSUB NUMSUB a\r\n", ":1\r\n*2\r\n$1\r\na\r\n:1\r\n").await;
+    let counts = "PUBLISH b3 6\r\nPUBLISH c 7\r\nPUBSUB NUMSUB a\r\n";
+    talk.ask(counts, ":1\r\n:0\r\n*2\r\n$1\r\na\r\n:2\r\n").await;
     cluster.close().await.unwrap();
 }
 
@@ -223,6 +247,7 @@ async fn a_script_that_exceeds_a_limit_changes_nothing() {
         "xpcall(function() local s = 'x' while true do s = s .. s end end, type)",
         "string.find(string.rep('a', 999), string.rep('.-', 9) .. 'b', 1)",
         "table.insert({}, -2 ^ 50, 1)",
+        "local s = string.rep(string.char(0), 2e7) while true do local _ = s < s end",
         "local function f() while true do end end local m = {} local t = setmetatable({}, m) m.__close = f pcall(function() local x <close> = t f() end) f()",
         "local function f() while true do end end getmetatable('').__close = f pcall(function() for _ in next, {1}, nil, '' do f() end end) f()",
         // A weak table would let these strings be collected.
@@ -251,7 +276,21 @@ async fn a_script_has_no_files_no_bytecode_and_nothing_of_earlier_scripts() {
         talk.send(&format!("EVAL \"{script}\" 0\r\n")).await;
         assert!(talk.lines(1).await[0].starts_with("-ERR "), "{script}");
     }
+    // Its compilation would take minutes.
+    let long = format!("return a{}", " or a".repeat(200_000));
+    talk.send(&bulks(&["SCRIPT", "LOAD", &long])).await;
+    assert!(talk.lines(1).await[0].starts_with("-ERR a script has at most 16384 names"));
     talk.ask("EVAL \"redis.left = 1\" 0\r\nEVAL \"return redis.left\" 0\r\n", "$-1\r\n$-1\r\n").await;
+}
+
+#[tokio::test]
+async fn scripts_encode_equal_tables_as_equal_bytes() {
+    let node = alone().await;
+    let gateway = databases(&node).await;
+    let mut talk = Talk::to(&gateway).await;
+    let script = "local t = {e=1, d=2, c=3, b=4, a=5} return {cjson.encode(t), cmsgpack.pack(t):sub(2):gsub('%A', '') .. ''}";
+    talk.send(&bulks(&["EVAL", script, "0"])).await;
+    talk.ask("", &bulks(&[r#"{"a":5,"b":4,"c":3,"d":2,"e":1}"#, "abcde"])).await;
 }
 
 #[tokio::test]
