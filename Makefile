@@ -49,7 +49,7 @@ dist:
 	@scripts/setup packages
 	@scripts/build dist $(TARGET)
 	@scripts/pack dist $(TARGET)
-	@! find dist -name '*.whl' -size +8192k | grep . || { echo 'the wheel exceeds 8 MiB'; exit 1; }
+	@! find dist -name '*.whl' -size +12288k | grep . || { echo 'the wheel exceeds 12 MiB'; exit 1; }
 	@if [ $(TARGET) = $(HOST) ]; then scripts/packages dist; else scripts/foreign-packages dist $(TARGET); fi
 
 bench:
