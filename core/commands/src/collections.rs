@@ -16,7 +16,7 @@ use ringkeep_base::inner;
 const MARK: &[u8] = b"\xFFringkeep\x00\x9C\x4E\xD1\x27\xB8";
 /// The error for a command on a key of another type.
 pub const WRONG_TYPE: &str = "WRONGTYPE Operation against a key holding the wrong kind of value";
-/// The same in the words of Ringkeep's own API.
+/// The error of Ringkeep's own API for a key that holds a collection.
 pub const NOT_A_STRING: &str = "the key holds a hash, list, set or stream of a Redis client: use it through the Redis \
     port, or take another key";
 

@@ -60,7 +60,7 @@ fn look_up(cx: &mut Context<'_>, pattern: &Bytes, element: &Bytes) -> Result<Opt
     let arrow = rest.windows(2).position(|pair| pair == b"->").filter(|at| at + 2 < rest.len());
     let key = Bytes::from([&start[..], element, &rest.slice(..arrow.unwrap_or(rest.len()))].concat());
     if let Err(refusal) = cx.check_keys(Keys::First, Args(std::slice::from_ref(&key))) {
-        // There, only an invalid key is refused. It has no value.
+        // A colocated bucket refuses only invalid keys, and these have no value.
         return if cx.shard.colocated { Ok(None) } else { Err(refusal) };
     }
     let mut read = || match arrow {

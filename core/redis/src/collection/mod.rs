@@ -6,8 +6,8 @@
 //!
 //! A list also keeps a leaf for each of its *ends* in the head, so most pushes and pops write only that.
 //!
-//! A sorted set that loses many members at once leaves their names behind, because these lie in as many pages. A name
-//! is *stale* if the sequence lacks its member. Later insertions remove them.
+//! A sorted set that loses many members at once leaves their names behind, because these are spread over many pages.
+//! A name is *stale* if the sequence lacks its member. Later insertions remove them.
 
 use std::ops::Range;
 

@@ -28,8 +28,8 @@ pub(super) struct Budget {
     steps: Cell<usize>,
     bytes: Cell<usize>,
     clock: Deadline,
-    /// The time of the last check, and the longest time between two. That does not count, because the whole machine
-    /// may have stood still.
+    /// The time of the last check, and the longest gap between two checks. This gap does not count towards the
+    /// limit, because the whole machine may have stood still.
     times: Cell<(Duration, Duration)>,
     /// The instructions between two checks. 0 before the first.
     interval: Cell<u32>,

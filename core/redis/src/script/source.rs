@@ -1,6 +1,6 @@
 //! Adapts the text of a script for Lua 5.1 to Lua 5.4. Lines keep their numbers.
 //!
-//! Lua 5.1 has no integers, which wrap around. So each whole number gets a fraction.
+//! The integers of Lua 5.4 wrap around, but Lua 5.1 has only doubles. So `7` becomes `7.0`.
 //!
 //! Lua 5.4 joins the result of `10 / 2` to a string as `5.0`, which would change keys. So each `..` gets an operand
 //! in between, whose metamethod formats numbers as Lua 5.1 does. Lua 5.1 also accepts unknown escapes in strings.
