@@ -201,9 +201,11 @@ impl Watcher {
         let done = deadline.limit(async {
             loop {
                 let progressed = self.shared.progressed.notified();
+                // First, because work also ends when a mirror drops its contents.
+                let is_done = is_done(&self.shared.work.lock());
                 self.shared.changes.check()?;
                 self.shared.values.iter().try_for_each(Values::check_size)?;
-                if is_done(&self.shared.work.lock()) {
+                if is_done {
                     return Ok(());
                 }
                 progressed.await;
