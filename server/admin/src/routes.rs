@@ -8,7 +8,7 @@ use hyper::body::Incoming;
 use hyper::header::{ALLOW, AUTHORIZATION, HeaderValue};
 use hyper::{Method, Request, StatusCode};
 use ringkeep::{AdminOperation, Error, Node, Result};
-use ringkeep_base::account::Scope;
+use ringkeep_base::account::{Account, Scope};
 use ringkeep_base::hex;
 use ringkeep_base::settings::parse_pairs;
 use ringkeep_ring::bucket::BUCKET_DEFAULT;
@@ -161,8 +161,18 @@ struct OfMember {
 pub(super) async fn answer(shared: &Shared, peer: &Peer, request: Request<Incoming>) -> Answer {
     match carry_out(shared, peer, request).await {
         Ok(answer) => answer,
-        Err(refused) => refused.into(),
+        Err(refused) => {
+            // Most refusals come before the client's account is known.
+            take_turn(&shared.node.accounts().of(principal_at(Some(peer.address)))).await;
+            refused.into()
+        }
     }
+}
+
+/// Waits for the turn of a client, and counts the work of one request.
+async fn take_turn(account: &Account) {
+    account.turn().await;
+    account.work(REQUEST_WORK);
 }
 
 async fn carry_out(shared: &Shared, peer: &Peer, request: Request<Incoming>) -> Result<Answer, Refused> {
@@ -190,8 +200,7 @@ async fn carry_out(shared: &Shared, peer: &Peer, request: Request<Incoming>) -> 
     let query = || Query::parse(head.uri.query().unwrap_or_default());
     let principal = grant.as_ref().map_or_else(|| principal_at(Some(peer.address)), Grant::principal);
     let account = shared.node.accounts().of(principal);
-    account.turn().await;
-    account.work(REQUEST_WORK);
+    take_turn(&account).await;
     if route.right == Right::Probe {
         // Probes take no memory from the account, so they never fail because of others at their address.
         return show(shared, route.endpoint, &query()?).await;

@@ -377,7 +377,11 @@ impl Connection {
         let last = loop {
             let request = match self.parser.next(&mut self.input.bytes) {
                 Ok(Some(request)) => request,
-                Ok(None) => break None,
+                Ok(None) => {
+                    // Many connections can each be in the middle of a request with many arguments.
+                    self.keyspace.account.work(self.parser.argument_count() * ITEM_BYTES);
+                    break None;
+                }
                 Err(malformed) => break Some(Queued::Malformed(malformed)),
             };
             bytes += request.iter().map(|argument| ITEM_BYTES + argument.len()).sum::<usize>();

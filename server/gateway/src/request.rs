@@ -125,6 +125,12 @@ impl Parser {
         self.length.map_or(0, |length| (self.at + length + 2).saturating_sub(input.len()))
     }
 
+    /// The number of arguments that a partial request has so far.
+    #[must_use]
+    pub fn argument_count(&self) -> usize {
+        self.spans.len()
+    }
+
     /// The memory for the positions of a partial request.
     #[must_use]
     pub fn byte_len(&self) -> usize {

@@ -194,6 +194,7 @@ async fn run(mut target: Target, rounds: &[Vec<Attack>], seed: u64) {
         // A virtual machine counts the time of its neighbours as CPU time. A fault causes the pause each time.
         for _ in 0..2 {
             if pause > PAUSE_MAX {
+                println!("{size} nodes, round {round}: repeated after a pause of {pause:?}");
                 let again = target.survive(attacks, round % size).await;
                 (bytes, pause) = (bytes.max(again.0), again.1);
             }

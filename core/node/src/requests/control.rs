@@ -20,6 +20,8 @@ use ringkeep_wire::{Connection, Role};
 /// With more requests in flight on its connection, a request for events does not wait for one. It is answered
 /// at once, and the reader asks again.
 const WAITING_MAX: u32 = 256;
+/// The work of a client's request, in bytes. The status and the topology visit every partition.
+const CONTROL_WORK: usize = 128 << 10;
 
 /// Removes details from events for a token that is limited to some buckets. Those can name other buckets.
 fn without_buckets(mut reply: Kind) -> Kind {
@@ -54,6 +56,7 @@ impl NodeCore {
             self.handshakes.check_former(hello)?;
         }
         account::turn().await;
+        account::work(CONTROL_WORK);
         let reply = match kind {
             Kind::Prepare(_) | Kind::Accept(_) | Kind::GossipDelta(_) if !from_member => {
                 Err(Error::new(ErrorKind::Unauthorized, "only members may send this message"))
