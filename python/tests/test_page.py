@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import http.client
+import logging
 import socket
 from pathlib import Path
 
@@ -36,6 +37,16 @@ def test_an_attached_client_starts_no_page(tmp_path: Path) -> None:
     with ringkeep.open(tmp_path, attach=True, admin=admin) as first, ringkeep.open(tmp_path, attach=True, admin=admin) as second:
         first.put("k", b"v")
         assert second.get("k") == b"v"
+
+
+def test_an_attached_client_warns_of_a_port_that_its_node_lacks(tmp_path: Path, caplog: pytest.LogCaptureFixture) -> None:
+    admin, redis = f"127.0.0.1:{free_port()}", f"127.0.0.1:{free_port()}"
+    ringkeep.log_to(logging.getLogger("store"))
+    with ringkeep.open(tmp_path, attach=True, admin=admin):
+        ringkeep.open(tmp_path, attach=True, admin=admin, redis={"listen": redis}).close()
+    ringkeep.log_to(None)
+    [warning] = [message for message in caplog.messages if "the port is closed" in message]
+    assert "redis.listen" in warning and redis in warning
 
 
 def test_the_redis_port_moves_with_a_shared_node(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:

@@ -132,7 +132,11 @@ async fn attach(settings: Settings, env: Env) -> Result<Opened> {
             Ok(node)
         })
     });
-    Ok(Opened::Attached(Attached::open_by(settings, env, open).await?, ports))
+    let attached = Attached::open_by(settings.clone(), env.clone(), open).await?;
+    if attached.node().is_none() {
+        ringkeep_gateway::warn_of_closed_ports(&settings, &env).await;
+    }
+    Ok(Opened::Attached(attached, ports))
 }
 
 impl StoreHandle {

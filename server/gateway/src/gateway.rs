@@ -82,6 +82,24 @@ pub async fn open(mut settings: Settings, env: Env) -> Result<(Node, Ports)> {
     }
 }
 
+/// Logs a warning for each server that the settings of an attached process ask for, and that the process of its node
+/// has not started.
+pub async fn warn_of_closed_ports(settings: &Settings, env: &Env) {
+    for (setting, address) in [("admin", &settings.admin), ("redis.listen", &settings.redis.listen)] {
+        let is_fixed = |address: &&String| parse_address(address).is_ok_and(|(_, port)| port != 0);
+        if let Some(address) = address.as_ref().filter(is_fixed)
+            && let Ok(Err(error)) = env.deadline(TAKEOVER_TIMEOUT).limit(TcpStream::connect(address)).await
+            && error.kind() == ErrorKind::ConnectionRefused
+        {
+            tracing::warn!(
+                setting,
+                address,
+                "the port is closed, because another process runs the node: give this setting to all processes"
+            );
+        }
+    }
+}
+
 async fn listen(env: &Env, address: &str) -> std::io::Result<TcpListener> {
     let deadline = env.deadline(TAKEOVER_TIMEOUT);
     loop {

@@ -30,5 +30,5 @@ pub mod session;
 mod siblings;
 mod transaction;
 
-pub use gateway::{Gateway, GatewaySettings, Ports, open};
+pub use gateway::{Gateway, GatewaySettings, Ports, open, warn_of_closed_ports};
 use ringkeep_redis::glob;
