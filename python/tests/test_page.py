@@ -5,6 +5,7 @@ from __future__ import annotations
 import http.client
 import logging
 import socket
+import time
 from pathlib import Path
 
 import pytest
@@ -42,8 +43,10 @@ def test_an_attached_client_starts_no_page(tmp_path: Path) -> None:
 def test_an_attached_client_warns_of_a_port_that_its_node_lacks(tmp_path: Path, caplog: pytest.LogCaptureFixture) -> None:
     admin, redis = f"127.0.0.1:{free_port()}", f"127.0.0.1:{free_port()}"
     ringkeep.log_to(logging.getLogger("store"))
-    with ringkeep.open(tmp_path, attach=True, admin=admin):
-        ringkeep.open(tmp_path, attach=True, admin=admin, redis={"listen": redis}).close()
+    with ringkeep.open(tmp_path, attach=True, admin=admin), ringkeep.open(tmp_path, attach=True, admin=admin, redis={"listen": redis}):
+        deadline = time.monotonic() + TIMEOUT
+        while "the port is closed" not in caplog.text and time.monotonic() < deadline:
+            time.sleep(0.05)
     ringkeep.log_to(None)
     [warning] = [message for message in caplog.messages if "the port is closed" in message]
     assert "redis.listen" in warning and redis in warning

@@ -134,7 +134,7 @@ async fn attach(settings: Settings, env: Env) -> Result<Opened> {
     });
     let attached = Attached::open_by(settings.clone(), env.clone(), open).await?;
     if attached.node().is_none() {
-        ringkeep_gateway::warn_of_closed_ports(&settings, &env).await;
+        env.spawn(ringkeep_gateway::warn_of_closed_ports(settings, env.clone()));
     }
     Ok(Opened::Attached(attached, ports))
 }

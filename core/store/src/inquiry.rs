@@ -28,8 +28,6 @@ const LEADERS_WAIT: Duration = Duration::from_secs(2);
 const LEADERS_CONCURRENCY: usize = 256;
 /// The memory of the request for one leader, which a client of the status page is charged for.
 const LEADER_BYTES: usize = 8 << 10;
-/// The work of this request, in bytes. It may load a shard, and start an election.
-const LEADER_WORK: usize = 32 << 10;
 
 impl Bucket {
     /// Returns the owners of each partition, as node ids in preference order.
@@ -71,11 +69,7 @@ impl Bucket {
             let shard = ShardId { partition, bucket: resolved.id };
             let request = TransactRequest::new(shard, [], deadline, backend.env().trace());
             let answer = Arc::clone(backend).transact(request);
-            asked.push(async move {
-                account::turn().await;
-                account::work(LEADER_WORK);
-                (partition, answer.await.and_then(TransactResults::only))
-            });
+            asked.push(async move { (partition, answer.await.and_then(TransactResults::only)) });
         }
         let answers: Vec<_> = stream::iter(asked).buffer_unordered(LEADERS_CONCURRENCY).collect().await;
         let mut leaders = BTreeMap::new();

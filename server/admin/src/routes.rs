@@ -1,5 +1,6 @@
 //! The HTTP routes and their handlers. A test compares the table with `openapi.json`.
 
+use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
@@ -159,48 +160,59 @@ struct OfMember {
 
 /// Answers any request; errors become responses too.
 pub(super) async fn answer(shared: &Shared, peer: &Peer, request: Request<Incoming>) -> Answer {
-    match carry_out(shared, peer, request).await {
-        Ok(answer) => answer,
-        Err(refused) => {
-            // Most refusals come before the client's account is known.
-            take_turn(&shared.node.accounts().of(principal_at(Some(peer.address)))).await;
-            refused.into()
+    let admitted = admit(shared, &request);
+    // A request that is refused counts towards the account of its address.
+    let grant = admitted.as_ref().ok().and_then(|(_, grant)| grant.as_ref());
+    let principal = grant.map_or_else(|| principal_at(Some(peer.address)), Grant::principal);
+    let account = shared.node.accounts().of(principal);
+    account.turn().await;
+    account.work(REQUEST_WORK);
+    match admitted {
+        Ok(admitted) => {
+            carry_out(shared, peer, admitted, account, request).await.unwrap_or_else(Answer::from)
         }
+        Err(refusal) => *refusal,
     }
 }
 
-/// Waits for the turn of a client, and counts the work of one request.
-async fn take_turn(account: &Account) {
-    account.turn().await;
-    account.work(REQUEST_WORK);
-}
+/// The route of a request, and the rights of its token.
+type Admitted = (&'static Route, Option<Grant>);
 
-async fn carry_out(shared: &Shared, peer: &Peer, request: Request<Incoming>) -> Result<Answer, Refused> {
-    let (head, body) = request.into_parts();
-    let path = head.uri.path();
+/// Finds the route of a request, and checks that its sender may use it.
+fn admit(shared: &Shared, request: &Request<Incoming>) -> Result<Admitted, Box<Answer>> {
+    let (path, headers) = (request.uri().path(), request.headers());
     let here: Vec<&Route> = ROUTES.iter().filter(|route| route.path == path).collect();
-    let method = if head.method == Method::HEAD { "GET" } else { head.method.as_str() };
+    let method = if request.method() == Method::HEAD { "GET" } else { request.method().as_str() };
     let Some(route) = here.iter().find(|route| route.method == method) else {
         let Some(other) = here.first() else {
-            return Err(Refused::new(StatusCode::NOT_FOUND, format!("there is nothing at {path:?}")));
+            let text = format!("there is nothing at {path:?}");
+            return Err(Box::new(Refused::new(StatusCode::NOT_FOUND, text).into()));
         };
-        let text = format!("{path} takes {}, not {}", other.method, head.method);
+        let text = format!("{path} takes {}, not {}", other.method, request.method());
         let mut answer = Answer::from(Refused::new(StatusCode::METHOD_NOT_ALLOWED, text));
         answer.headers_mut().insert(ALLOW, HeaderValue::from_static(other.method));
-        return Ok(answer);
+        return Err(Box::new(answer));
     };
-    let checked = shared.access.check(route.right, head.version, &head.headers);
-    let grant = checked.inspect_err(|refused| {
+    let grant = shared.access.check(route.right, request.version(), headers).map_err(|refused| {
         // A browser that opens the dashboard has no token yet, so this is not an attack.
-        let opens = refused.status == StatusCode::UNAUTHORIZED && !head.headers.contains_key(AUTHORIZATION);
+        let opens = refused.status == StatusCode::UNAUTHORIZED && !headers.contains_key(AUTHORIZATION);
         if !opens || route.right == Right::Administer {
-            note(shared, route, refused);
+            note(shared, route, &refused);
         }
+        Box::new(refused.into())
     })?;
+    Ok((route, grant))
+}
+
+async fn carry_out(
+    shared: &Shared,
+    peer: &Peer,
+    (route, grant): Admitted,
+    account: Arc<Account>,
+    request: Request<Incoming>,
+) -> Result<Answer, Refused> {
+    let ((head, body), path) = (request.into_parts(), route.path);
     let query = || Query::parse(head.uri.query().unwrap_or_default());
-    let principal = grant.as_ref().map_or_else(|| principal_at(Some(peer.address)), Grant::principal);
-    let account = shared.node.accounts().of(principal);
-    take_turn(&account).await;
     if route.right == Right::Probe {
         // Probes take no memory from the account, so they never fail because of others at their address.
         return show(shared, route.endpoint, &query()?).await;

@@ -375,11 +375,12 @@ impl Connection {
         // An idle connection keeps little memory.
         self.queue.shrink_to(if self.input.bytes.is_empty() { 16 } else { BATCH.0 + 1 });
         let last = loop {
+            let parsed = self.parser.argument_count();
             let request = match self.parser.next(&mut self.input.bytes) {
                 Ok(Some(request)) => request,
                 Ok(None) => {
-                    // Many connections can each be in the middle of a request with many arguments.
-                    self.keyspace.account.work(self.parser.argument_count() * ITEM_BYTES);
+                    // Parsing takes time, even if the request never ends.
+                    self.keyspace.account.work((self.parser.argument_count() - parsed) * ITEM_BYTES);
                     break None;
                 }
                 Err(malformed) => break Some(Queued::Malformed(malformed)),

@@ -82,19 +82,20 @@ pub async fn open(mut settings: Settings, env: Env) -> Result<(Node, Ports)> {
     }
 }
 
-/// Logs a warning for each server that the settings of an attached process ask for, and that the process of its node
-/// has not started.
-pub async fn warn_of_closed_ports(settings: &Settings, env: &Env) {
-    for (setting, address) in [("admin", &settings.admin), ("redis.listen", &settings.redis.listen)] {
-        let is_fixed = |address: &&String| parse_address(address).is_ok_and(|(_, port)| port != 0);
-        if let Some(address) = address.as_ref().filter(is_fixed)
-            && let Ok(Err(error)) = env.deadline(TAKEOVER_TIMEOUT).limit(TcpStream::connect(address)).await
+/// Logs a warning for each port that the settings of an attached process ask for, and on which nothing listens.
+pub async fn warn_of_closed_ports(settings: Settings, env: Env) {
+    // The process of the node may still be opening its ports.
+    env.sleep(TAKEOVER_TIMEOUT).await;
+    for (setting, address) in [("admin", settings.admin), ("redis.listen", settings.redis.listen)] {
+        let is_fixed = |address: &String| parse_address(address).is_ok_and(|(_, port)| port != 0);
+        if let Some(address) = address.filter(is_fixed)
+            && let Ok(Err(error)) = env.deadline(TAKEOVER_TIMEOUT).limit(TcpStream::connect(&address)).await
             && error.kind() == ErrorKind::ConnectionRefused
         {
             tracing::warn!(
                 setting,
                 address,
-                "the port is closed, because another process runs the node: give this setting to all processes"
+                "the port is closed. Only the process that runs the node opens it: give the setting to all processes"
             );
         }
     }

@@ -441,6 +441,8 @@ impl Generator {
         watch.extend((0..1_000).map(|number| format!("{{a}}{number:04000}")));
         // Tests compile the gateway without optimisation, and a match cannot yield within one key.
         let pattern = "*0".repeat(100) + "x";
+        let refused =
+            |line| repeated((None, format!("{line} HTTP/1.1\r\nhost: localhost\r\n\r\n").into()), 1_000);
         let attacks = [
             (Port::Wire, repeated(gets(1), 60)),
             (Port::Wire, repeated(gets(2), 60)),
@@ -451,8 +453,14 @@ impl Generator {
             (Port::Redis, transaction(repeated(command(&["GET", MEDIUM_KEYS[0]]), 250))),
             (Port::Redis, repeated(command(&["MGET", LARGE_KEYS[0], LARGE_KEYS[1]]), 10)),
             (Port::Redis, repeated(command(&["SCAN", "0", "COUNT", "10000", "MATCH", &pattern]), 10)),
+            (Port::Http, refused("POST /health")),
+            (Port::Http, refused("GET /metrics")),
         ];
-        let connections = |port| if port == Port::Wire { 2 } else { 30 };
+        let connections = |port| match port {
+            Port::Wire => 2,
+            Port::Http => 100,
+            Port::Redis | Port::EventualRedis => 30,
+        };
         attacks
             .map(|(port, messages)| Attack {
                 connections: connections(port),

@@ -14,6 +14,7 @@ use std::time::Duration;
 use parking_lot::Mutex;
 
 use crate::Node;
+use crate::lifecycle::refuse_servers;
 use presence::Presence;
 use ringkeep_base::env::{BoxFuture, Deadline, Env};
 use ringkeep_base::error::{Error, ErrorKind, Result};
@@ -66,7 +67,11 @@ impl Attached {
     /// `timeout_ms`.
     #[must_use]
     pub fn open(settings: Settings, env: Env) -> BoxFuture<'static, Result<Self>> {
-        Self::open_by(settings, env, Arc::new(|settings, env| Node::open(settings, env)))
+        Box::pin(async move {
+            // Otherwise this process could attach, but never take over.
+            refuse_servers(&settings).map_err(|error| error.during("open"))?;
+            Self::open_by(settings, env, Arc::new(|settings, env| Node::open(settings, env))).await
+        })
     }
 
     /// Like `open`, with a custom function that opens the node. Each takeover attempt calls it again.

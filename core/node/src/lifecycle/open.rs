@@ -64,9 +64,8 @@ pub(crate) fn engine(settings: &Settings, env: &Env) -> Result<Arc<dyn Engine>> 
     })
 }
 
-pub(crate) async fn open_with(parts: NodeParts) -> Result<Node> {
-    let NodeParts { settings, env, engine, transport } = parts;
-    settings.validate()?;
+/// Refuses the settings of servers that other crates start.
+pub(crate) fn refuse_servers(settings: &Settings) -> Result<()> {
     if settings.admin.is_some() {
         let text = "admin: this function does not serve the admin page; open the node with \
             ringkeep_admin::open";
@@ -77,6 +76,13 @@ pub(crate) async fn open_with(parts: NodeParts) -> Result<Node> {
             ringkeep_gateway::open";
         return Err(Error::invalid(text));
     }
+    Ok(())
+}
+
+pub(crate) async fn open_with(parts: NodeParts) -> Result<Node> {
+    let NodeParts { settings, env, engine, transport } = parts;
+    settings.validate()?;
+    refuse_servers(&settings)?;
     if settings.attach {
         let text = "attach: this function only opens a node; open the store with Attached::open";
         return Err(Error::invalid(text));

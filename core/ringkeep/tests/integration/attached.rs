@@ -24,6 +24,15 @@ async fn attach(path: &Path) -> Attached {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+async fn a_process_that_could_never_take_over_does_not_attach() {
+    let directory = tempfile::tempdir().unwrap();
+    let (_first, mut with_port) = (attach(directory.path()).await, settings(directory.path()));
+    with_port.redis.listen = Some("127.0.0.1:0".to_owned());
+    let error = Attached::open(with_port, env()).await.unwrap_err();
+    assert!(error.message().contains("ringkeep_gateway::open"), "{error}");
+}
+
+#[tokio::test(flavor = "multi_thread")]
 async fn a_second_process_is_a_client_of_the_first() {
     let directory = tempfile::tempdir().unwrap();
     let (first, second) = (attach(directory.path()).await, attach(directory.path()).await);

@@ -127,14 +127,22 @@ impl Bucket {
 
 impl Mirror {
     /// Reads the contents, if they may be used.
-    fn look<T>(&self, look: impl FnOnce(&Values) -> T) -> Result<T> {
+    fn read<T>(&self, read: impl FnOnce(&BTreeMap<Bytes, Bytes>) -> T) -> Result<T> {
+        self.look(|values| {
+            // The contents are dropped under this lock, so they are complete if the check passes.
+            let map = values.map.read();
+            values.check_size().map(|()| read(&map.0))
+        })
+    }
+
+    /// Fails if the mirror has ended or is too old. Otherwise returns the result of `look`.
+    fn look<T>(&self, look: impl FnOnce(&Values) -> Result<T>) -> Result<T> {
         let values = self.watcher.shared.values.as_ref().expect("a mirror's watcher has values");
-        // Before and after the read, because the contents are incomplete in between.
-        let (fitted, seen) = (values.check_size(), look(values));
+        let seen = look(values);
         if values.has_ended.load(Ordering::Acquire) {
             self.watcher.shared.changes.check().map_err(|error| error.during("mirror"))?;
         }
-        fitted.and_then(|()| values.check_size()).map_err(|error| error.during("mirror"))?;
+        let seen = seen.map_err(|error| error.during("mirror"))?;
         match self.max_age.map(|most| (self.age(), most)) {
             Some((age, most)) if age > most => {
                 let text = format!(
@@ -153,7 +161,7 @@ impl Mirror {
     /// `QuorumUnavailable` while the mirror is older than `max_age`. `InvalidArgument` while it exceeds
     /// `max_bytes`, and the final errors of a [watch](crate::Watch::next).
     pub fn get(&self, key: &[u8]) -> Result<Option<Bytes>> {
-        self.look(|values| values.map.read().0.get(key).cloned())
+        self.read(|map| map.get(key).cloned())
     }
 
     /// Returns all keys in order.
@@ -161,7 +169,7 @@ impl Mirror {
     /// # Errors
     /// The same as for `get`.
     pub fn keys(&self) -> Result<Vec<Bytes>> {
-        self.look(|values| values.map.read().0.keys().cloned().collect())
+        self.read(|map| map.keys().cloned().collect())
     }
 
     /// Returns all keys with their values, in order.
@@ -169,9 +177,7 @@ impl Mirror {
     /// # Errors
     /// The same as for `get`.
     pub fn items(&self) -> Result<Vec<(Bytes, Bytes)>> {
-        self.look(|values| {
-            values.map.read().0.iter().map(|(key, value)| (key.clone(), value.clone())).collect()
-        })
+        self.read(|map| map.iter().map(|(key, value)| (key.clone(), value.clone())).collect())
     }
 
     /// Returns the number of keys.
@@ -179,7 +185,7 @@ impl Mirror {
     /// # Errors
     /// The same as for `get`.
     pub fn len(&self) -> Result<usize> {
-        self.look(|values| values.map.read().0.len())
+        self.read(BTreeMap::len)
     }
 
     /// Whether the mirror has no keys.
@@ -195,7 +201,7 @@ impl Mirror {
     /// # Errors
     /// The same as for `get`.
     pub fn generation(&self) -> Result<u64> {
-        self.look(|values| values.generation.load(Ordering::Acquire))
+        self.look(|values| values.check_size().map(|()| values.generation.load(Ordering::Acquire)))
     }
 
     /// Returns the time since the mirror last was known to have all changes. It is up to a second while nothing changes.

@@ -201,7 +201,7 @@ impl Watcher {
         let done = deadline.limit(async {
             loop {
                 let progressed = self.shared.progressed.notified();
-                // First, because work also ends when a mirror drops its contents.
+                // Check the work before the size: a mirror that drops its contents also ends its work.
                 let is_done = is_done(&self.shared.work.lock());
                 self.shared.changes.check()?;
                 self.shared.values.iter().try_for_each(Values::check_size)?;
