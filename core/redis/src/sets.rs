@@ -14,6 +14,9 @@ use ringkeep_base::error::Result;
 use ringkeep_commands::collections::Type;
 use ringkeep_commands::{Done, Reply, Stop};
 
+/// The fewest members that a search with a limit reads at a time.
+const SEARCH_STEP: u64 = 256;
+
 fn open(cx: &mut Context<'_>, key: &Bytes) -> Result<Collection, Stop> {
     Collection::open(cx, key, Type::Set)
 }
@@ -73,8 +76,9 @@ pub(crate) fn spop(cx: &mut Context<'_>, args: Args<'_>) -> Done {
     Ok(if count.is_some() { reply(chosen) } else { Reply::value(chosen.pop().map(|(member, _)| member)) })
 }
 
-/// The union, intersection or difference of sets, as the name of the command says.
-fn combine(cx: &mut Context<'_>, keys: &[Bytes]) -> Result<Vec<Entry>, Stop> {
+/// The union, intersection or difference of sets, as the name of the command says. The last two may end once they
+/// have `enough` members.
+fn combine(cx: &mut Context<'_>, keys: &[Bytes], enough: usize) -> Result<Vec<Entry>, Stop> {
     account::hold(keys.len() * OPEN_BYTES)?;
     let mut sets = keys.iter().map(|key| open(cx, key)).collect::<Result<Vec<_>, _>>()?;
     if cx.name.starts_with("sunion") {
@@ -89,27 +93,32 @@ fn combine(cx: &mut Context<'_>, keys: &[Bytes]) -> Result<Vec<Entry>, Stop> {
     if is_intersection {
         sets.sort_by_key(Collection::len);
     }
-    let mut sets = sets.into_iter();
-    let mut entries =
-        sets.next().map(|mut first| first.names(cx, 0..u64::MAX)).transpose()?.unwrap_or_default();
-    for mut other in sets {
-        for entry in std::mem::take(&mut entries) {
-            if other.get(cx, &entry.0)?.is_some() == is_intersection {
-                entries.push(entry);
+    let Some((first, others)) = sets.split_first_mut() else { return Ok(Vec::new()) };
+    let (mut entries, mut start, step) = (Vec::new(), 0, (enough as u64).max(SEARCH_STEP).min(first.len()));
+    while start < first.len() && entries.len() < enough {
+        let mut candidates = first.names(cx, start..start + step)?;
+        for other in &mut *others {
+            for entry in std::mem::take(&mut candidates) {
+                if other.get(cx, &entry.0)?.is_some() == is_intersection {
+                    candidates.push(entry);
+                }
             }
         }
+        entries.append(&mut candidates);
+        start += step;
     }
     Ok(entries)
 }
 
 /// `SUNION`, `SINTER` and `SDIFF`.
 pub(crate) fn combined(cx: &mut Context<'_>, args: Args<'_>) -> Done {
-    combine(cx, args.0).map(reply)
+    combine(cx, args.0, usize::MAX).map(reply)
 }
 
 /// `SUNIONSTORE`, `SINTERSTORE` and `SDIFFSTORE`.
 pub(crate) fn store(cx: &mut Context<'_>, args: Args<'_>) -> Done {
-    let (entries, mut set) = (combine(cx, args.from(1))?, Collection::replacing(cx, args.at(0), Type::Set)?);
+    let (entries, mut set) =
+        (combine(cx, args.from(1), usize::MAX)?, Collection::replacing(cx, args.at(0), Type::Set)?);
     entries.iter().try_for_each(|(member, _)| set.set(cx, member, &[]))?;
     set.save(cx)?;
     Ok(Reply::count(entries.len()))
@@ -125,6 +134,6 @@ pub(crate) fn sintercard(cx: &mut Context<'_>, args: Args<'_>) -> Done {
         }
         limit = index(option.at_least(1, 0, "LIMIT can't be negative")?);
     }
-    let found = combine(cx, keys)?.len();
-    Ok(Reply::count(if limit == 0 { found } else { found.min(limit) }))
+    let limit = if limit == 0 { usize::MAX } else { limit };
+    Ok(Reply::count(combine(cx, keys, limit)?.len().min(limit)))
 }

@@ -155,6 +155,15 @@ fn a_sliding_window_drops_any_number_of_members_at_once_and_frees_their_names_la
 }
 
 #[test]
+fn counting_an_intersection_ends_at_its_limit() {
+    let mut shard = Shard::default();
+    let members = (0..20_000).map(|number| number.to_string()).collect::<Vec<_>>().join(" ");
+    shard.run(&format!("sadd s {members}"));
+    assert_eq!(shard.run("sintercard 2 s s limit 300"), Reply::Integer(300));
+    assert!(20 * shard.cost("sintercard 2 s s limit 10").0 < shard.cost("sintercard 2 s s").0);
+}
+
+#[test]
 fn a_large_element_is_not_written_again_when_it_gets_a_neighbour() {
     let (mut shard, large) = (Shard::default(), "v".repeat(50_000));
     for number in 0..200 {

@@ -63,6 +63,7 @@ fn compile(source: &[u8]) -> Result<Bytecode, Reply> {
     if source.len() > SCRIPT_BYTES_MAX {
         return Err(Reply::error(format!("a script has at most {SCRIPT_BYTES_MAX} bytes")));
     }
+    source::check_flags(source).map_err(Reply::error)?;
     let too_long =
         || Reply::error(format!("a script has at most {} names, numbers and strings", source::WORDS_MAX));
     let (text, name) = match source == PRELUDE.as_bytes() {

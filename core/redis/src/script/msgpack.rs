@@ -6,6 +6,7 @@ use mlua::{Error, Lua, LuaString, MultiValue, Result, Value};
 use super::budget::Budget;
 use super::values::{array_length, number, sorted_pairs};
 use crate::arguments::index;
+use crate::float::truncate;
 
 /// Deeper tables are packed as nil, as in Redis.
 const PACKED_DEPTH_MAX: usize = 16;
@@ -50,7 +51,11 @@ fn write(value: &Value, budget: &Budget, depth: usize, out: &mut Vec<u8>) -> Res
             out.push(tag);
             out.put_int(*negative, bytes);
         }
-        Value::Number(whole) if number(*whole).is_integer() => write(&number(*whole), budget, depth, out)?,
+        Value::Number(whole)
+            if whole.fract() == 0.0 && (i64::MIN as f64..i64::MAX as f64).contains(whole) =>
+        {
+            write(&Value::Integer(truncate(*whole)), budget, depth, out)?;
+        }
         Value::Number(float) => {
             #[expect(clippy::cast_possible_truncation, reason = "it is used only if nothing is lost")]
             let short = *float as f32;

@@ -2,15 +2,17 @@
 -- Functions in C cannot be interrupted. So those that could loop for long are replaced by ones whose steps count.
 local native, keys, arguments = ...
 local G = _G
-local error, next, pcall, rawget, rawlen = error, next, pcall, rawget, rawlen
+local error, next, pcall, rawequal, rawget, rawlen = error, next, pcall, rawequal, rawget, rawlen
 local select, setmetatable, tonumber, tostring, type, xpcall = select, setmetatable, tonumber, tostring, type, xpcall
 local concat, pack, sort, unpack = table.concat, table.pack, table.sort, table.unpack
-local format, rep, sub = string.format, string.rep, string.sub
+local byte, char, format, lower, rep, sub = string.byte, string.char, string.format, string.lower, string.rep, string.sub
+local pack_number, unpack_number = string.pack, string.unpack
 local floor, log, modf, number_type = math.floor, math.log, math.modf, math.type
 local call, caught, search = native.call, native.caught, native.search
 
 KEYS, ARGV = keys, arguments
 dofile, load, loadfile, print, require, warn, string.dump, table.move = nil
+string.pack, string.packsize, string.unpack = nil
 _VERSION = 'Lua 5.1'
 math.randomseed(native.seed)
 
@@ -21,10 +23,18 @@ local function text(value)
   return value
 end
 
+local function as_unsigned(integer) return integer < 0 and integer + 2.0 ^ 64 or integer + 0.0 end
+
 local UNUSUAL = { inf = 1 / 0, ['+inf'] = 1 / 0, ['-inf'] = -1 / 0 }
 
 function G.tonumber(value, base)
-  local number = base and tonumber(tostring(text(value)), base) or not base and tonumber(value)
+  if base and base ~= 10 then
+    local digits = tostring(text(value))
+    if base == 16 and lower(sub(digits, 1, 2)) == '0x' then digits = sub(digits, 3) end
+    local number = tonumber(digits, base)
+    return number and (sub(digits, 1, 1) == '-' and number + 0.0 or as_unsigned(number))
+  end
+  local number = tonumber(value)
   return number and number + 0.0 or UNUSUAL[value]
 end
 
@@ -44,6 +54,16 @@ local function whole(value)
   return (modf(tonumber(value) or error('number expected, got ' .. type(value), 3)))
 end
 
+local function all_whole(...)
+  local values = pack(...)
+  for at = 1, values.n do values[at] = values[at] and whole(values[at]) end
+  return unpack(values, 1, values.n)
+end
+
+local random = math.random
+function math.random(...) return random(all_whole(...)) + 0.0 end
+function G.select(at, ...) return select(at == '#' and at or whole(at), ...) end
+
 -- Integers would wrap around.
 local ceil, strings = math.ceil, getmetatable('')
 local function double(value) return G.tonumber(value) or error('attempt to perform arithmetic on a ' .. type(value) .. ' value', 3) end
@@ -62,18 +82,31 @@ local join, right = {}, nil
 __join = setmetatable(join, {
   __metatable = false,
   __concat = function(left, other)
-    if left == join then
+    if rawequal(left, join) then
       right = other
       return join
     end
+    if type(right) == 'table' then return left .. right end
     return text(left) .. text(right)
   end,
 })
 
 function math.pow(base, power) return base ^ power end
+function math.log(value) return log(value) end
 function math.log10(value) return log(value, 10) end
-function math.ldexp(value, power) return value * 2.0 ^ power end
+function math.ldexp(value, power) return value * 2.0 ^ whole(power) end
+function math.cosh(value) return (math.exp(value) + math.exp(-value)) / 2 end
+function math.sinh(value) return (math.exp(value) - math.exp(-value)) / 2 end
+function math.tanh(value) return 1 - 2 / (math.exp(2 * value) + 1) end
 math.mod, math.atan2 = math.fmod, math.atan
+
+function math.frexp(value)
+  if value == 0 or value - value ~= 0 then return value, 0 end
+  local power = floor(log(math.abs(value), 2))
+  -- The logarithm may have been rounded up.
+  if math.abs(value) < 2.0 ^ power then power = power - 1 end
+  return value / 2.0 ^ power / 2, power + 1
+end
 
 -- Errors
 
@@ -96,7 +129,7 @@ end
 -- Finalizers, `__close` and weak tables cause work that no hook can end. A script could add them to a metatable later,
 -- so tables get a private copy with the harmless events. Only `__index` follows later changes, as classes need.
 local EVENTS = {
-  '__add', '__call', '__concat', '__div', '__eq', '__le', '__lt', '__metatable', '__mod', '__mul', '__newindex',
+  '__add', '__call', '__div', '__eq', '__le', '__lt', '__metatable', '__mod', '__mul', '__newindex',
   '__pow', '__sub', '__tostring', '__unm',
 }
 local getmetatable = getmetatable
@@ -106,6 +139,11 @@ function G.setmetatable(target, meta)
   if rawget(meta, '__gc') ~= nil then error('__gc is not available', 2) end
   local copy = { [EVENTS] = meta }
   for _, event in next, EVENTS do copy[event] = rawget(meta, event) end
+  local own_join = rawget(meta, '__concat')
+  copy.__concat = own_join and function(left, other)
+    if rawequal(other, join) then other = right end
+    return own_join(left, other)
+  end
   function copy.__index(own, key)
     local index = rawget(meta, '__index')
     if type(index) == 'function' then return index(own, key) end
@@ -121,6 +159,7 @@ function G.getmetatable(target)
 end
 
 function G.collectgarbage() return 0 end
+gcinfo = collectgarbage
 
 function G.unpack(list, first, last) return unpack(list, first and whole(first), last and whole(last)) end
 
@@ -160,11 +199,11 @@ end
 
 function table.concat(list, separator, first, last)
   local parts, count = {}, 0
-  for at = first or 1, last or rawlen(list) do
+  for at = whole(first or 1), whole(last or rawlen(list)) do
     count = count + 1
     parts[count] = text(rawget(list, at))
   end
-  return concat(parts, separator, 1, count)
+  return concat(parts, text(separator), 1, count)
 end
 
 function table.sort(list, before)
@@ -177,10 +216,13 @@ end
 
 -- Strings
 
-for _, name in next, { 'byte', 'len', 'lower', 'reverse', 'upper' } do
+for _, name in next, { 'len', 'lower', 'reverse', 'upper' } do
   local own = string[name]
   string[name] = function(subject, ...) return own(text(subject), ...) end
 end
+
+function string.byte(subject, first, last) return byte(text(subject), whole(first or 1), last and whole(last)) end
+function string.char(...) return char(all_whole(...)) end
 
 function string.rep(part, count)
   if part == '' then return '' end
@@ -191,7 +233,9 @@ end
 
 function string.sub(subject, first, last) return sub(text(subject), whole(first), last and whole(last)) end
 
-function string.find(subject, pattern, first, plain) return search(text(subject), pattern, first, plain) end
+function string.find(subject, pattern, first, plain)
+  return search(text(subject), text(pattern), first and whole(first), plain)
+end
 
 local function captures(subject, first, last, ...)
   if not first then return nil end
@@ -201,11 +245,11 @@ end
 
 function string.match(subject, pattern, first)
   subject = text(subject)
-  return captures(subject, search(subject, pattern, first))
+  return captures(subject, search(subject, text(pattern), first and whole(first)))
 end
 
 function string.gmatch(subject, pattern)
-  subject = tostring(text(subject))
+  subject, pattern = tostring(text(subject)), text(pattern)
   if sub(pattern, 1, 1) == '^' then pattern = '%' .. pattern end
   local at = 1
   local function advance(first, last, ...)
@@ -237,7 +281,7 @@ local function replace(replacement, matched, ...)
 end
 
 function string.gsub(subject, pattern, replacement, most)
-  subject = tostring(text(subject))
+  subject, pattern = tostring(text(subject)), text(pattern)
   if sub(pattern, 1, 1) == '^' and (not most or most > 1) then most = 1 end
   local parts, copied, at, count = {}, 0, 1, 0
   while at <= #subject + 1 and (not most or count < most) do
@@ -295,9 +339,98 @@ bit = {
   arshift = function(value, count) return tobit(value) // (1 << (tobit(count) & 31)) end,
   rol = function(value, count) return rotate(value, tobit(count)) end,
   ror = function(value, count) return rotate(value, -tobit(count)) end,
-  bswap = function(value) return (string.unpack('<i4', string.pack('>i4', tobit(value)))) end,
-  tohex = function(value, digits) return sub(format('%08x', unsigned(value)), -(digits or 8)) end,
+  bswap = function(value) return (unpack_number('<i4', pack_number('>i4', tobit(value)))) end,
+  tohex = function(value, digits)
+    digits = tobit(digits or 8)
+    return digits == 0 and '' or sub(format(digits < 0 and '%08X' or '%08x', unsigned(value)), -math.abs(digits))
+  end,
 }
+
+local SIZES = { b = 1, h = 2, i = 4, l = 8, t = 8, f = 4, d = 8, x = 1, c = 1, s = 0 }
+
+-- Calls a function for each field in a format of `struct`. It gets the letter, the size, the bytes of padding before
+-- the field, and for a number its format in Lua 5.4. It returns the field's bytes. The result is the final offset.
+local function each_field(layout, offset, visit)
+  local order, widest, at = '<', 1, 1
+  while at <= #layout do
+    local _, last, letter, digits = search(layout, '^([!ciI])(%d*)', at)
+    letter, at = letter or sub(layout, at, at), (last or at) + 1
+    local kind = lower(letter)
+    local size = tonumber(digits or '') or SIZES[kind]
+    if letter == '<' or letter == '>' then
+      order = letter
+    elseif letter == '!' then
+      widest = size or 8
+    elseif search('bBhHiIlLTfdxcs', letter, 1, true) then
+      if kind == 'i' and (size < 1 or size > 16) then error('an integer has 1 to 16 bytes', 3) end
+      local padding = (kind == 'c' or size == 0) and 0 or -offset % (size < widest and size or widest)
+      local number = (kind == 'f' or kind == 'd') and kind or (kind == letter and 'i' or 'I') .. size
+      offset = offset + padding + visit(letter, size, padding, order .. number)
+    elseif letter ~= ' ' then
+      error("invalid format option '" .. letter .. "'", 3)
+    end
+  end
+  return offset
+end
+
+struct = {}
+
+function struct.size(layout)
+  return each_field(layout, 0, function(letter, size)
+    return size == 0 and error('options "s" and "c0" have undefined sizes', 0) or size
+  end)
+end
+
+function struct.pack(layout, ...)
+  local values, taken, parts = { ... }, 0, {}
+  each_field(layout, 0, function(letter, size, padding, number)
+    local part = '\0'
+    if letter ~= 'x' then
+      taken = taken + 1
+      part = values[taken]
+    end
+    if letter == 's' then
+      part = text(part) .. '\0'
+    elseif letter == 'c' then
+      part = sub(text(part), 1, size > 0 and size or -1)
+      if #part < size then error('string too short', 0) end
+    elseif letter == 'f' or letter == 'd' then
+      part = pack_number(number, part)
+    elseif letter ~= 'x' then
+      -- Only the lowest bytes count.
+      part = whole(part)
+      local all = pack_number(sub(number, 1, 1) .. 'i16', part < 2 ^ 63 and part or part - 2 ^ 64)
+      part = sub(number, 1, 1) == '<' and sub(all, 1, size) or sub(all, -size)
+    end
+    parts[#parts + 1] = rep('\0', padding) .. part
+    return #part
+  end)
+  return concat(parts)
+end
+
+function struct.unpack(layout, data, first)
+  local values, at = {}, floor(first or 1)
+  each_field(layout, at - 1, function(letter, size, padding, number)
+    at = at + padding
+    if letter == 's' then
+      size = (search(data, '\0', at, true) or error('unfinished string in data', 0)) - at + 1
+    elseif letter == 'c' and size == 0 then
+      size = floor(tonumber(values[#values]) or error("format 'c0' needs a previous size", 0))
+      values[#values] = nil
+    end
+    if at < 1 or size < 0 or size > #data - at + 1 then error('data string too short', 0) end
+    if letter == 's' or letter == 'c' then
+      values[#values + 1] = sub(data, at, at + size - (letter == 's' and 2 or 1))
+    elseif letter ~= 'x' then
+      local value = unpack_number(number, data, at)
+      values[#values + 1] = sub(number, 2, 2) == 'I' and as_unsigned(value) or value + 0.0
+    end
+    at = at + size
+    return size
+  end)
+  values[#values + 1] = at + 0.0
+  return unpack(values)
+end
 
 cjson = { encode = native.encode, decode = native.decode, null = native.null }
 cmsgpack = { pack = native.pack, unpack = native.unpack }

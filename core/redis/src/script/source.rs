@@ -12,15 +12,43 @@ const JOIN: &[u8] = b" .. __join .. ";
 /// square of their number.
 pub(super) const WORDS_MAX: usize = 16_384;
 
+/// The flags that a script can declare. Only the first has an effect.
+const FLAGS: [&str; 5] = ["no-writes", "allow-oom", "allow-stale", "no-cluster", "allow-cross-slot-keys"];
+/// The most bytes of the line with the flags. Errors quote it.
+const FLAGS_BYTES_MAX: usize = 1_024;
+
 /// The first line of a script, if that has its flags, and the rest.
 fn split_flags(source: &[u8]) -> (&[u8], &[u8]) {
-    let length = if source.starts_with(b"#!lua") { line_length(source) } else { 0 };
+    let length = if source.starts_with(b"#!") { line_length(source) } else { 0 };
     source.split_at(length)
+}
+
+/// Checks the first line of a script. The error is that of Redis.
+pub(super) fn check_flags(source: &[u8]) -> Result<(), String> {
+    let (line, rest) = split_flags(source);
+    if line.is_empty() {
+        return Ok(());
+    } else if rest.is_empty() || line.len() > FLAGS_BYTES_MAX {
+        return Err("Invalid script shebang".to_owned());
+    }
+    let line = String::from_utf8_lossy(line);
+    let mut words = line.split_ascii_whitespace();
+    if let Some(engine) = words.next().filter(|engine| *engine != "#!lua") {
+        return Err(format!("Unexpected engine in script shebang: {engine}"));
+    }
+    for word in words {
+        let flags =
+            word.strip_prefix("flags=").ok_or_else(|| format!("Unknown lua shebang option: {word}"))?;
+        if let Some(flag) = flags.split_terminator(',').find(|flag| !FLAGS.contains(flag)) {
+            return Err(format!("Unexpected flag in script shebang: {flag}"));
+        }
+    }
+    Ok(())
 }
 
 /// Whether a script declares that it only reads.
 pub(super) fn has_no_writes(source: &[u8]) -> bool {
-    split_flags(source).0.split(|byte| b" =,".contains(byte)).any(|flag| flag == b"no-writes")
+    split_flags(source).0.split(|byte| b" \t=,".contains(byte)).any(|flag| flag == b"no-writes")
 }
 
 fn line_length(text: &[u8]) -> usize {

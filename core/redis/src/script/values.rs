@@ -120,12 +120,19 @@ pub(super) fn to_reply(value: &Value, budget: &Budget, resp3: bool, depth: usize
     let double = |number| {
         if resp3 { Reply::Double(format_float(number, 17)) } else { Reply::bulk(format_float(number, 17)) }
     };
-    for name in ["err", "ok", "double", "map", "set"] {
+    for name in ["err", "ok", "double", "big_number", "verbatim_string", "map", "set"] {
         return Ok(match (name, table.raw_get(name)?) {
             ("err", text @ Value::String(_)) => Reply::Error(line(&text)?),
             ("ok", text @ Value::String(_)) => Reply::Simple(line(&text)?.into()),
             ("double", Value::Number(number)) => double(number),
             ("double", Value::Integer(number)) => double(number as f64),
+            ("big_number", digits @ Value::String(_)) => Reply::bulk(line(&digits)?),
+            ("verbatim_string", Value::Table(parts)) => match parts.raw_get("string")? {
+                Value::String(text) => {
+                    Reply::Text(String::from_utf8_lossy(&budget.copy(&text)?).into_owned())
+                }
+                _ => continue,
+            },
             ("map", Value::Table(map)) => Reply::Map(entries(&map)?),
             ("set", Value::Table(set)) => {
                 Reply::Set(entries(&set)?.into_iter().map(|(member, _)| member).collect())
