@@ -12,6 +12,7 @@ use super::entry::{Entry, Value};
 use super::options::ScanOptions;
 use super::options::{Ttl, WriteOptions};
 use ringkeep_base::error::{Error, Result};
+use ringkeep_commands::collections::is_collection;
 use ringkeep_peers::EventsRequest;
 use ringkeep_ring::Resolver;
 
@@ -57,16 +58,24 @@ impl Bucket {
     /// the number of keys so far.
     ///
     /// # Errors
-    /// The same as for a scan, and `Io` if the output fails.
+    /// The same as for a scan, `InvalidArgument` at a collection of a Redis client, and `Io` if the output fails.
     pub async fn export(
         &self,
         out: &mut (dyn Write + Send),
         advance: &(dyn Fn(u64) + Send + Sync),
     ) -> Result<u64> {
         let fault = |error| Error::io("export", error);
-        let (mut scan, mut keys) = (self.scan(ScanOptions::default()), 0);
+        let (mut scan, mut keys) = (self.scan(ScanOptions::default()).with_collections(), 0);
         while let Some(item) = scan.next().await? {
-            write_line(out, &item.key, exported(&item.entry)).map_err(fault)?;
+            let values = exported(&item.entry);
+            if item.entry.version().is_some() && values.iter().any(|value| is_collection(&value.bytes)) {
+                return Err(Error::invalid(format!(
+                    "the key {:?} holds a hash, list, set or stream of a Redis client, which an export cannot \
+                    contain: use `ringkeep backup`",
+                    String::from_utf8_lossy(&item.key)
+                )));
+            }
+            write_line(out, &item.key, values).map_err(fault)?;
             keys += 1;
             advance(keys);
         }

@@ -11,7 +11,7 @@ use ringkeep_base::error::{Error, ErrorKind, Result};
 use ringkeep_base::events::Event;
 use ringkeep_base::ids::{Actor, BucketId, CopyNumber, Dot, NodeNumber, TraceId};
 use ringkeep_causality::{Payload, Record, Sibling};
-use ringkeep_commands::{Call, FoundValue};
+use ringkeep_commands::{Command, FoundValue};
 use ringkeep_eventual::coordinator::explain::{KeyState, ReadOutcome, ReplicaReply, inspect_reply};
 use ringkeep_peers::{
     ClusterEvent, EVENTS_PAGE_MAX, EventsPage, EventsRequest, ExplainRequest, Explanation, HeldRecord,
@@ -113,7 +113,8 @@ impl NodeCore {
         });
         let r = u32::try_from(majority(owners.unwrap_or_default())).unwrap_or(u32::MAX);
         let read = async {
-            let (topology, get) = (topology.ok_or_else(no_cluster)?, [Call::get(request.key.clone())]);
+            let (topology, get) =
+                (topology.ok_or_else(no_cluster)?, [Command::GetLatest.call([request.key.clone()])]);
             let get = TransactRequest::on_keys(&topology, request.bucket, get, deadline, TraceId::default());
             self.transact_anywhere(&get).await?.only()
         };

@@ -113,10 +113,12 @@ async fn the_api_refuses_collections_and_never_shows_their_records() {
         bucket.put_many([("list", "v"), ("text", "v")]).await.remove(0).unwrap_err(),
         bucket.delete("list").await.unwrap_err(),
         transaction.commit().await.unwrap_err(),
+        bucket.export(&mut Vec::new(), &drop).await.unwrap_err(),
     ];
     for error in errors {
         assert!(error.kind() == ErrorKind::InvalidArgument && error.message().contains("Redis"), "{error}");
     }
+    assert_eq!(bucket.explain("list").await.unwrap().reads[0].answer, "value");
     assert_eq!(bucket.count(ScanOptions::default()).await.unwrap(), 1);
     let head = bucket.scan(ScanOptions::default()).with_collections().next().await.unwrap().unwrap();
     assert!(bucket.put("forged", head.entry.siblings()[0].bytes.clone()).await.is_err());
@@ -247,6 +249,7 @@ async fn a_script_that_exceeds_a_limit_changes_nothing() {
         "xpcall(function() local s = 'x' while true do s = s .. s end end, type)",
         "string.find(string.rep('a', 999), string.rep('.-', 9) .. 'b', 1)",
         "table.insert({}, -2 ^ 50, 1)",
+        "struct.size(string.rep('i1', 1e7))",
         "local s = string.rep(string.char(0), 2e7) while true do local _ = s < s end",
         "local function f() while true do end end local m = {} local t = setmetatable({}, m) m.__close = f pcall(function() local x <close> = t f() end) f()",
         "local function f() while true do end end getmetatable('').__close = f pcall(function() for _ in next, {1}, nil, '' do f() end end) f()",
