@@ -233,6 +233,7 @@ impl Shared {
         let up = self.unix_ms().saturating_sub(self.began_ms) / 1_000;
         let mut server = server_lines();
         server.extend([("tcp_port", port), ("uptime_in_seconds", up.to_string())]);
+        server.push(("uptime_in_days", (up / 86_400).to_string()));
         vec![
             ("Server", server),
             ("Clients", vec![("connected_clients", count(&self.clients))]),
