@@ -20,7 +20,7 @@ use super::hlc::Reading;
 use super::ids::{Time, TraceId};
 use super::latch::Latch;
 use super::pause_switch::PauseSwitch;
-use super::versions::VersionRange;
+use super::versions::Capabilities;
 
 /// A boxed future, as driver traits return it.
 pub type BoxFuture<'a, T> = Pin<Box<dyn Future<Output = T> + Send + 'a>>;
@@ -134,7 +134,7 @@ struct Inner {
     tracker: TaskTracker,
     stop: Arc<Latch>,
     boot: String,
-    versions: VersionRange,
+    capabilities: Capabilities,
     started: tokio::time::Instant,
     pause_switch: Option<PauseSwitch>,
 }
@@ -171,7 +171,7 @@ impl Env {
             tracker: TaskTracker::new(),
             stop: Arc::default(),
             boot,
-            versions: VersionRange::SUPPORTED,
+            capabilities: Capabilities::ALL,
             started: tokio::time::Instant::now(),
             pause_switch: None,
         });
@@ -184,17 +184,18 @@ impl Env {
         Self { wall, inner: Arc::clone(&self.inner) }
     }
 
-    /// Lets a new environment stand for a release that supports other versions, to simulate upgrades.
+    /// Lets a new environment stand for another build of Ringkeep, to simulate upgrades.
     #[must_use]
-    pub fn with_versions(mut self, versions: VersionRange) -> Self {
-        Arc::get_mut(&mut self.inner).expect("nobody else has the environment yet").versions = versions;
+    pub fn with_capabilities(mut self, capabilities: Capabilities) -> Self {
+        let inner = Arc::get_mut(&mut self.inner).expect("nobody else has the environment yet");
+        inner.capabilities = capabilities;
         self
     }
 
-    /// The versions of the protocol that this program supports.
+    /// The capabilities of this program, provided that it was built with all Cargo features.
     #[must_use]
-    pub fn versions(&self) -> VersionRange {
-        self.inner.versions
+    pub fn capabilities(&self) -> Capabilities {
+        self.inner.capabilities
     }
 
     /// Returns an environment whose tasks can be stopped without the others. They also stop soon after this one.
@@ -206,10 +207,12 @@ impl Env {
                 self.0.stop();
             }
         }
-        let Inner { handle, boot, started, pause_switch, versions, .. } = &*self.inner;
+        let Inner { handle, boot, started, pause_switch, capabilities, .. } = &*self.inner;
         let mut child = Self::new(handle.clone(), Arc::clone(&self.wall), self.random(), boot.clone());
         let inner = Arc::get_mut(&mut child.inner).expect("nobody else has the environment yet");
-        (inner.started, inner.pause_switch, inner.versions) = (*started, pause_switch.clone(), *versions);
+        inner.started = *started;
+        inner.pause_switch = pause_switch.clone();
+        inner.capabilities = *capabilities;
         let stopping = Stopping(child.clone());
         self.spawn_until_stop(async move {
             stopping.0.stopping().await;

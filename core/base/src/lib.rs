@@ -40,7 +40,7 @@ pub use settings_builder::SettingsBuilder;
 pub use throttle::Throttle;
 pub use trusted::TrustedClock;
 pub use variables::Variables;
-pub use versions::VersionRange;
+pub use versions::{Capabilities, VersionRange};
 pub use watched::Watched;
 
 /// Plants a bug of `planted::Bug` in the code that follows. Without the Cargo feature `planted`, it expands to nothing.

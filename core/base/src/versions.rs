@@ -6,6 +6,20 @@ use super::error::{Error, ErrorKind, Result};
 /// The release of this build, which is also the version of its packages.
 pub const RELEASE: &str = env!("CARGO_PKG_VERSION");
 
+/// The parts of the protocol that a build of Ringkeep supports.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub struct Capabilities {
+    /// Its versions.
+    pub versions: VersionRange,
+    /// Whether it runs the collections and scripts of Redis, which need the Cargo feature `redis`.
+    pub redis: bool,
+}
+
+impl Capabilities {
+    /// The capabilities of this release with all Cargo features.
+    pub const ALL: Self = Self { versions: VersionRange::SUPPORTED, redis: true };
+}
+
 /// The versions that a side supports. It can speak them, and read data that was stored or forwarded in them.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct VersionRange {

@@ -177,6 +177,12 @@ pub fn anchor_value(due_ms: u64, owner: &[u8]) -> Bytes {
     [&due_ms.to_be_bytes(), owner].concat().into()
 }
 
+/// The key in the value of an anchor.
+#[must_use]
+pub fn anchor_owner(value: &Bytes) -> Bytes {
+    value.slice(value.len().min(size_of::<u64>())..)
+}
+
 /// The time at which a record is due, if it is an anchor.
 #[must_use]
 pub fn anchor_due_ms(key: &[u8], value: &[u8]) -> Option<u64> {

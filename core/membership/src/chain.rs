@@ -10,7 +10,7 @@ use crate::consensus::{Acceptor, Ballot, Promise};
 use ringkeep_base::error::{Error, ErrorKind, Result};
 use ringkeep_base::ids::Time;
 use ringkeep_base::ids::{BucketId, ClusterId, Epoch, NodeNumber};
-use ringkeep_base::versions::VersionRange;
+use ringkeep_base::versions::Capabilities;
 use ringkeep_ring::{BucketChanges, BucketSettings, Departure, Location, Member, MoveStep, Topology};
 
 /// Identifies one Paxos instance.
@@ -47,8 +47,10 @@ pub enum TopologyChange {
     Restoring(Option<u64>, Time),
     /// Changes the capacity or location of the member with this id.
     Alter(String, Option<f64>, Option<Location>),
-    /// Records which protocol versions the member with this id supports.
-    Upgrade(String, VersionRange),
+    /// Records which versions and features the member with this id supports.
+    Upgrade(String, Capabilities),
+    /// Records that the cluster uses the commands of Redis, so that no node without them can join.
+    UseRedis,
     /// Fills vacant voter seats with these members, which are up now.
     Vote(BTreeSet<NodeNumber>),
     /// Moves partitions to their next stage.
@@ -139,10 +141,12 @@ impl TopologyChange {
                 let same = next.members == topology.members && next.relocating == topology.relocating;
                 Ok((!same).then_some(next))
             }
-            Self::Upgrade(id, versions) => {
-                let next = topology.next().with_versions(id, *versions)?;
+            Self::Upgrade(id, capabilities) => {
+                let next = topology.next().with_capabilities(id, *capabilities)?;
                 Ok((next.members != topology.members).then_some(next))
             }
+            Self::UseRedis if topology.uses_redis => Ok(None),
+            Self::UseRedis => topology.next().with_redis().map(Some),
             Self::Vote(up) => Ok(topology.with_seats_taken(&|node| up.contains(&node))),
             Self::Advance(advance) => Ok(topology.next().with_advance(advance)),
             Self::Seal if topology.sealed => Ok(None),
@@ -353,10 +357,13 @@ mod tests {
         assert!(Founders::of(&list(&["b:1"]), &["a:1"]).is_none());
     }
 
+    fn supporting(least: u8, most: u8) -> Capabilities {
+        Capabilities { versions: ringkeep_base::VersionRange { least, most }, ..Capabilities::ALL }
+    }
+
     fn member(id: &str, most: u8) -> Member {
         let location = Location::parse("").unwrap();
-        let (number, versions) = (NodeNumber(0), VersionRange { least: 1, most });
-        Member { number, location, versions, ..Member::named(id) }
+        Member { location, capabilities: supporting(1, most), ..Member::named(id) }
     }
 
     fn founded(members: Vec<Member>) -> Topology {
@@ -387,8 +394,7 @@ mod tests {
             }
             Err(error) => Err(error.kind()),
         };
-        let upgrade =
-            |id: &str, most| TopologyChange::Upgrade(id.to_owned(), VersionRange { least: 1, most });
+        let upgrade = |id: &str, most| TopologyChange::Upgrade(id.to_owned(), supporting(1, most));
         assert_eq!(apply(upgrade("a", 2)), Ok(1));
         assert_eq!(apply(upgrade("b", 1)), Ok(1), "the member was downgraded");
         assert_eq!(apply(upgrade("b", 2)), Ok(1));
@@ -397,7 +403,7 @@ mod tests {
         assert_eq!(apply(TopologyChange::Remove("c".to_owned())), Ok(2), "a removed member does not return");
         assert_eq!(apply(upgrade("a", 1)), Err(ErrorKind::VersionMismatch));
         assert_eq!(apply(TopologyChange::Join(member("e", 1))), Err(ErrorKind::VersionMismatch));
-        let later = Member { versions: VersionRange { least: 3, most: 4 }, ..member("f", 2) };
+        let later = Member { capabilities: supporting(3, 4), ..member("f", 2) };
         assert_eq!(
             apply(TopologyChange::Join(later)),
             Err(ErrorKind::VersionMismatch),

@@ -2,7 +2,10 @@
 //! one gateway can find all.
 
 use super::Node;
+use ringkeep_base::Result;
+use ringkeep_base::env::BoxFuture;
 use ringkeep_base::ids::NodeNumber;
+use ringkeep_membership::chain::TopologyChange;
 use ringkeep_peers::TopologySource;
 
 /// A member with a Redis gateway.
@@ -15,6 +18,19 @@ pub struct Gateway {
 }
 
 impl Node {
+    /// Records that the cluster uses the commands of Redis. From then on, it admits no node without them.
+    ///
+    /// # Errors
+    /// `VersionMismatch` if a member lacks them. Other errors if this node is no member yet, or reaches too few voters.
+    pub fn require_redis(&self) -> BoxFuture<'_, Result<()>> {
+        Box::pin(async move {
+            let core = self.core();
+            let deadline = core.env.deadline(core.settings.timeout());
+            core.agreement.propose(&TopologyChange::UseRedis, deadline).await?;
+            Ok(())
+        })
+    }
+
     /// Announces this node's Redis gateway to the other members. An empty address withdraws it.
     pub fn announce_gateway(&self, address: &str) {
         self.core().gossip.announce_gateway(address);

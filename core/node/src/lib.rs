@@ -12,6 +12,7 @@ mod administration;
 pub mod attached;
 mod backend;
 mod ephemeral;
+mod features;
 mod gateways;
 mod health;
 mod lifecycle;

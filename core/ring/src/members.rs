@@ -191,7 +191,7 @@ impl NextEpoch {
 
     fn admitted(self, member: Member) -> Result<(Self, NodeNumber)> {
         member.validate()?;
-        self.check_versions(member.versions)?;
+        self.check_capabilities(member.capabilities)?;
         if self.member_with_id(&member.id).is_some() {
             return Err(Error::invalid(format!("node {} is a member already", member.id)));
         }

@@ -9,7 +9,7 @@ use smallvec::SmallVec;
 
 use super::next_epoch::NextEpoch;
 use ringkeep_base::ids::Time;
-use ringkeep_base::{BucketId, ClusterId, Epoch, Error, NodeNumber, PartitionId, Result, VersionRange};
+use ringkeep_base::{BucketId, Capabilities, ClusterId, Epoch, Error, NodeNumber, PartitionId, Result};
 
 use super::bucket::{BucketSettings, validate_data_centre};
 use super::hash::{PARTITIONS_MAX, partition, tag, token};
@@ -46,8 +46,8 @@ pub struct Member {
     pub capacity: f64,
     /// Whether the node stores its state on disk. Memory nodes vote only if there are no durable ones.
     pub durable: bool,
-    /// Versions that the node supports.
-    pub versions: VersionRange,
+    /// The versions and features that the node supports.
+    pub capabilities: Capabilities,
     /// Whether the others may remove the node when it stays away.
     pub ephemeral: bool,
     /// The last epoch in which it became an owner while it was down, without copying. Default: never.
@@ -64,7 +64,7 @@ impl Member {
             location: Location::default(),
             capacity: 1.0,
             durable: true,
-            versions: VersionRange::SUPPORTED,
+            capabilities: Capabilities::ALL,
             ephemeral: false,
             skipped: Epoch::default(),
         }
@@ -143,6 +143,8 @@ pub struct Topology {
     pub moved: bool,
     /// The version in use, from 1. All members support it.
     pub version: u8,
+    /// Whether a member has ever opened a Redis port. All members then run the commands of Redis.
+    pub uses_redis: bool,
 }
 
 /// Leaves out the key, which is secret.
@@ -215,6 +217,7 @@ impl Topology {
             version_floor: Time(0),
             moved: false,
             version: 1,
+            uses_redis: false,
         }
         .with_common_version();
         topology.validate()?;
@@ -332,7 +335,7 @@ impl Topology {
         for (number, member) in &self.members {
             member.validate()?;
             if !self.is_removed(*number) {
-                self.check_versions(member.versions)?;
+                self.check_capabilities(member.capabilities)?;
             }
             if *number != member.number || number.0 == 0 || number.0 >= self.next_node {
                 return Err(Error::invalid(format!("member number {number} is out of order")));

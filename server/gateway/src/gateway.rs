@@ -6,7 +6,7 @@ use std::io::ErrorKind;
 use std::net::SocketAddr;
 use std::path::PathBuf;
 use std::sync::Arc;
-use std::sync::atomic::{AtomicU64, Ordering};
+use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::time::Duration;
 
 use parking_lot::Mutex;
@@ -39,6 +39,8 @@ use super::session::Session;
 const PAUSE: Duration = Duration::from_millis(50);
 /// Polling interval for remaining clients during shutdown.
 const POLL_INTERVAL: Duration = Duration::from_millis(1);
+/// Pause between attempts to tell the cluster that it has a Redis port.
+const RETRY_INTERVAL: Duration = Duration::from_millis(250);
 /// The number of databases, as in Redis.
 const DATABASES: usize = 16;
 /// How long a process that takes over a shared node waits until the previous one has closed the port.
@@ -190,6 +192,8 @@ pub(super) struct Shared {
     pub(super) closing: CancellationToken,
     address: String,
     began_ms: u64,
+    /// Whether the cluster has recorded that it uses the commands of Redis.
+    is_registered: AtomicBool,
     clients: AtomicU64,
     accepted: AtomicU64,
     pub(super) commands: AtomicU64,
@@ -206,6 +210,14 @@ impl Shared {
 
     pub(super) fn accounts(&self) -> &Accounts {
         self.node.accounts()
+    }
+
+    /// Fails if a member of the cluster was built without the commands of Redis.
+    pub(super) fn check_members(&self) -> Result<()> {
+        if self.is_registered.load(Ordering::Relaxed) {
+            return Ok(());
+        }
+        self.node.topology().map_or(Ok(()), |topology| topology.check_members_run_redis())
     }
 
     pub(super) fn gateways(&self) -> Vec<node::Gateway> {
@@ -301,10 +313,12 @@ impl Gateway {
             descriptions: Mutex::default(),
             closing: CancellationToken::new(),
             address,
+            is_registered: AtomicBool::new(false),
             clients: AtomicU64::new(0),
             accepted: AtomicU64::new(0),
             commands: AtomicU64::new(0),
         });
+        env.spawn(register(Arc::clone(&shared)));
         let connections = ConnectionLimit::new(Limits {
             connections_max: settings.clients_max,
             connections_per_address_max: settings.clients_per_address_max,
@@ -371,6 +385,20 @@ impl Drop for Gateway {
     fn drop(&mut self) {
         self.env.stop();
     }
+}
+
+/// Tells the cluster that it has a Redis port. Retries until this node is a member, and all members run Redis commands.
+async fn register(shared: Arc<Shared>) {
+    let node = &shared.node;
+    let mut has_warned = false;
+    while let Err(error) = node.require_redis().await {
+        if error.kind() == ringkeep::ErrorKind::VersionMismatch && !has_warned {
+            tracing::warn!("the Redis port refuses all commands, because {}", error.message());
+            has_warned = true;
+        }
+        node.env().sleep(RETRY_INTERVAL).await;
+    }
+    shared.is_registered.store(true, Ordering::Relaxed);
 }
 
 /// An accepted connection.

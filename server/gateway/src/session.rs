@@ -188,6 +188,12 @@ impl Session {
                 command.name
             )));
         }
+        if self.is_known()
+            && !matches!(command.name, "auth" | "quit")
+            && let Err(error) = self.shared.check_members()
+        {
+            return Some(error.into());
+        }
         self.access.refusal(command, database.and_then(|database| self.shared.buckets.get(database)))
     }
 

@@ -9,9 +9,9 @@ use std::time::Duration;
 
 use parking_lot::Mutex;
 use ringkeep::{Client, Node, Result, Settings, Store};
-use ringkeep_base::VersionRange;
 use ringkeep_base::env::BoxFuture;
 use ringkeep_base::pause_switch::PauseSwitch;
+use ringkeep_base::{Capabilities, VersionRange};
 use ringkeep_base::{Env, Error};
 use ringkeep_node::NodeParts;
 use ringkeep_storage::{MemoryDisk, MemoryEngine};
@@ -235,12 +235,11 @@ impl Cluster {
             .wrapping_add(u64::from(number))
             .wrapping_mul(31)
             .wrapping_add(session);
+        let versions =
+            VersionRange { most: machine.newest_version.load(Ordering::Relaxed), ..VersionRange::SUPPORTED };
         let clock = Arc::clone(&machine.clock);
         let env = Env::new(self.0.env.handle().clone(), clock, seed, format!("m{number} boot {boot}"))
-            .with_versions(VersionRange {
-                most: machine.newest_version.load(Ordering::Relaxed),
-                ..VersionRange::SUPPORTED
-            })
+            .with_capabilities(Capabilities { versions, ..Capabilities::ALL })
             .with_pause_switch(pause_switch.clone());
         let engine = Arc::new(MemoryEngine::open(&disk, self.0.plan.durability)?);
         let (damage, faults) = {

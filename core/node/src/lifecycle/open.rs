@@ -146,7 +146,7 @@ async fn load(host: &Host, env: Env, engine: &Arc<dyn Engine>, incarnation: Inca
     let identity = Identity::start(engine.as_ref(), &env, &incarnation).await?;
     let acceptor = AcceptorState::load(engine.as_ref())?;
     let events = Arc::<Events>::default();
-    let topology = NodeTopology::stored(engine.as_ref(), env.versions())?;
+    let topology = NodeTopology::stored(engine.as_ref(), crate::features::capabilities(&env))?;
     let rejections = Arc::new(Rejections::new(env.clone(), Arc::clone(&events)));
     let (reports, skew_ms_max) = (Arc::clone(&rejections), settings.limits.clock_skew_ms);
     let previous = Some(issued).filter(|_| has_peers && topology.is_some());
@@ -377,10 +377,9 @@ impl NodeCore {
         let _first = self.serving.set(serving);
         self.gate.open();
         let (id, ephemeral) = (&member.id, is_ephemeral(&self.settings));
-        if member.versions != self.env.versions() {
-            self.env.spawn(
-                Arc::clone(&self.joining).tell(TopologyChange::Upgrade(id.clone(), self.env.versions())),
-            );
+        let capabilities = crate::features::capabilities(&self.env);
+        if member.capabilities != capabilities {
+            self.env.spawn(Arc::clone(&self.joining).tell(TopologyChange::Upgrade(id.clone(), capabilities)));
         }
         if topology.next().with_restart(id, ephemeral).is_some() {
             self.env.spawn(Arc::clone(&self.joining).tell(TopologyChange::Restart(id.clone(), ephemeral)));
@@ -407,7 +406,7 @@ impl NodeCore {
         let cluster_name = self.settings.cluster_name.clone().unwrap_or_default();
         if self.topology.standing.has_left() {
             return Hello {
-                versions: self.env.versions(),
+                versions: self.env.capabilities().versions,
                 cluster_name,
                 ..Hello::client(self.identity.nonce)
             };
@@ -415,7 +414,7 @@ impl NodeCore {
         let topology = self.topology.current();
         let number = self.serving.get().map(|serving| serving.number);
         Hello {
-            versions: self.env.versions(),
+            versions: self.env.capabilities().versions,
             role: if number.is_some() { Role::Member } else { Role::Joiner },
             cluster: topology.as_ref().map(|topology| topology.cluster),
             number,

@@ -63,7 +63,7 @@ fn open_strong(core: &NodeCore, number: NodeNumber) -> Result<Arc<Strong>> {
     let boot = Some(core.env.boot()).filter(|boot| !boot.is_empty() && core.env.wall().uptime().is_some());
     let boot = boot.map_or_else(|| core.identity.nonce.to_string(), str::to_owned);
     let strong = StrongDeps {
-        extension: Arc::new(ringkeep_redis::Redis::default()),
+        extension: crate::features::extension(&core.env),
         timer: format!("{} {boot}", core.identity.id),
         env: core.env.clone(),
         engine: Arc::clone(&core.engine),

@@ -16,7 +16,7 @@ use ringkeep_base::env::{BoxFuture, Deadline, Env};
 use ringkeep_base::error::{Error, ErrorKind, Result};
 use ringkeep_base::events::{EventKind, Events};
 use ringkeep_base::ids::{BucketId, Epoch, NodeNumber};
-use ringkeep_base::versions::VersionRange;
+use ringkeep_base::versions::Capabilities;
 use ringkeep_base::watched::Watched;
 use ringkeep_engines::Rejections;
 use ringkeep_membership::state::ADDRESS_BYTES_MAX;
@@ -60,7 +60,7 @@ pub(crate) struct NodeTopology {
     current: Arc<Watched<Option<Arc<Topology>>>>,
     pub(super) unstored: Unstored,
     /// The versions that this node supports. `outgrown` is set once the cluster uses a later one.
-    versions: VersionRange,
+    capabilities: Capabilities,
     outgrown: OnceLock<Error>,
     /// The gossip state. `None` until this node is a member.
     members: Mutex<Option<Members>>,
@@ -92,11 +92,11 @@ impl NodeTopology {
     /// # Errors
     /// `Corruption` if it is damaged, `VersionMismatch` if the cluster uses a version that this node does not
     /// support, and errors of the engine.
-    pub(crate) fn stored(engine: &dyn Engine, versions: VersionRange) -> Result<Option<Topology>> {
+    pub(crate) fn stored(engine: &dyn Engine, capabilities: Capabilities) -> Result<Option<Topology>> {
         let damaged = |error: Error| Error::corrupt(format!("the stored topology: {}", error.message()));
         let stored = engine.get(&meta_key(TOPOLOGY))?;
         let stored = stored.map(|bytes| decode_topology(&bytes).map_err(damaged)).transpose()?;
-        stored.iter().try_for_each(|topology| topology.check_versions(versions))?;
+        stored.iter().try_for_each(|topology| topology.check_capabilities(capabilities))?;
         Ok(stored)
     }
 
@@ -117,7 +117,7 @@ impl NodeTopology {
             activate: OnceLock::new(),
             current: Arc::new(Watched::new(stored.map(Arc::new))),
             unstored: Unstored::default(),
-            versions: context.env.versions(),
+            capabilities: crate::features::capabilities(&context.env),
             outgrown: OnceLock::new(),
             members: Mutex::default(),
             joiners: Mutex::default(),
@@ -150,7 +150,7 @@ impl NodeTopology {
                 return Ok(());
             }
         }
-        if let Err(error) = topology.check_versions(self.versions) {
+        if let Err(error) = topology.check_capabilities(self.capabilities) {
             return Err(self.outgrown.get_or_init(|| error).clone());
         }
         let mut batch = Batch::new();

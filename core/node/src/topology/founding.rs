@@ -43,7 +43,7 @@ pub(crate) fn member(env: &Env, settings: &Settings, id: &str) -> Result<Member>
         location: Location::parse(&settings.location)?,
         capacity: settings.capacity,
         durable: settings.path.is_some(),
-        versions: env.versions(),
+        capabilities: crate::features::capabilities(env),
         ephemeral: is_ephemeral(settings),
         skipped: Epoch::default(),
     })

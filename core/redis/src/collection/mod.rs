@@ -20,7 +20,7 @@ use super::page::{Page, Place, Reader, Slot, damaged, put_bytes, put_number};
 use super::tree::{ENTRY_WORK, Entry, Pager, Visitor, overlap};
 use ringkeep_base::account::{self, ITEM_BYTES};
 use ringkeep_base::error::Result;
-use ringkeep_commands::collections::{Pages, Type, release_pages, split_head, wrong_type};
+use ringkeep_commands::collections::{Pages, Type, anchor_owner, release_pages, split_head, wrong_type};
 use ringkeep_commands::{Call, Done, Expiry, Reply, Stop, View, unpack};
 
 /// How often the leader checks that the pages of a collection still belong to its key, in milliseconds. Only `SET`
@@ -425,7 +425,7 @@ fn keep_pages(view: &mut dyn View, pages: &Pages, owner: &[u8]) -> Result<()> {
 pub(crate) fn collect(view: &mut dyn View, call: &Call) -> Done {
     let ((pages, number), [most]) = (Pages::of_anchor(call.key())?, unpack(call.argument(1))?);
     let Some(anchor) = view.get(call.key())? else { return Ok(Reply::Ok) };
-    let owner = anchor.value.slice(anchor.value.len().min(8)..);
+    let owner = anchor_owner(&anchor.value);
     if number > 0 {
         Pager::free_detached(view, &pages, number)?;
     } else if view.get(&owner)?.is_some_and(|head| Pages::of(&head.value).as_ref() == Some(&pages)) {

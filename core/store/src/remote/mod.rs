@@ -127,7 +127,7 @@ impl Client {
         };
         let cluster_name = options.cluster_name;
         let hello = Hello {
-            versions: env.versions(),
+            versions: env.capabilities().versions,
             token: options.token,
             cluster_name: cluster_name.clone(),
             ..Hello::client(env.random())

@@ -3,7 +3,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use ringkeep_base::ids::Time;
-use ringkeep_base::{ClusterId, Epoch, Error, NodeNumber, PartitionId, Result, VersionRange};
+use ringkeep_base::{Capabilities, ClusterId, Epoch, Error, NodeNumber, PartitionId, Result, VersionRange};
 use ringkeep_ring::buckets::BUCKETS_MAX;
 use ringkeep_ring::hash::PARTITIONS_MAX;
 use ringkeep_ring::members::DEPARTED_MAX;
@@ -35,6 +35,7 @@ impl From<&Topology> for proto::Topology {
             lost: topology.lost.iter().map(|partition| partition.0.into()).collect(),
             restoring: topology.restoring,
             version_floor: topology.version_floor.0,
+            uses_redis: topology.uses_redis,
             moved: topology.moved,
             version: topology.version.into(),
             rebuilt_from: (topology.rebuilt_from != Epoch::default()).then(|| topology.rebuilt_from.into()),
@@ -123,6 +124,7 @@ impl TryFrom<proto::Topology> for Topology {
                 .collect(),
             restoring: message.restoring,
             version_floor: Time(message.version_floor),
+            uses_redis: message.uses_redis,
             moved: message.moved,
             version: small("version", message.version)?,
         };
@@ -254,8 +256,9 @@ impl From<&Member> for proto::Member {
             location: member.location.as_str().to_owned(),
             capacity: member.capacity,
             durable: member.durable,
-            version_least: member.versions.least.into(),
-            version_most: member.versions.most.into(),
+            version_least: member.capabilities.versions.least.into(),
+            version_most: member.capabilities.versions.most.into(),
+            lacks_redis: !member.capabilities.redis,
             ephemeral: member.ephemeral,
             skipped: (member.skipped != Epoch::default()).then(|| member.skipped.into()),
         }
@@ -267,16 +270,17 @@ impl TryFrom<proto::Member> for Member {
     type Error = Error;
 
     fn try_from(message: proto::Member) -> Result<Self> {
+        let versions = VersionRange {
+            least: small("version", message.version_least)?,
+            most: small("version", message.version_most)?,
+        };
         let member = Self {
             number: NodeNumber(message.number),
             id: message.id,
             location: Location::parse(&message.location)?,
             capacity: message.capacity,
             durable: message.durable,
-            versions: VersionRange {
-                least: small("version", message.version_least)?,
-                most: small("version", message.version_most)?,
-            },
+            capabilities: Capabilities { versions, redis: !message.lacks_redis },
             ephemeral: message.ephemeral,
             skipped: super::epoch(message.skipped),
         };

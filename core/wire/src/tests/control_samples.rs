@@ -30,6 +30,7 @@ fn member(number: u32, id: &str, location: &str) -> proto::Member {
         skipped: None,
         version_least: 2,
         version_most: 3,
+        lacks_redis: false,
     }
 }
 
@@ -140,6 +141,7 @@ pub(super) fn topology() -> proto::Topology {
         lost: vec![3, 7],
         restoring: None,
         version_floor: 0,
+        uses_redis: false,
         moved: true,
         version: 2,
         rebuilt_from: Some(EARLIER),
@@ -194,6 +196,10 @@ fn topologies() -> Vec<(&'static str, Kind)> {
         ..topology
     });
     let restoring = proto::TopologyReply { epoch, topology: restored, peers: peers() };
+    let with_redis = topology.clone().map(|topology| proto::Topology { uses_redis: true, ..topology });
+    let uses_redis = proto::TopologyReply { epoch, topology: with_redis, peers: peers() };
+    let lacks_redis =
+        proto::Join { member: Some(proto::Member { lacks_redis: true, ..joiner() }), ..join.clone() };
     let joined = proto::JoinReply { number: 5, topology: topology.clone(), peers: peers() };
     vec![
         (
@@ -212,6 +218,8 @@ fn topologies() -> Vec<(&'static str, Kind)> {
         ("join_reply", Kind::JoinReply(joined)),
         ("topology_reply: relocating", Kind::TopologyReply(relocating)),
         ("topology_reply: restoring", Kind::TopologyReply(restoring)),
+        ("topology_reply: uses_redis", Kind::TopologyReply(uses_redis)),
+        ("join: lacks_redis", Kind::Join(lacks_redis)),
     ]
 }
 

@@ -11,7 +11,7 @@ use ringkeep_wire::{Token, hash};
 use super::gateway::{TIMEOUT, Talk, alone, served};
 use super::three;
 
-async fn databases(node: &Node) -> Gateway {
+pub(super) async fn databases(node: &Node) -> Gateway {
     Gateway::open(node, GatewaySettings::new("127.0.0.1:0")).await.unwrap()
 }
 
@@ -22,7 +22,7 @@ fn bulks(parts: &[&str]) -> String {
 }
 
 /// Waits until a condition holds.
-async fn until(node: &Node, mut holds: impl AsyncFnMut() -> bool) {
+pub(super) async fn until(node: &Node, mut holds: impl AsyncFnMut() -> bool) {
     let deadline = node.env().deadline(TIMEOUT);
     while !holds().await {
         assert!(!deadline.passed());
@@ -46,7 +46,7 @@ async fn pages(node: &Node) -> u64 {
 }
 
 /// A command that makes a list with many pages.
-fn long_list(key: &str) -> String {
+pub(super) fn long_list(key: &str) -> String {
     format!("RPUSH {key}{}\r\n", format!(" {}", "v".repeat(100)).repeat(300))
 }
 

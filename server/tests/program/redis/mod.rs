@@ -1,6 +1,7 @@
 //! Tests the Redis protocol parser with arbitrary input, and the gateway with real nodes.
 
 mod databases;
+mod feature;
 mod gateway;
 mod limits;
 mod refusals;

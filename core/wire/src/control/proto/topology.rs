@@ -80,6 +80,9 @@ pub struct Topology {
     /// Members issue versions above this one.
     #[prost(uint64, tag = "33")]
     pub version_floor: u64,
+    /// Whether a member has ever opened a Redis port.
+    #[prost(bool, tag = "34")]
+    pub uses_redis: bool,
     /// The version in use, which every member supports.
     #[prost(uint32, tag = "30")]
     pub version: u32,
@@ -138,6 +141,9 @@ pub struct Member {
     /// The last epoch in which it became an owner without copying.
     #[prost(message, optional, tag = "9")]
     pub skipped: Option<Epoch>,
+    /// Whether it was built without the commands of Redis.
+    #[prost(bool, tag = "10")]
+    pub lacks_redis: bool,
 }
 
 #[derive(Clone, PartialEq, Eq, Hash, prost::Message)]
