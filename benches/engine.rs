@@ -4,7 +4,7 @@
 
 #![expect(clippy::print_stdout, reason = "a benchmark prints its figures")]
 #![expect(clippy::disallowed_methods, reason = "a benchmark reads real clocks")]
-#![expect(clippy::unwrap_used, clippy::indexing_slicing, reason = "a benchmark ends at the first surprise")]
+#![expect(clippy::unwrap_used, reason = "a benchmark ends at the first surprise")]
 
 use std::io::{BufRead, BufReader, Write};
 use std::path::{Path, PathBuf};

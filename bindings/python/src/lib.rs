@@ -7,6 +7,7 @@
 //! Python without a GIL needs a build of its own. There, "holding the GIL" means that the thread is attached to
 //! the interpreter. A fork waits until no thread runs attached, so the same rules apply.
 
+#![deny(clippy::indexing_slicing, reason = "this code reads outside input")]
 #![forbid(unsafe_op_in_unsafe_fn)]
 
 mod bucket;

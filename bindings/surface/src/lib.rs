@@ -6,6 +6,7 @@
 //! ([`Op::start`]). The first poll runs on the calling thread, so local operations complete without a context
 //! switch.
 
+#![deny(clippy::indexing_slicing, reason = "this code reads outside input")]
 #![forbid(unsafe_code)]
 
 mod admin;

@@ -1,6 +1,8 @@
 //! Foundation of all other crates: errors, settings, ids, the hybrid logical clock, and the environment that
 //! provides time, randomness and tasks. Nothing here depends on the ring or on replicas.
 
+#![deny(clippy::indexing_slicing, reason = "this code reads outside input")]
+
 mod access_level;
 pub mod account;
 mod backoff;

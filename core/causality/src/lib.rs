@@ -1,6 +1,8 @@
 //! Causality of writes: version vectors, siblings, context tokens and their encodings.
 //! Every rule is a pure function of records, without clocks, I/O or async, so that it can be model-checked.
 
+#![deny(clippy::indexing_slicing, reason = "this code reads outside input")]
+
 pub mod context;
 mod cursor;
 pub mod encoding;

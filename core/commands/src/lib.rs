@@ -4,6 +4,8 @@
 //!
 //! To add one, write its function and add a row to `table`.
 
+#![deny(clippy::indexing_slicing, reason = "this code reads outside input")]
+
 mod call;
 pub mod collections;
 mod decimal;

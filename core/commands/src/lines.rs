@@ -148,7 +148,9 @@ impl Lines {
     /// Marks a waiter until it joins again. Redis marks those that wait at the right end of a list.
     pub fn mark(&mut self, ticket: Ticket) {
         let place = self.sessions.get_mut(&ticket.session).and_then(|one| one.places.get_mut(&ticket.waiter));
-        place.into_iter().for_each(|place| place.is_marked = true);
+        if let Some(place) = place {
+            place.is_marked = true;
+        }
     }
 
     /// Whether a waiter is marked.
@@ -264,7 +266,9 @@ impl Lines {
             if session.signals.len() < session.places.len() + SIGNALS_MAX {
                 session.signals.push_back(ticket.waiter);
             }
-            session.poll.take().into_iter().for_each(Waker::wake);
+            if let Some(waker) = session.poll.take() {
+                waker.wake();
+            }
         }
     }
 
@@ -301,7 +305,9 @@ impl Lines {
 
     fn set_timer(&mut self, at_ms: u64, timer: Timer) {
         if self.timers.first().is_none_or(|(first_ms, _)| at_ms < *first_ms) {
-            self.ticker.take().into_iter().for_each(Waker::wake);
+            if let Some(waker) = self.ticker.take() {
+                waker.wake();
+            }
         }
         self.timers.insert((at_ms, timer));
     }
@@ -311,7 +317,9 @@ impl Lines {
         while self.timers.first().is_some_and(|(at_ms, _)| *at_ms <= self.now_ms) {
             match self.timers.pop_first()?.1 {
                 Timer::Alarm(topic) => {
-                    self.lines.get_mut(&topic).into_iter().for_each(|line| line.alarm_ms = None);
+                    if let Some(line) = self.lines.get_mut(&topic) {
+                        line.alarm_ms = None;
+                    }
                     self.signal_first(&topic, 1);
                 }
                 Timer::Grace(ticket) => match self.sessions.get(&ticket.session) {
@@ -346,7 +354,9 @@ impl Lines {
         let places = self.sessions.get(&id).into_iter().flat_map(|session| session.places.values());
         let tickets: Vec<_> = places.map(|place| place.ticket).collect();
         let signaled: Vec<_> = tickets.into_iter().filter_map(|ticket| self.remove(ticket)).collect();
-        self.sessions.remove(&id).and_then(|session| session.poll).into_iter().for_each(Waker::wake);
+        if let Some(waker) = self.sessions.remove(&id).and_then(|session| session.poll) {
+            waker.wake();
+        }
         signaled.iter().for_each(|topic| self.signal(topic));
     }
 

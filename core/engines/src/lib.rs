@@ -1,6 +1,8 @@
 //! Two engines store the buckets of one ring: `ringkeep-strong` and `ringkeep-eventual`. Neither knows the other.
 //! This crate has the interface through which a node runs both, and the parts that both need.
 
+#![deny(clippy::indexing_slicing, reason = "this code reads outside input")]
+
 mod checks;
 mod lease;
 mod rejections;

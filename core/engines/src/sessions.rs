@@ -107,7 +107,9 @@ impl Sessions {
         let Some(BucketSessions { followers, sessions }) = buckets.get_mut(&bucket) else { return };
         for key in keys.into_iter().filter(|key| !is_inner(key)) {
             followers.visit(false, key, |id| {
-                sessions.get_mut(id).into_iter().for_each(|one| one.note(key, version, self.part_bytes_max));
+                if let Some(session) = sessions.get_mut(id) {
+                    session.note(key, version, self.part_bytes_max);
+                }
             });
         }
     }
@@ -144,7 +146,9 @@ impl Sessions {
         followers.visit(true, &message.channel, |id| {
             account::work(ITEM_BYTES);
             make_room(sessions, *id, message.byte_len());
-            sessions.get_mut(id).into_iter().for_each(|session| session.push(number, &copy));
+            if let Some(session) = sessions.get_mut(id) {
+                session.push(number, &copy);
+            }
         });
         Ok(())
     }
@@ -323,7 +327,9 @@ impl Session {
     /// Sets the charge to the present size.
     fn settle(&mut self) {
         let bytes = self.byte_len();
-        self.charge.iter_mut().for_each(|charge| charge.force(bytes));
+        if let Some(charge) = &mut self.charge {
+            charge.force(bytes);
+        }
     }
 
     fn wake(&mut self) {

@@ -1,6 +1,8 @@
 //! Cluster membership: agreement on the topology (Paxos), gossip and failure detection.
 //! Everything here is pure and does no I/O. The `node` crate drives it.
 
+#![deny(clippy::indexing_slicing, reason = "this code reads outside input")]
+
 pub mod chain;
 pub mod clocks;
 pub mod consensus;

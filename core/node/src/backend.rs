@@ -139,7 +139,9 @@ impl Backend for NodeCore {
                 for calls in calls.chunks(if request.has_independent_calls() { 1 } else { usize::MAX }) {
                     self.latencies.note(super::requests::operation(calls.iter()), took, done.is_some());
                 }
-                done.into_iter().for_each(|done| keep_outcome(&mut done.outcome));
+                if let Some(done) = done {
+                    keep_outcome(&mut done.outcome);
+                }
             }
             ended
         })

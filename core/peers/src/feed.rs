@@ -59,7 +59,9 @@ impl<T: Ord> Followers<T> {
         mut visit: impl FnMut(Option<&Bytes>, &BTreeSet<T>),
     ) {
         let exact = self.topics.get(&(is_channel, false)).and_then(|names| names.get(name));
-        exact.into_iter().for_each(|followers| visit(None, followers));
+        if let Some(followers) = exact {
+            visit(None, followers);
+        }
         let Some(prefixes) = self.topics.get(&(is_channel, true)) else { return };
         // All further prefixes of the name are at or before `bound`.
         let mut bound = Some(name);

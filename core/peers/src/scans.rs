@@ -1,5 +1,7 @@
 //! Scans. Any member can coordinate one, because it covers all partitions.
 
+#![deny(clippy::indexing_slicing, reason = "this code reads outside input")]
+
 use super::failures::Failures;
 use super::request::{ScanRequest, Scanned, ScannedPage};
 use super::router::{REFUSALS_MAX, RetryBackoff, Router, Tried, timeout_ms, unexpected};

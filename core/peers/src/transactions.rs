@@ -308,13 +308,13 @@ impl Router {
         let slots: BTreeMap<_, _> =
             batches.iter().map(|(node, _)| (*node, Semaphore::new(IN_FLIGHT_MAX))).collect();
         let run = |(node, indexes): &(Option<NodeNumber>, Vec<usize>)| {
-            let transactions = indexes.iter().filter_map(|index| all.get(*index).cloned()).collect();
+            let transactions = indexes.iter().map(|index| all[*index].clone()).collect();
             self.run_batch(sending, rules, node.zip(slots.get(node)), transactions)
         };
         let mut results: Vec<_> = all.iter().map(|_| None).collect();
         for ((_, indexes), ended) in batches.iter().zip(join_all(batches.iter().map(run)).await) {
             for (index, result) in indexes.iter().zip(ended) {
-                results.get_mut(*index).into_iter().zip([result]).for_each(|(place, result)| *place = result);
+                results[*index] = result;
             }
         }
         Ok(TransactResults(results.into_iter().flatten().collect()))

@@ -4,6 +4,8 @@
 //! The Redis port wraps a command in a call ([`Command::call`]). The leader of the shard passes that to [`Redis`],
 //! so the replication code knows none of them. All collections are built on one `tree`.
 
+#![deny(clippy::indexing_slicing, reason = "this code reads outside input")]
+
 mod arguments;
 mod bits;
 mod collection;

@@ -1,6 +1,8 @@
 //! The hash ring: maps keys to partitions and partitions to nodes, and holds the topology record. All
 //! functions are pure: no clock, randomness or I/O.
 
+#![deny(clippy::indexing_slicing, reason = "this code reads outside input")]
+
 mod admin;
 pub mod bucket;
 pub mod buckets;

@@ -1,6 +1,8 @@
 //! The storage engine: an ordered key-value store with atomic batches, on disk or in memory. An engine sees
 //! only bytes. The module `key` defines the key layout; higher crates define the values.
 
+#![deny(clippy::indexing_slicing, reason = "this code reads outside input")]
+
 pub mod backup;
 pub mod disk;
 pub mod engine;

@@ -51,7 +51,7 @@ pub fn rounds(topology: &Topology, bucket: BucketId, calls: &[Call]) -> Vec<Roun
             let length = rest.iter().take(TRANSACTION.0).take_while(fits).count().max(1);
             let Some((group, later)) = rest.split_at_checked(length) else { break };
             rounds.resize_with(rounds.len().max(number + 1), Round::default);
-            rounds.get_mut(number).into_iter().for_each(|round| round.add(group));
+            rounds[number].add(group);
             rest = later;
         }
     }
@@ -145,8 +145,7 @@ impl Bucket {
                 }
                 let mut ended = ended.map(|Executed { version, replies }| (version, replies.into_iter()));
                 for index in indexes.by_ref().take(length) {
-                    let Some(result) = results.get_mut(index) else { continue };
-                    *result = match &mut ended {
+                    results[index] = match &mut ended {
                         Ok((version, replies)) => {
                             Some(replies.next().map(|reply| (reply, *version)).ok_or_else(strong::no_reply))
                         }

@@ -1,6 +1,8 @@
 //! Causal contexts, as opaque tokens that are valid for one key of one bucket and cluster. A context from an
 //! entry or receipt is encoded and authenticated only when its bytes are requested.
 
+#![deny(clippy::indexing_slicing, reason = "this code reads outside input")]
+
 use std::fmt;
 use std::sync::Arc;
 

@@ -1,6 +1,8 @@
 //! Export and import of a bucket as JSON lines, one key per line with its live values, oldest first:
 //! `{"key":"k","values":[{"value":"v","expires":1700000000000}]}`. `key64` and `value64` hold base64 instead.
 
+#![deny(clippy::indexing_slicing, reason = "this code reads outside input")]
+
 use std::io::{BufRead, Read, Write};
 use std::sync::Arc;
 

@@ -1,5 +1,7 @@
 //! Job queues. A queue lies in one shard, whose leader runs its commands. A claim is held as a lock is.
 
+#![deny(clippy::indexing_slicing, reason = "this code reads outside input")]
+
 use std::future::IntoFuture;
 use std::time::Duration;
 

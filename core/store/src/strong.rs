@@ -1,6 +1,8 @@
 //! Operations on strong buckets: conditional writes, counters and atomic updates. Each one becomes a
 //! transaction that the leader of the key's shard executes.
 
+#![deny(clippy::indexing_slicing, reason = "this code reads outside input")]
+
 use std::future::IntoFuture;
 use std::sync::Arc;
 use std::time::Duration;

@@ -1,6 +1,8 @@
 //! The calls of a store that wait for a lock or a job. All waiters in a shard share one long poll, with which the
 //! store fetches their signals from the leader. See `ringkeep_commands::Lines`.
 
+#![deny(clippy::indexing_slicing, reason = "this code reads outside input")]
+
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, OnceLock, Weak};
@@ -224,7 +226,9 @@ async fn poll(store: Weak<StoreInner>, env: Env, shard: ShardId, session: u64) {
             _ => Err(no_reply()),
         });
         let receive = |reply: &[u8]| {
-            store.upgrade().iter().for_each(|store| store.waiters.state.lock().receive(shard, reply));
+            if let Some(store) = store.upgrade() {
+                store.waiters.state.lock().receive(shard, reply);
+            }
         };
         match reply {
             Ok(reply) => {

@@ -4,6 +4,8 @@
 //! Every replica stores them in a ring buffer of `STORED` entries next to its records. A leader uses
 //! them to work out which keys another replica lacks. `outcomes` keeps their outcomes for longer.
 
+#![deny(clippy::indexing_slicing, reason = "this code reads outside input")]
+
 use std::collections::{VecDeque, vec_deque};
 
 use bytes::Bytes;

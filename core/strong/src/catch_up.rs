@@ -7,6 +7,8 @@
 //!
 //! `docs/decisions/0046-catch-up.md` explains why this is safe.
 
+#![deny(clippy::indexing_slicing, reason = "this code reads outside input")]
+
 use std::collections::{BTreeMap, BTreeSet};
 
 use bytes::Bytes;

@@ -2,6 +2,8 @@
 //! batch leaves the backlog on disk, each replica records its keys with their version, unless all owners have it.
 //! So any later leader can tell what the absent owner lacks. A key has one entry, however often it changes.
 
+#![deny(clippy::indexing_slicing, reason = "this code reads outside input")]
+
 use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;

@@ -4,6 +4,8 @@
 //! The leader announces its committed version a few times a second while the shard changes. Replicas store it,
 //! but never wait for the disk: with an older version, they only answer fewer reads.
 
+#![deny(clippy::indexing_slicing, reason = "this code reads outside input")]
+
 use std::collections::BTreeSet;
 use std::sync::Arc;
 use std::time::Duration;
@@ -56,7 +58,9 @@ impl Replicator {
                 let mut guard = shard.state.lock();
                 let state = &mut *guard;
                 // Batches may wait for a holder that has failed.
-                state.leading.iter_mut().for_each(|leading| leading.expire_leases(self.deps.env.uptime()));
+                if let Some(leading) = &mut state.leading {
+                    leading.expire_leases(self.deps.env.uptime());
+                }
                 let Some(committed) = state.leading.as_ref().map(Leading::committed) else { continue };
                 state.commit(id, committed, self.deps.engine());
                 let Some(leading) = &mut state.leading else { continue };

@@ -56,7 +56,7 @@ impl WriteSet {
     fn insert(&mut self, key: &Bytes, record: Option<Record>, rules: Rules) -> Result<()> {
         let most = if rules.colocated { COLOCATED_KEYS_MAX } else { KEYS_MAX };
         match self.find(key) {
-            Ok(at) => self.0.get_mut(at).into_iter().zip([record]).for_each(|(old, new)| old.1 = new),
+            Ok(at) => self.0[at].1 = record,
             Err(_) if self.0.len() == most => {
                 return Err(Error::invalid(format!(
                     "the transaction changes more than {most} keys: split it"
@@ -177,7 +177,7 @@ pub(crate) fn too_many_replies() -> Error {
 impl ShardView<'_> {
     /// The record of a key after the commands so far.
     fn record(&mut self, key: &Bytes) -> Result<Option<Record>> {
-        let written = self.writes.find(key).ok().and_then(|at| self.writes.0.get(at));
+        let written = self.writes.find(key).ok().map(|at| &self.writes.0[at]);
         let (record, is_stored) = match written {
             Some((_, record)) => (record.clone(), false),
             None => ((self.read)(key)?, true),

@@ -1,6 +1,8 @@
 //! Applies the updates in a leader's message. Usually each of them only extends the log of its shard. Such
 //! updates share one write to the engine, because each write costs a system call.
 
+#![deny(clippy::indexing_slicing, reason = "this code reads outside input")]
+
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 

@@ -2,6 +2,8 @@
 //! metadata. A replica that is deleted and created again gets another range, its generation, because an engine
 //! refuses writes to a range that was dropped.
 
+#![deny(clippy::indexing_slicing, reason = "this code reads outside input")]
+
 use bytes::{Buf, BufMut, Bytes, BytesMut};
 use smallvec::SmallVec;
 

@@ -45,11 +45,9 @@ impl LargeOutcomes {
         kept.bytes += ENTRY_BYTES + outcome.len();
         kept.outcomes.push_back((second, hash, outcome));
         while self.tokens.values().map(|kept| kept.bytes).sum::<usize>() > self.bytes_max {
-            self.tokens
-                .values_mut()
-                .max_by_key(|kept| kept.bytes)
-                .into_iter()
-                .for_each(|kept| kept.remove(0));
+            if let Some(largest) = self.tokens.values_mut().max_by_key(|kept| kept.bytes) {
+                largest.remove(0);
+            }
         }
     }
 

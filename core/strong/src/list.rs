@@ -86,7 +86,8 @@ impl Leader {
             pause(&mut read, items).await;
         }
         let (mut bytes, mut skipped, mut expired) = (0, 0, BTreeMap::<_, Vec<_>>::new());
-        while let Some(cursor) = keys.first().and_then(|(_, index)| cursors.get_mut(index)) {
+        while let Some((_, index)) = keys.first() {
+            let cursor = &mut cursors[index];
             if page.items.len() >= listing.items_max as usize || bytes >= listing.bytes_max as usize {
                 page.more = true;
                 break;

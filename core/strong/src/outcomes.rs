@@ -5,6 +5,8 @@
 //! A missing outcome never leads to a second execution. The batch that executes a request has a greater version
 //! than the request's `seen`, and each shard knows up to which version outcomes may be missing.
 
+#![deny(clippy::indexing_slicing, reason = "this code reads outside input")]
+
 use std::collections::{BTreeMap, VecDeque, btree_map};
 use std::sync::Arc;
 use std::time::Duration;

@@ -2,6 +2,8 @@
 //!
 //! Values expire by the clock, so that none lives too long. Locks end by elapsed time, so that none ends early.
 
+#![deny(clippy::indexing_slicing, reason = "this code reads outside input")]
+
 use bytes::{BufMut, Bytes, BytesMut};
 
 use ringkeep_base::error::{Error, Result};

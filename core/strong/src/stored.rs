@@ -1,5 +1,7 @@
 //! Reads strong shards from a backup.
 
+#![deny(clippy::indexing_slicing, reason = "this code reads outside input")]
+
 use bytes::Bytes;
 
 use super::keys::{self, HardState};

@@ -187,7 +187,7 @@ impl Leader {
             self.lead_and_transact(Transact { reply_bytes_max, transactions, ..*request }, deadline)
         };
         for ((index, _), answer) in later.iter().zip(join_all(later.iter().map(alone)).await) {
-            replace(answers, *index, answer.unwrap_or_else(Answer::Failed));
+            answers[*index] = answer.unwrap_or_else(Answer::Failed);
         }
     }
 
@@ -342,7 +342,9 @@ impl Leader {
             Ok(Err(LeaseNeeded(needed))) => return Ok(Started::Lease(needed)),
             // The error depends on what was read, so it needs the same confirmation as a read.
             Err(error) if error.kind() == ErrorKind::InvalidArgument && !error.maybe_applied() => {
-                state.leading.iter_mut().for_each(Leading::next_read_index);
+                if let Some(leading) = &mut state.leading {
+                    leading.next_read_index();
+                }
                 Answer::Failed(error)
             }
             Err(error) => return Err(error),
@@ -406,7 +408,9 @@ impl Leader {
         let is_retried_write = writes && *again;
         planted!(ForgetsRefusals => let is_retried_write = false);
         if changes.0.is_empty() && !is_retried_write {
-            state.leading.iter_mut().for_each(|leading| leading.begin_read(transaction.sender));
+            if let Some(leading) = &mut state.leading {
+                leading.begin_read(transaction.sender);
+            }
             return Ok(Ok(outcome));
         }
         let version = match self.appender.next_version(state.backlog.position().version.max(*seen)) {
@@ -454,7 +458,9 @@ impl Leader {
         let leader = lines.map(|lines| LeaderParts { scan: &scan, lines, extension, rules });
         let rules = self.limits.rules(run.bucket);
         let executed = execute_at(leader, calls, &|| *policy, rules, &mut run.room, &mut read);
-        state.leading.iter_mut().for_each(|one| waiters::start_timers(&self.deps.env, shard, one));
+        if let Some(leading) = &mut state.leading {
+            waiters::start_timers(&self.deps.env, shard, leading);
+        }
         executed
     }
 
@@ -511,8 +517,8 @@ impl Leader {
     async fn settle(self: &Arc<Self>, run: &mut Run<'_>, answers: &mut [Answer], deadline: Deadline) {
         let Run { request, waiting, unstored, .. } = run;
         let mut fail = |index: usize, error: Error| {
-            let writes = request.transactions.get(index).is_some_and(Transaction::writes);
-            replace(answers, index, Answer::Failed(error.maybe_applied_if(writes)));
+            let writes = request.transactions[index].writes();
+            answers[index] = Answer::Failed(error.maybe_applied_if(writes));
         };
         let ended = deadline.limit(async {
             let mut settled = std::pin::pin!(async {
@@ -561,12 +567,6 @@ fn stepped_down() -> Error {
         "the key's leader has stepped down: no majority of the owners follows it. Check the members \
             with `ringkeep status`",
     )
-}
-
-fn replace(answers: &mut [Answer], index: usize, answer: Answer) {
-    if let Some(place) = answers.get_mut(index) {
-        *place = answer;
-    }
 }
 
 fn is_only(transaction: &Transaction, command: Command) -> bool {

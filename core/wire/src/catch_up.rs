@@ -69,7 +69,9 @@ impl Page {
         let flags = flag(self.compare, FLAG_COMPARE) | flag(self.urgent, FLAG_URGENT);
         out.put_u8(flags | flag(self.to.is_none(), FLAG_LAST));
         out.put_u64_le(self.token);
-        self.to.iter().for_each(|to| put_short_bytes(out, to));
+        if let Some(to) = &self.to {
+            put_short_bytes(out, to);
+        }
         put_batches(out, &self.outcomes);
     }
 
@@ -94,7 +96,9 @@ impl Section {
         for Self { from, position } in sections {
             put_short_bytes(&mut out, from);
             out.put_u8(u8::from(position.is_some()));
-            position.iter().for_each(|position| position.put(&mut out));
+            if let Some(position) = &position {
+                position.put(&mut out);
+            }
         }
         out.into()
     }

@@ -3,6 +3,8 @@
 //! Input is checked against limits before memory is
 //! allocated for it. An invalid frame closes its connection and affects no other.
 
+#![deny(clippy::indexing_slicing, reason = "this code reads outside input")]
+
 mod admin;
 mod catch_up;
 mod codec;

@@ -238,7 +238,9 @@ impl Update {
         out.put_u64_le(self.version.0);
         out.put_u64_le(self.committed.0);
         out.put_u64_le(self.replicated.0);
-        self.page.iter().for_each(|page| page.put(out));
+        if let Some(page) = &self.page {
+            page.put(out);
+        }
         if !self.large_outcomes.is_empty() {
             put_count(out, self.large_outcomes.len());
         }

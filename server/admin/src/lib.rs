@@ -4,6 +4,8 @@
 //! `access` authorizes requests, `routes` maps paths to handlers, and `document` builds the dashboard from
 //! the files in `page/`.
 
+#![deny(clippy::indexing_slicing, reason = "this code reads outside input")]
+
 mod access;
 mod answer;
 mod changes;

@@ -7,6 +7,8 @@
 //! Commands on keys come from the crates `commands` and `redis`. `keys` sends them to the leaders of a strong bucket,
 //! and `eventual` runs those on strings here for an eventual one.
 
+#![deny(clippy::indexing_slicing, reason = "this code reads outside input")]
+
 mod access;
 mod answers;
 mod blocking;

@@ -4,11 +4,7 @@
 //! The requests come from the tables of commands, routes and messages, so a new one is attacked at once.
 //! `RINGKEEP_SEED` selects other attacks, and `RINGKEEP_ROUNDS` sets the number of mixed ones.
 
-#![expect(
-    clippy::unwrap_used,
-    clippy::indexing_slicing,
-    reason = "a test that finds something else than it expects fails"
-)]
+#![expect(clippy::unwrap_used, reason = "a test that finds something else than it expects fails")]
 #![expect(clippy::print_stdout, reason = "the harness shows the measurements of a failed test")]
 
 mod attack;

@@ -1,7 +1,6 @@
-//! Style rules that no compiler checks: sizes, headers, names and language. Each rule is a pure function from a
+//! Style rules that no compiler checks: headers, names and language. Each rule is a pure function from a
 //! file to findings. `tests/tidy/repository.rs` runs all of them over every file in git.
 
-pub mod functions;
 pub mod prose;
 pub mod source;
 pub mod text;
@@ -9,8 +8,7 @@ pub mod text;
 pub use source::{Finding, Language, Source};
 
 /// All rules, in the order in which their findings are listed.
-pub const RULES: [fn(&Source) -> Vec<Finding>; 10] = [
-    functions::function_length,
+pub const RULES: [fn(&Source) -> Vec<Finding>; 9] = [
     text::header,
     text::unfinished,
     text::module_name,

@@ -140,9 +140,8 @@ impl Coordinator {
             });
             for read in join_all(reads).await {
                 let (key, record) = read?;
-                let at = page.items.binary_search_by(|(one, _)| one.cmp(key));
-                if let Some(item) = at.ok().and_then(|at| page.items.get_mut(at)) {
-                    item.1 = record;
+                if let Ok(at) = page.items.binary_search_by(|(one, _)| one.cmp(key)) {
+                    page.items[at].1 = record;
                 }
             }
         }
@@ -306,9 +305,8 @@ fn merge_lists(
         let (key, mut first, mut record) = (key.clone(), None, Record::default());
         // The members that hold exactly the first record, and whether another one has a different record.
         let (mut holders, mut differs, mut is_left_out) = (Nodes::new(), false, false);
-        while let Some((_, index)) = keys.first().filter(|(next, _)| **next == key)
-            && let Some(source) = sources.get_mut(index)
-        {
+        while let Some((_, index)) = keys.first().filter(|(next, _)| **next == key) {
+            let source = &mut sources[index];
             let bytes = std::mem::take(&mut source.record);
             if first.as_ref().is_none_or(|first| *first == bytes) {
                 holders.push(source.node);

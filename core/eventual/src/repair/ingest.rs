@@ -79,15 +79,13 @@ impl Exchange {
                 self.rest(began).await;
                 began = self.context.env.now();
             }
-            let chunk = || indexes.iter().filter_map(|index| Some((*index, records.get(*index)?)));
+            let chunk = || indexes.iter().map(|index| (*index, &records[*index]));
             if replica.engine().is_slow() {
                 join_all(chunk().map(|(_, (key, _))| replica.prefetch(partition.into(), bucket, key))).await;
             }
             for (index, (key, record)) in chunk() {
                 let merged = replica.merge(partition, bucket, key, record, captured)?;
-                if let Some(has) = confirmed.get_mut(index) {
-                    *has = !is_left_out(merged.winner, record);
-                }
+                confirmed[index] = !is_left_out(merged.winner, record);
                 last = merged.lsn;
             }
         }

@@ -1,6 +1,8 @@
 //! Exchange by Merkle trees: compares roots, descends level by level to the leaves that differ, and lists
 //! only their keys. The cost grows with the differences, not with the size of the copies.
 
+#![deny(clippy::indexing_slicing, reason = "this code reads outside input")]
+
 use std::collections::{BTreeMap, BTreeSet};
 
 use bytes::Bytes;

@@ -1,5 +1,7 @@
 //! Transfers whole copies page by page: a new owner pulls them, and a former owner or a fallback hands them over.
 
+#![deny(clippy::indexing_slicing, reason = "this code reads outside input")]
+
 use std::collections::BTreeMap;
 
 use bytes::Bytes;

@@ -1,6 +1,8 @@
 //! The copies of partitions that this node holds. Each has a generation, which is part of its records' keys,
 //! and an actor number, under which it mints versions. Both are stored before the copy's first record.
 
+#![deny(clippy::indexing_slicing, reason = "this code reads outside input")]
+
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::atomic::{AtomicU64, Ordering};
 

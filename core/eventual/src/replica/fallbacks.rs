@@ -2,6 +2,8 @@
 //! this node's own copies and has its own numbers. It is dropped as a whole once the owners have its data. A
 //! new copy never shares records or numbers with an earlier one.
 
+#![deny(clippy::indexing_slicing, reason = "this code reads outside input")]
+
 use std::collections::BTreeSet;
 use std::sync::atomic::{AtomicU64, Ordering};
 

@@ -3,6 +3,8 @@
 //! trees of different depth can be compared. Sums are modulo 2^128, as in incremental multiset hashes
 //! (`AdHash`).
 
+#![deny(clippy::indexing_slicing, reason = "this code reads outside input")]
+
 use bytes::{Buf, BufMut, Bytes};
 use xxhash_rust::xxh3::{xxh3_128, xxh3_128_with_seed};
 

@@ -231,7 +231,8 @@ impl PageListing {
             keys += source.chunk.0;
             self.opened += 1;
         }
-        while let Some(source) = self.keys.first().and_then(|(_, index)| self.sources.get_mut(index)) {
+        while let Some((_, index)) = self.keys.first() {
+            let source = &mut self.sources[index];
             let is_full = self.bytes >= self.bytes_max && !self.page.items.is_empty();
             if self.page.items.len() >= self.items_max || is_full {
                 self.page.more = true;

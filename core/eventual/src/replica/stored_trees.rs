@@ -1,6 +1,8 @@
 //! Stores the Merkle trees when a node closes, and loads them at the next start. A damaged, incomplete or
 //! outdated entry is ignored, as trees can always be rebuilt.
 
+#![deny(clippy::indexing_slicing, reason = "this code reads outside input")]
+
 use std::collections::BTreeMap;
 
 use bytes::{Buf, BufMut, Bytes};

@@ -2,6 +2,8 @@
 //! and are stored when the node closes. Missing or doubtful trees are rebuilt by a scan, page by page, while
 //! writes continue. Until then the copy's hashes are unknown.
 
+#![deny(clippy::indexing_slicing, reason = "this code reads outside input")]
+
 use std::collections::BTreeMap;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 

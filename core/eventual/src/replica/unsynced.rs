@@ -57,11 +57,7 @@ impl Unsynced {
         Self { engine, slots, written: AtomicU64::new(0), synced: AtomicU64::new(0) }
     }
 
-    #[expect(
-        clippy::indexing_slicing,
-        clippy::cast_possible_truncation,
-        reason = "the low bits are in range"
-    )]
+    #[expect(clippy::cast_possible_truncation, reason = "the low bits are in range")]
     fn slot(&self, bucket: BucketId, key: &[u8]) -> &AtomicU64 {
         &self.slots[ring::token(bucket, key) as usize % SLOTS]
     }

@@ -1,5 +1,7 @@
 //! Answers the requests of other members for this node's copies of eventual buckets.
 
+#![deny(clippy::indexing_slicing, reason = "this code reads outside input")]
+
 mod merkle;
 mod pages;
 mod shipments;

@@ -1,6 +1,8 @@
 //! Administration: buckets, members, repairs and backups. Each operation is a job, and the audit log says who
 //! started it. `restore` loads backups through the node's own reads and writes.
 
+#![deny(clippy::indexing_slicing, reason = "this code reads outside input")]
+
 mod audit;
 mod backup;
 mod backup_set;

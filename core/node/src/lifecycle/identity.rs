@@ -1,5 +1,7 @@
 //! The node's identity: a stable id and the number of its starts. Both are stored in the engine.
 
+#![deny(clippy::indexing_slicing, reason = "this code reads outside input")]
+
 use bytes::Bytes;
 
 use crate::ephemeral::Incarnation;

@@ -6,6 +6,8 @@
 //! - `feeds` serves watchers, subscribers and publishers.
 //! - `inquiry` answers questions about the replicas of a key, and about events.
 
+#![deny(clippy::indexing_slicing, reason = "this code reads outside input")]
+
 mod control;
 mod coordinating;
 mod feeds;

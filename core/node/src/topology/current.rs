@@ -102,7 +102,9 @@ impl NodeTopology {
 
     pub(crate) fn new(context: &NodeContext, stored: Option<Topology>) -> Arc<Self> {
         let settings = &context.settings;
-        stored.iter().for_each(|topology| context.clock.raise(topology.version_floor));
+        if let Some(topology) = &stored {
+            context.clock.raise(topology.version_floor);
+        }
         Arc::new(Self {
             env: context.env.clone(),
             id: context.identity.id.clone(),

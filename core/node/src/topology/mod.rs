@@ -7,6 +7,8 @@
 //! - `Gossip` exchanges states with other members, which spreads news and detects failures.
 //! - `Joining` makes this node a member, and `Moves` drives the moves of partitions.
 
+#![deny(clippy::indexing_slicing, reason = "this code reads outside input")]
+
 mod agreement;
 mod current;
 mod founding;

@@ -141,16 +141,15 @@ impl Matcher<'_> {
         Ok(found)
     }
 
+    #[expect(clippy::indexing_slicing, reason = "a failed match removes only the captures that it has added")]
     fn close(&mut self, rest: &[u8], at: usize, depth: usize) -> Result<Option<usize>> {
         let open = self.captures.iter().rposition(|(_, end)| *end == End::Open);
         let open = open.ok_or_else(|| Error::runtime("invalid pattern capture"))?;
-        self.captures.get_mut(open).into_iter().for_each(|(_, end)| *end = End::At(at));
+        self.captures[open].1 = End::At(at);
         let found = self.run(rest, at, depth + 1)?;
-        self.captures
-            .get_mut(open)
-            .filter(|_| found.is_none())
-            .into_iter()
-            .for_each(|(_, end)| *end = End::Open);
+        if found.is_none() {
+            self.captures[open].1 = End::Open;
+        }
         Ok(found)
     }
 

@@ -1,6 +1,8 @@
 //! Backups of a whole cluster in one file. Any store makes and restores them with ordinary requests, as a job in
 //! its own process. `docs/decisions/0051-backup-file.md` has the design.
 
+#![deny(clippy::indexing_slicing, reason = "this code reads outside input")]
+
 mod file;
 mod restore;
 mod save;

@@ -317,7 +317,9 @@ impl Listener for Queue {
             queue.push(message, ITEM_BYTES + channel.len() + value.len());
             while queue.bytes > QUEUE_BYTES_MAX {
                 queue.pop();
-                queue.first().into_iter().for_each(|next| next.missed = true);
+                if let Some(next) = queue.first() {
+                    next.missed = true;
+                }
             }
         });
     }

@@ -200,7 +200,9 @@ impl Feed {
         for (key, version) in &page.keys {
             let entry = |id: &u64| state.listeners.get(id);
             state.followers.visit(false, key, |id| {
-                entry(id).into_iter().for_each(|entry| entry.listener.changed(key, *version, complete));
+                if let Some(entry) = entry(id) {
+                    entry.listener.changed(key, *version, complete);
+                }
             });
         }
         if page.lacks_messages || before.is_down && page.began_late {
@@ -213,7 +215,9 @@ impl Feed {
             }
             let message = Message { channel: published.channel, value: published.value, missed: false };
             state.followers.visit(true, &message.channel, |id| {
-                state.listeners.get(id).into_iter().for_each(|entry| entry.listener.received(&message));
+                if let Some(entry) = state.listeners.get(id) {
+                    entry.listener.received(&message);
+                }
             });
         }
         let is_ahead = page.epoch > state.coverage.epoch;

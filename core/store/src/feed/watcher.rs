@@ -356,9 +356,10 @@ impl Task {
         let (now, mut work) = (self.bucket.env().now(), self.shared.work.lock());
         let before = work.failure.take();
         let Some(error) = failure else {
-            return before
-                .into_iter()
-                .for_each(|_| self.shared.changes.fill(|changes| changes.warning = None));
+            if before.is_some() {
+                self.shared.changes.fill(|changes| changes.warning = None);
+            }
+            return;
         };
         let mut since = before.map_or(now, |(_, since)| since);
         if now.saturating_duration_since(since) >= self.patience {

@@ -1,6 +1,8 @@
 //! The client: a store without data of its own. It learns the topology from any member, sends each operation
 //! to an owner of the key and fails over to another owner.
 
+#![deny(clippy::indexing_slicing, reason = "this code reads outside input")]
+
 mod source;
 mod uri;
 

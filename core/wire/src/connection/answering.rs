@@ -120,7 +120,9 @@ impl Connection {
         with_scratch(|head| {
             // The operation has ended, so nothing else covers the values and their copy.
             let mut copying = account.filter(|_| response.is_copied()).map(Account::results);
-            copying.iter_mut().for_each(|charge| charge.force(2 * response.content_bytes()));
+            if let Some(charge) = &mut copying {
+                charge.force(2 * response.content_bytes());
+            }
             if response.is_copied() {
                 // A buffer that grows by doubling would take up to three times the memory.
                 head.reserve(response.content_bytes());

@@ -86,7 +86,9 @@ impl Connection {
             Some(Ok(charge)) => Admission::Receive(charge),
             Some(Err(error)) => {
                 let done = self.pending.lock().take(id);
-                done.into_iter().for_each(|done| done(Ok(Response::Failed(error.clone()))));
+                if let Some(done) = done {
+                    done(Ok(Response::Failed(error.clone())));
+                }
                 Admission::Skip
             }
             None => Admission::Skip,

@@ -1,6 +1,6 @@
 //! Tests with simulated clusters: scripted scenarios and random schedules.
 
-#![expect(clippy::unwrap_used, clippy::indexing_slicing, reason = "a test ends at the first surprise")]
+#![expect(clippy::unwrap_used, reason = "a test ends at the first surprise")]
 
 mod application;
 mod availability;

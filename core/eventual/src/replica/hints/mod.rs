@@ -2,6 +2,8 @@
 //! A hint is removed when its owner has the current record, or after a full comparison that began later. Size
 //! limits never lose a hint: too many keys collapse into their partition.
 
+#![deny(clippy::indexing_slicing, reason = "this code reads outside input")]
+
 mod ledger;
 #[cfg(test)]
 mod tests;
