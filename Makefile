@@ -22,7 +22,7 @@ help:
 demo:
 	@scripts/setup
 	@echo "Building Ringkeep. The first time takes some minutes."
-	@scripts/build
+	@scripts/build dev
 	@scripts/demo $(DATA)
 
 test:
@@ -47,7 +47,7 @@ install:
 
 dist:
 	@scripts/setup packages
-	@scripts/build dist $(TARGET)
+	@scripts/build release $(TARGET)
 	@scripts/pack dist $(TARGET)
 	@! find dist -name '*.whl' -size +12288k | grep . || { echo 'the wheel exceeds 12 MiB'; exit 1; }
 	@if [ $(TARGET) = $(HOST) ]; then scripts/packages dist; else scripts/foreign-packages dist $(TARGET); fi

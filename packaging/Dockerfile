@@ -9,10 +9,10 @@
 FROM rust:1.90-slim-bookworm AS build
 WORKDIR /src
 COPY . .
-RUN cargo build --profile dist --locked --package ringkeep-server
+RUN cargo build --release --locked --package ringkeep-server
 
 FROM debian:bookworm-slim
-COPY --from=build /src/target/dist/ringkeep /usr/local/bin/
+COPY --from=build /src/target/release/ringkeep /usr/local/bin/
 RUN useradd --system --uid 7400 ringkeep && install --directory --owner ringkeep --mode 700 /data
 USER 7400
 VOLUME /data

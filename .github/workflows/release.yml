@@ -41,7 +41,7 @@ jobs:
           working-directory: python
           target: ${{ matrix.target }}
           manylinux: ${{ matrix.libc }}
-          args: --profile dist --interpreter python3.14t --out ../dist
+          args: --release --interpreter python3.14t --out ../dist
       - uses: actions/upload-artifact@v4
         with:
           name: ${{ matrix.target }}

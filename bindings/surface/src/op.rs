@@ -351,9 +351,8 @@ impl<T: Send + 'static> Open<T> {
             result: std::marker::PhantomData,
         };
         let (in_queue, in_scope) = (completion.in_queue, completion.in_scope);
-        let task =
-            self.scope.handle().spawn(OperationTask { future: Some(future), completion: Some(completion) });
-        let abort = task.abort_handle();
+        let task = OperationTask { future: Some(future), completion: Some(completion) };
+        let abort = spawn_boxed(&self.scope, Box::pin(task));
         queue.in_flight.register(in_queue, abort.clone());
         if let Some(in_scope) = in_scope {
             self.scope.in_flight.register(in_scope, abort.clone());
@@ -364,6 +363,11 @@ impl<T: Send + 'static> Open<T> {
         }
         Ok(Ticket(Some((fork::pid(), abort))))
     }
+}
+
+/// Starts a task. It is boxed, so that tokio's code for it is compiled once, and not for each operation of each binding.
+fn spawn_boxed(scope: &Scope, task: BoxFuture<'static, ()>) -> tokio::task::AbortHandle {
+    scope.handle().spawn(task).abort_handle()
 }
 
 /// A reservation in `InFlight`, held while an operation is being started.

@@ -214,10 +214,10 @@ impl Env {
         inner.pause_switch = pause_switch.clone();
         inner.capabilities = *capabilities;
         let stopping = Stopping(child.clone());
-        self.spawn_until_stop(async move {
+        self.spawn_until_stop(Box::pin(async move {
             stopping.0.stopping().await;
             drop(stopping);
-        });
+        }));
         child
     }
 
@@ -309,13 +309,18 @@ impl Env {
 
     /// Starts a task. When the environment stops, the task is dropped at its next await.
     pub fn spawn(&self, task: impl Future<Output = ()> + Send + 'static) {
+        // Boxed, so that tokio's code for a task is compiled once, and not for each caller.
+        self.spawn_boxed(Box::pin(task));
+    }
+
+    fn spawn_boxed(&self, task: BoxFuture<'static, ()>) {
         match &self.inner.pause_switch {
-            Some(pause_switch) => self.spawn_until_stop(pause_switch.hold(task)),
+            Some(pause_switch) => self.spawn_until_stop(Box::pin(pause_switch.hold(task))),
             None => self.spawn_until_stop(task),
         }
     }
 
-    fn spawn_until_stop(&self, task: impl Future<Output = ()> + Send + 'static) {
+    fn spawn_until_stop(&self, task: BoxFuture<'static, ()>) {
         let stop = Arc::clone(&self.inner.stop);
         let task = async move {
             if !stop.is_set() {
@@ -332,7 +337,15 @@ impl Env {
     /// Runs blocking work, such as disk access, on a separate thread. Returns `None` if the runtime ends. A
     /// simulation has no control over this work, but also no disk that needs it.
     pub async fn aside<T: Send + 'static>(&self, work: impl FnOnce() -> T + Send + 'static) -> Option<T> {
-        self.inner.tracker.spawn_blocking_on(work, &self.inner.handle).await.ok()
+        let (sender, receiver) = tokio::sync::oneshot::channel();
+        self.spawn_blocking(Box::new(move || {
+            let _caller_has_gone = sender.send(work());
+        }));
+        receiver.await.ok()
+    }
+
+    fn spawn_blocking(&self, work: Box<dyn FnOnce() + Send>) {
+        self.inner.tracker.spawn_blocking_on(work, &self.inner.handle);
     }
 
     /// The runtime of all tasks. A thread must enter it before it polls an operation.

@@ -6,6 +6,7 @@
 mod access_level;
 pub mod account;
 mod backoff;
+mod collect;
 pub mod env;
 pub mod error;
 pub mod events;
@@ -31,6 +32,7 @@ pub mod watched;
 
 pub use access_level::AccessLevel;
 pub use backoff::Backoff;
+pub use collect::CollectMap;
 pub use env::{Deadline, Env};
 pub use error::{Error, ErrorKind, Result};
 pub use events::{Event, EventKind, EventPage, Events};

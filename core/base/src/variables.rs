@@ -5,6 +5,7 @@ use std::collections::BTreeMap;
 use std::ffi::OsString;
 use std::path::Path;
 
+use crate::CollectMap;
 use crate::error::{Error, Result};
 use crate::settings::Settings;
 use crate::settings_builder::SettingsBuilder;
@@ -45,7 +46,7 @@ impl Variables {
     /// Sets the settings that have a variable, and records a fault for each wrong variable.
     pub fn apply(&self, builder: &mut SettingsBuilder) {
         let settings: BTreeMap<_, _> =
-            builder.names().into_iter().map(|name| (Self::name(&name), name)).collect();
+            builder.names().into_iter().map(|name| (Self::name(&name), name)).collect_map();
         let (others, tests) = (OTHERS.map(Self::name), TESTS.map(Self::name));
         for (variable, value) in &self.0 {
             match (settings.get(variable), value.to_str()) {

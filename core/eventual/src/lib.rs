@@ -22,6 +22,7 @@ use repair::{
     Quarantine, Rebalance, StrongDamageHandler, Sweep,
 };
 use replica::{HintLimits, Hints, Limits, Replica};
+use ringkeep_base::CollectMap;
 use ringkeep_base::env::{BoxFuture, Env};
 use ringkeep_base::error::Result;
 use ringkeep_base::events::Events;
@@ -183,7 +184,14 @@ impl Eventual {
             |node: &NodeNumber| !topology.is_removed(*node) && topology.data_centre_of(*node) == here;
         let missed =
             |node| (node, self.context.hints.missed_by(node) + self.replica.fallbacks().pending_for(node));
-        topology.members.keys().copied().filter(is_near).map(missed).filter(|(_, count)| *count > 0).collect()
+        topology
+            .members
+            .keys()
+            .copied()
+            .filter(is_near)
+            .map(missed)
+            .filter(|(_, count)| *count > 0)
+            .collect_map()
     }
 }
 

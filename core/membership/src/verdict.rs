@@ -2,6 +2,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
+use ringkeep_base::CollectMap;
 use ringkeep_base::ids::NodeNumber;
 
 /// Number of accusers, including this node, that suffice in a cluster of any size.
@@ -21,7 +22,7 @@ pub fn down<'a>(
     if suspects.is_empty() {
         return BTreeSet::new();
     }
-    let mut accusers: BTreeMap<NodeNumber, usize> = suspects.iter().map(|node| (*node, 1)).collect();
+    let mut accusers: BTreeMap<NodeNumber, usize> = suspects.iter().map(|node| (*node, 1)).collect_map();
     for (_, accused) in accusations.filter(|(node, _)| !suspects.contains(node)) {
         for node in accused {
             if let Some(count) = accusers.get_mut(node) {

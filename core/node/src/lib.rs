@@ -143,8 +143,8 @@ impl Node {
     /// # Errors
     /// The error of the first failed comparison.
     #[doc(hidden)]
-    pub async fn repair_now(&self) -> Result<ringkeep_eventual::repair::Exchanged> {
-        self.core().serving()?.eventual.anti_entropy.repair_now().await
+    pub fn repair_now(&self) -> BoxFuture<'_, Result<ringkeep_eventual::repair::Exchanged>> {
+        Box::pin(async move { self.core().serving()?.eventual.anti_entropy.repair_now().await })
     }
 
     /// Verifies the Merkle trees of this node's copies against their records. Returns the differences.

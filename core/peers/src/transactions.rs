@@ -15,6 +15,7 @@ use super::retry;
 use super::router::{REFUSALS_MAX, Router, behind, gone, timeout_ms, unexpected, unreachable_member};
 use super::source::current;
 use ringkeep_base::Backoff;
+use ringkeep_base::CollectMap;
 use ringkeep_base::account::{self, Charge, Scope};
 use ringkeep_base::env::{BoxFuture, Deadline};
 use ringkeep_base::error::{Error, ErrorKind, Result};
@@ -306,7 +307,7 @@ impl Router {
         let rules = (&*topology, topology.buckets.get(&request.bucket).ok_or_else(|| gone(request.bucket))?);
         let batches = self.batches(sending, rules, &all);
         let slots: BTreeMap<_, _> =
-            batches.iter().map(|(node, _)| (*node, Semaphore::new(IN_FLIGHT_MAX))).collect();
+            batches.iter().map(|(node, _)| (*node, Semaphore::new(IN_FLIGHT_MAX))).collect_map();
         let run = |(node, indexes): &(Option<NodeNumber>, Vec<usize>)| {
             let transactions = indexes.iter().map(|index| all[*index].clone()).collect();
             self.run_batch(sending, rules, node.zip(slots.get(node)), transactions)

@@ -13,7 +13,7 @@ use super::next_epoch::NextEpoch;
 use super::placement::place;
 use super::topology::{MEMBERS_MAX, Member, Topology, check_data_centres};
 use super::voters;
-use ringkeep_base::{Epoch, Error, NodeNumber, PartitionId, Result};
+use ringkeep_base::{CollectMap, Epoch, Error, NodeNumber, PartitionId, Result};
 
 /// Maximum number of former members whose ids are remembered and refused.
 pub const DEPARTED_MAX: usize = 65_536;
@@ -339,7 +339,7 @@ impl Topology {
     /// Returns the members that are not departing.
     pub(super) fn remaining_members(&self) -> BTreeMap<NodeNumber, Member> {
         let remains = |(node, _): &(&NodeNumber, &Member)| !self.departing.contains_key(*node);
-        self.members.iter().filter(remains).map(|(node, member)| (*node, member.clone())).collect()
+        self.members.iter().filter(remains).map(|(node, member)| (*node, member.clone())).collect_map()
     }
 
     /// Returns the members that are neither departing nor relocating.

@@ -6,6 +6,7 @@
 
 use std::collections::BTreeMap;
 
+use ringkeep_base::CollectMap;
 use ringkeep_base::NodeNumber;
 
 use super::topology::Member;
@@ -82,7 +83,7 @@ fn counted(previous: &Placement, members: &[&Member], partitions: u32) -> (Place
     let named = |(name, rows): (&str, Vec<Vec<u32>>)| {
         (name.to_owned(), rows.iter().map(|row| numbers(row, members)).collect())
     };
-    let placement = Placement { lists: lists.into_iter().map(named).collect(), order };
+    let placement = Placement { lists: lists.into_iter().map(named).collect_map(), order };
     (placement, tests + tree.tests.get())
 }
 
@@ -93,7 +94,7 @@ fn data_centre(
     members: &[&Member],
     indexes: &[u32],
 ) -> (Vec<Vec<u32>>, u64) {
-    let local: BTreeMap<u32, u32> = indexes.iter().copied().zip(0..).collect();
+    let local: BTreeMap<u32, u32> = indexes.iter().copied().zip(0..).collect_map();
     let inside: Vec<&Member> =
         indexes.iter().filter_map(|index| members.get(usize::try_from(*index).ok()?).copied()).collect();
     let inward = |row: &Vec<u32>| row.iter().filter_map(|node| local.get(node).copied()).collect();
@@ -137,14 +138,15 @@ struct Before {
 
 impl Before {
     fn new(previous: &Placement, members: &[&Member], partitions: usize) -> Self {
-        let known: BTreeMap<NodeNumber, u32> = members.iter().map(|member| member.number).zip(0..).collect();
+        let known: BTreeMap<NodeNumber, u32> =
+            members.iter().map(|member| member.number).zip(0..).collect_map();
         let index = |node: NodeNumber| known.get(&node).copied().unwrap_or(GONE);
         let dense = |rows: &Vec<Vec<NodeNumber>>| {
             let row = |row: &Vec<NodeNumber>| row.iter().copied().map(index).collect();
             let rows: Vec<Vec<u32>> = rows.iter().map(row).collect();
             rows
         };
-        let lists = previous.lists.iter().map(|(name, rows)| (name.clone(), dense(rows))).collect();
+        let lists = previous.lists.iter().map(|(name, rows)| (name.clone(), dense(rows))).collect_map();
         let ids = (0..partitions).filter_map(|at| u16::try_from(at).ok()).map(ringkeep_base::PartitionId);
         Self { merged: ids.map(|id| previous.merged(id).map(index).collect()).collect(), lists }
     }

@@ -9,7 +9,9 @@ use smallvec::SmallVec;
 
 use super::next_epoch::NextEpoch;
 use ringkeep_base::ids::Time;
-use ringkeep_base::{BucketId, Capabilities, ClusterId, Epoch, Error, NodeNumber, PartitionId, Result};
+use ringkeep_base::{
+    BucketId, Capabilities, ClusterId, CollectMap, Epoch, Error, NodeNumber, PartitionId, Result,
+};
 
 use super::bucket::{BucketSettings, validate_data_centre};
 use super::hash::{PARTITIONS_MAX, partition, tag, token};
@@ -189,7 +191,7 @@ impl Topology {
             .map(NodeNumber)
             .zip(members)
             .map(|(number, member)| (number, Member { number, ..member }))
-            .collect();
+            .collect_map();
         check_data_centres(&members)?;
         let next_node = members.keys().next_back().map_or(1, |last| last.0 + 1);
         let all: Vec<&Member> = members.values().collect();

@@ -12,6 +12,7 @@ use xxhash_rust::xxh3::{Xxh3, xxh3_128};
 
 use super::disk;
 use super::unreadable::is_unreadable;
+use ringkeep_base::CollectMap;
 use ringkeep_base::error::{Error, ErrorKind, Result};
 use ringkeep_base::versions::RELEASE;
 
@@ -236,7 +237,7 @@ pub fn list(directory: &Path) -> Result<Vec<(String, u64)>> {
 pub fn check_tables(directory: &Path, files: &[FileSum]) -> Result<()> {
     // A map, because large nodes have tens of thousands of files.
     let sums: BTreeMap<&Path, &str> =
-        files.iter().map(|file| (Path::new(&file.path), file.xxh3.as_str())).collect();
+        files.iter().map(|file| (Path::new(&file.path), file.xxh3.as_str())).collect_map();
     for (table, checksum) in disk::tables_in(&data_of(directory))? {
         let (path, sum) = (Path::new(DATA).join(table), hex(&checksum.to_be_bytes()));
         if sums.get(path.as_path()) != Some(&sum.as_str()) {

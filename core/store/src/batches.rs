@@ -11,6 +11,7 @@ use super::options::TimeLimit;
 use super::slow::timed;
 use super::strong::{self, Executed};
 use super::version::Version;
+use ringkeep_base::env::BoxFuture;
 use ringkeep_base::error::{Error, ErrorKind, Result};
 use ringkeep_base::ids::{BucketId, PartitionId};
 use ringkeep_commands::{Call, Calls, Reply};
@@ -101,18 +102,20 @@ impl Bucket {
     /// Runs commands on one key each together. `None` means that a command has had no effect and must run by itself,
     /// because one is invalid or the replies are large. Those must keep their order. Only for the crates of Ringkeep.
     #[doc(hidden)]
-    pub async fn run_together(&self, calls: &[Call]) -> Vec<Option<Result<Replied>>> {
-        match self.resolve() {
-            Ok(resolved) => {
-                self.together(
-                    &resolved,
-                    calls,
-                    Many { limit: TimeLimit(None), caller: Caller::Thread, stale: false },
-                )
-                .await
+    pub fn run_together<'a>(&'a self, calls: &'a [Call]) -> BoxFuture<'a, Vec<Option<Result<Replied>>>> {
+        Box::pin(async move {
+            match self.resolve() {
+                Ok(resolved) => {
+                    self.together(
+                        &resolved,
+                        calls,
+                        Many { limit: TimeLimit(None), caller: Caller::Thread, stale: false },
+                    )
+                    .await
+                }
+                Err(_) => vec![None; calls.len()],
             }
-            Err(_) => vec![None; calls.len()],
-        }
+        })
     }
 
     async fn together(

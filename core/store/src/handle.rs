@@ -13,6 +13,7 @@ use super::feed::Feeds;
 use super::lock::Locks;
 use super::options::check_timeout;
 use super::waiters::Waiters;
+use ringkeep_base::CollectMap;
 use ringkeep_base::env::{BoxFuture, Env};
 use ringkeep_base::error::{Error, ErrorKind, Result};
 use ringkeep_base::ids::Time;
@@ -178,7 +179,7 @@ impl Store {
     /// Returns counters and gauges by name.
     #[must_use]
     pub fn metrics(&self) -> BTreeMap<String, f64> {
-        self.0.backend.metrics().into_iter().collect()
+        self.0.backend.metrics().into_iter().collect_map()
     }
 
     /// Closes the store: releases its locks and jobs, and waits for operations in progress, at most for `timeout`.

@@ -96,20 +96,22 @@ impl Bucket {
     ///
     /// # Errors
     /// As for a scan.
-    pub async fn queues(&self, limit: u64) -> Result<Vec<(Bytes, QueueStats)>> {
-        let options =
-            ScanOptions { prefix: Inner::Queue.prefix(), limit: Some(limit), ..ScanOptions::default() };
-        let (mut scan, mut queues) = (self.scan(options), Vec::new());
-        while let Some(item) = scan.next().await? {
-            queues.extend(inner::name(&item.key).map(|name| self.queue(Bytes::copy_from_slice(name))));
-        }
-        queues.sort_by(|one, other| one.name.cmp(&other.name));
-        let mut all = Vec::new();
-        for queues in queues.chunks(CONCURRENCY) {
-            let stats = try_join_all(queues.iter().map(Queue::stats)).await?;
-            all.extend(queues.iter().map(|queue| queue.name.clone()).zip(stats));
-        }
-        Ok(all)
+    pub fn queues(&self, limit: u64) -> BoxFuture<'_, Result<Vec<(Bytes, QueueStats)>>> {
+        Box::pin(async move {
+            let options =
+                ScanOptions { prefix: Inner::Queue.prefix(), limit: Some(limit), ..ScanOptions::default() };
+            let (mut scan, mut queues) = (self.scan(options), Vec::new());
+            while let Some(item) = scan.next().await? {
+                queues.extend(inner::name(&item.key).map(|name| self.queue(Bytes::copy_from_slice(name))));
+            }
+            queues.sort_by(|one, other| one.name.cmp(&other.name));
+            let mut all = Vec::new();
+            for queues in queues.chunks(CONCURRENCY) {
+                let stats = try_join_all(queues.iter().map(Queue::stats)).await?;
+                all.extend(queues.iter().map(|queue| queue.name.clone()).zip(stats));
+            }
+            Ok(all)
+        })
     }
 }
 
@@ -311,20 +313,24 @@ impl Claim {
     /// # Errors
     /// `ConditionFailed` if the lease was lost, so that the job is delivered again. After any other error, the
     /// request is repeated in the background.
-    pub async fn done(&self) -> Result<()> {
-        self.guard.finish(Ending::Done, 0).await.map_err(|error| error.during("done"))
+    pub fn done(&self) -> BoxFuture<'_, Result<()>> {
+        Box::pin(
+            async move { self.guard.finish(Ending::Done, 0).await.map_err(|error| error.during("done")) },
+        )
     }
 
     /// Gives the job back, to be delivered again after a delay. After its last attempt, it is dead instead.
     ///
     /// # Errors
     /// `InvalidArgument` if the delay exceeds ten years. Otherwise the same as for `done`.
-    pub async fn release(&self, delay: Duration) -> Result<()> {
-        let released = async {
-            ringkeep_commands::check_delay(delay_ms(delay))?;
-            self.guard.finish(Ending::Released, delay_ms(delay)).await
-        };
-        released.await.map_err(|error| error.during("release"))
+    pub fn release(&self, delay: Duration) -> BoxFuture<'_, Result<()>> {
+        Box::pin(async move {
+            let released = async {
+                ringkeep_commands::check_delay(delay_ms(delay))?;
+                self.guard.finish(Ending::Released, delay_ms(delay)).await
+            };
+            released.await.map_err(|error| error.during("release"))
+        })
     }
 
     /// Gives the job back without counting the attempt. Only for the bindings, if a canceled call has claimed it.

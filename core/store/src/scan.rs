@@ -16,7 +16,7 @@ use super::options::{ScanOptions, TimeLimit};
 use super::slow::timed;
 use super::strong;
 use ringkeep_base::account::Scope;
-use ringkeep_base::env::Deadline;
+use ringkeep_base::env::{BoxFuture, Deadline};
 use ringkeep_base::error::{Error, ErrorKind, Result};
 use ringkeep_base::ids::Time;
 use ringkeep_causality::Record;
@@ -176,41 +176,43 @@ impl Scan {
         self.next().await
     }
 
-    async fn fetch(&mut self, deadline: Deadline) -> Result<()> {
-        Bucket::check_read(&self.options.read)?;
-        let bytes = self.options.prefix.len().max(self.options.end.len());
-        if bytes > KEY_BYTES_MAX {
-            return Err(Error::invalid(format!(
-                "prefix or end has {bytes} bytes, more than {KEY_BYTES_MAX}: shorten it"
-            )));
-        }
-        if deadline.passed() {
-            return Err(Error::new(ErrorKind::Timeout, "the deadline passed"));
-        }
-        for _ in 0..self.page_items / OPERATION_KEYS {
-            consume_budget().await;
-        }
-        if let Some(ahead) = &mut self.ahead {
-            let page = deadline.limit(ahead).await?;
-            self.ahead = None;
-            // If the task failed, try again.
-            if let Ok(page) = page {
-                self.take(page);
-                return Ok(());
+    fn fetch(&mut self, deadline: Deadline) -> BoxFuture<'_, Result<()>> {
+        Box::pin(async move {
+            Bucket::check_read(&self.options.read)?;
+            let bytes = self.options.prefix.len().max(self.options.end.len());
+            if bytes > KEY_BYTES_MAX {
+                return Err(Error::invalid(format!(
+                    "prefix or end has {bytes} bytes, more than {KEY_BYTES_MAX}: shorten it"
+                )));
             }
-        }
-        let resolved = self.bucket.resolve_or_wait(deadline).await?;
-        // Scans of strong buckets are always up to date, because the leaders answer.
-        if resolved.kind == Kind::Strong && strong::check_read(&self.options.read)? {
-            return Err(Error::invalid(
-                "a scan of a strong bucket needs a majority: only get and read accept consistency=one. \
+            if deadline.passed() {
+                return Err(Error::new(ErrorKind::Timeout, "the deadline passed"));
+            }
+            for _ in 0..self.page_items / OPERATION_KEYS {
+                consume_budget().await;
+            }
+            if let Some(ahead) = &mut self.ahead {
+                let page = deadline.limit(ahead).await?;
+                self.ahead = None;
+                // If the task failed, try again.
+                if let Ok(page) = page {
+                    self.take(page);
+                    return Ok(());
+                }
+            }
+            let resolved = self.bucket.resolve_or_wait(deadline).await?;
+            // Scans of strong buckets are always up to date, because the leaders answer.
+            if resolved.kind == Kind::Strong && strong::check_read(&self.options.read)? {
+                return Err(Error::invalid(
+                    "a scan of a strong bucket needs a majority: only get and read accept consistency=one. \
                     Leave it out",
-            ));
-        }
-        let request = self.request(&resolved, deadline, caller(self.options.read.event_loop))?;
-        let page = fetch(&self.bucket, &resolved, request, self.with_collections).await?;
-        self.take(page);
-        Ok(())
+                ));
+            }
+            let request = self.request(&resolved, deadline, caller(self.options.read.event_loop))?;
+            let page = fetch(&self.bucket, &resolved, request, self.with_collections).await?;
+            self.take(page);
+            Ok(())
+        })
     }
 
     /// The request for the page after the buffered one.

@@ -14,7 +14,7 @@ use super::options::{Ttl, after_retry, expiry, milliseconds};
 use super::strong::{entry, transact};
 use super::version::Version;
 use ringkeep_base::Backoff;
-use ringkeep_base::env::Deadline;
+use ringkeep_base::env::{BoxFuture, Deadline};
 use ringkeep_base::error::{Error, ErrorKind, Result};
 use ringkeep_base::ids::Time;
 use ringkeep_base::planted;
@@ -422,8 +422,8 @@ impl Transaction {
     ///
     /// # Errors
     /// `Timeout` if conflicts continue until the deadline. Otherwise as for a write.
-    pub async fn commit(&self) -> Result<bool> {
-        self.write().await.map_err(|error| self.complete(error))
+    pub fn commit(&self) -> BoxFuture<'_, Result<bool>> {
+        Box::pin(async move { self.write().await.map_err(|error| self.complete(error)) })
     }
 
     async fn write(&self) -> Result<bool> {

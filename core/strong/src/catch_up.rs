@@ -17,6 +17,7 @@ use xxhash_rust::xxh3::xxh3_64;
 use super::backlog::{self, RECORD_BYTES};
 use super::replicate::{MESSAGE_BYTES, Part, Records, Source, bytes_of};
 use super::{changed, keys};
+use ringkeep_base::CollectMap;
 use ringkeep_base::error::Result;
 use ringkeep_base::planted;
 use ringkeep_ring::shard::{Position, ShardId};
@@ -174,11 +175,11 @@ impl Builder<'_> {
             scan(&keys::record(id, state.hard_state.generation, &[]), range, self.page_bytes, engine)?;
         let range = Range { end: stop.as_ref().or(range.end), ..range };
         let mut theirs: BTreeMap<_, _> =
-            digest.hashes.iter().filter(|(key, _)| range.contains(key)).cloned().collect();
+            digest.hashes.iter().filter(|(key, _)| range.contains(key)).cloned().collect_map();
         let differs =
             |(key, record): &(Bytes, Bytes)| theirs.remove(key).is_none_or(|hash| hash != xxh3_64(record));
         let mut different: BTreeMap<_, _> =
-            own.into_iter().filter(differs).map(|(key, record)| (key, Some(record))).collect();
+            own.into_iter().filter(differs).map(|(key, record)| (key, Some(record))).collect_map();
         different.extend(theirs.into_keys().map(|key| (key, None)));
         for (key, record) in different {
             if !self.add((key.clone(), record)) {

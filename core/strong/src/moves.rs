@@ -13,6 +13,7 @@ use super::elect::Elections;
 use super::replicas::LocalReplicas;
 use super::transact::Leader;
 use super::{Limits, StrongDeps};
+use ringkeep_base::CollectMap;
 use ringkeep_base::env::Deadline;
 use ringkeep_base::error::Result;
 use ringkeep_base::ids::{Epoch, PartitionId};
@@ -63,7 +64,7 @@ impl Moves {
     pub(crate) async fn agree_on_moves(&self, topology: &Topology) -> bool {
         let joint = topology.moves.iter().filter(|(_, stage)| **stage == Stage::Joint);
         let joint: BTreeMap<_, _> =
-            joint.map(|(partition, _)| (*partition, topology.changed_at(*partition))).collect();
+            joint.map(|(partition, _)| (*partition, topology.changed_at(*partition))).collect_map();
         self.agreed.lock().retain(|partition, since| joint.get(partition) == Some(since));
         let is_mine = |partition: &PartitionId| {
             // Buckets with the same replica counts have the same owners, so one of each is enough.
@@ -72,7 +73,7 @@ impl Moves {
                 && buckets.any(|bucket| self.replicas.has_turn(topology, *partition, bucket))
         };
         let mut mine: BTreeMap<_, _> =
-            joint.into_iter().filter(|(partition, _)| is_mine(partition)).collect();
+            joint.into_iter().filter(|(partition, _)| is_mine(partition)).collect_map();
         let mut work = Vec::new();
         for partition in mine.keys().copied() {
             for bucket in topology.buckets.values().filter(|bucket| bucket.kind == Kind::Strong) {

@@ -27,7 +27,7 @@ use super::snapshot::Snapshots;
 use super::{Limits, StrongDeps};
 use super::{keys, waiters};
 use ringkeep_base::account;
-use ringkeep_base::env::Deadline;
+use ringkeep_base::env::{BoxFuture, Deadline};
 use ringkeep_base::error::{Error, ErrorKind, Result};
 use ringkeep_base::hlc::LeaseNeeded;
 use ringkeep_base::ids::Time;
@@ -192,39 +192,48 @@ impl Leader {
     }
 
     /// Runs a request with one transaction, after an election if that is necessary.
-    async fn lead_and_transact(self: &Arc<Self>, request: Transact, deadline: Deadline) -> Result<Answer> {
-        let transaction = request.transactions.first().ok_or_else(|| Error::invalid("no transaction"))?;
-        let patience =
-            self.deps.env.deadline(Duration::from_millis(RESERVATION_MS_MAX).min(deadline.remaining() / 2));
-        loop {
-            let topology = current(self.deps.source.as_ref())?;
-            let bucket = topology.buckets.get(&request.bucket).ok_or_else(|| gone(request.bucket))?;
-            let mut run = self.run(&request, &topology, bucket, Shards::Owned);
-            run.ignores_reservations = patience.passed();
-            match self.start(&mut run, 0, transaction)? {
-                Started::Answered(answer) => {
-                    let mut answers = vec![answer];
-                    self.settle(&mut run, &mut answers, deadline).await;
-                    return match answers.swap_remove(0) {
-                        Answer::Failed(error) => Err(error),
-                        answer => Ok(answer),
-                    };
-                }
-                Started::Lease(needed) => deadline.limit(self.deps.lease.extend(needed)).await??,
-                Started::Reserved(shard, left) => {
-                    let longest = left.min(patience.remaining());
-                    waiters::await_reservations(&self.deps.env, &shard, &transaction.calls, longest).await;
-                }
-                Started::Follows => {
-                    let shard = self
-                        .replicas
-                        .shard(ShardId { partition: transaction.partition, bucket: bucket.id })?;
-                    if let Some(leader) = self.elections.lead(&shard, deadline).await? {
-                        return Ok(Answer::NotLeader(leader));
+    fn lead_and_transact(
+        self: &Arc<Self>,
+        request: Transact,
+        deadline: Deadline,
+    ) -> BoxFuture<'_, Result<Answer>> {
+        Box::pin(async move {
+            let transaction = request.transactions.first().ok_or_else(|| Error::invalid("no transaction"))?;
+            let patience = self
+                .deps
+                .env
+                .deadline(Duration::from_millis(RESERVATION_MS_MAX).min(deadline.remaining() / 2));
+            loop {
+                let topology = current(self.deps.source.as_ref())?;
+                let bucket = topology.buckets.get(&request.bucket).ok_or_else(|| gone(request.bucket))?;
+                let mut run = self.run(&request, &topology, bucket, Shards::Owned);
+                run.ignores_reservations = patience.passed();
+                match self.start(&mut run, 0, transaction)? {
+                    Started::Answered(answer) => {
+                        let mut answers = vec![answer];
+                        self.settle(&mut run, &mut answers, deadline).await;
+                        return match answers.swap_remove(0) {
+                            Answer::Failed(error) => Err(error),
+                            answer => Ok(answer),
+                        };
+                    }
+                    Started::Lease(needed) => deadline.limit(self.deps.lease.extend(needed)).await??,
+                    Started::Reserved(shard, left) => {
+                        let longest = left.min(patience.remaining());
+                        waiters::await_reservations(&self.deps.env, &shard, &transaction.calls, longest)
+                            .await;
+                    }
+                    Started::Follows => {
+                        let shard = self
+                            .replicas
+                            .shard(ShardId { partition: transaction.partition, bucket: bucket.id })?;
+                        if let Some(leader) = self.elections.lead(&shard, deadline).await? {
+                            return Ok(Answer::NotLeader(leader));
+                        }
                     }
                 }
             }
-        }
+        })
     }
 
     /// Runs a transaction for this node's own maintenance. The answer is `Transacted` or `NotLeader`.

@@ -7,7 +7,7 @@ use std::time::Duration;
 
 use parking_lot::Mutex;
 
-use ringkeep_base::env::Env;
+use ringkeep_base::env::{BoxFuture, Env};
 use ringkeep_base::error::{Error, ErrorKind, Result};
 use ringkeep_base::settings::{Kind, Settings};
 use ringkeep_node::{Node, NodeParts};
@@ -97,34 +97,39 @@ impl Cluster {
     ///
     /// # Errors
     /// `InvalidArgument` if the size is not 1 to 32, and errors of opening a node.
-    pub async fn start(options: ClusterOptions) -> Result<Self> {
-        if options.size == 0 || options.size > NODES_MAX {
-            return Err(Error::invalid(format!("size={} is not between 1 and {NODES_MAX}", options.size)));
-        }
-        let handle = tokio::runtime::Handle::current();
-        let board = Switchboard::new(options.size);
-        let mut cluster = Self { handle, board, slots: Vec::new() };
-        let mut first = None;
-        for index in 0..options.size {
-            let mut settings = options.settings.clone();
-            settings.n = options.n;
-            settings.path = options.path.as_ref().map(|path| path.join(format!("node-{index}")));
-            settings.listen = Some("127.0.0.1:0".to_owned());
-            settings.create = first.is_none();
-            settings.seeds = first.iter().cloned().collect();
-            let disk = memory_disk(&settings);
-            let mut slot = Slot { settings, disk, node: None };
-            let node = cluster.open(index, &slot).await?;
-            node.ready(Some(START)).await?;
-            let address = node.address().unwrap_or_default().to_owned();
-            // A restarted node uses the same address.
-            slot.settings.listen = Some(address.clone());
-            first.get_or_insert(address);
-            slot.node = Some(node);
-            cluster.slots.push(Mutex::new(slot));
-        }
-        cluster.agree().await?;
-        Ok(cluster)
+    pub fn start(options: ClusterOptions) -> BoxFuture<'static, Result<Self>> {
+        Box::pin(async move {
+            if options.size == 0 || options.size > NODES_MAX {
+                return Err(Error::invalid(format!(
+                    "size={} is not between 1 and {NODES_MAX}",
+                    options.size
+                )));
+            }
+            let handle = tokio::runtime::Handle::current();
+            let board = Switchboard::new(options.size);
+            let mut cluster = Self { handle, board, slots: Vec::new() };
+            let mut first = None;
+            for index in 0..options.size {
+                let mut settings = options.settings.clone();
+                settings.n = options.n;
+                settings.path = options.path.as_ref().map(|path| path.join(format!("node-{index}")));
+                settings.listen = Some("127.0.0.1:0".to_owned());
+                settings.create = first.is_none();
+                settings.seeds = first.iter().cloned().collect();
+                let disk = memory_disk(&settings);
+                let mut slot = Slot { settings, disk, node: None };
+                let node = cluster.open(index, &slot).await?;
+                node.ready(Some(START)).await?;
+                let address = node.address().unwrap_or_default().to_owned();
+                // A restarted node uses the same address.
+                slot.settings.listen = Some(address.clone());
+                first.get_or_insert(address);
+                slot.node = Some(node);
+                cluster.slots.push(Mutex::new(slot));
+            }
+            cluster.agree().await?;
+            Ok(cluster)
+        })
     }
 
     /// Starts one more node, which joins through the running ones. Its addresses in `settings` are
@@ -207,27 +212,29 @@ impl Cluster {
     ///
     /// # Errors
     /// Errors of opening the node.
-    pub async fn restart(&self, index: usize) -> Result<()> {
-        let slot = {
-            let slot = self.slot(index)?.lock();
-            if slot.node.is_some() {
-                return Ok(());
-            }
-            Slot { settings: slot.settings.clone(), disk: slot.disk.clone(), node: None }
-        };
-        let env = Env::system(self.handle.clone())?;
-        let deadline = env.deadline(START);
-        let node = loop {
-            match self.open(index, &slot).await {
-                // Another process may have this port for a moment.
-                Err(error) if error.is_taken() && !deadline.passed() => {}
-                opened => break opened?,
-            }
-            env.sleep(POLL_INTERVAL * 10).await;
-        };
-        joined(&node).await?;
-        self.slot(index)?.lock().node = Some(node);
-        Ok(())
+    pub fn restart(&self, index: usize) -> BoxFuture<'_, Result<()>> {
+        Box::pin(async move {
+            let slot = {
+                let slot = self.slot(index)?.lock();
+                if slot.node.is_some() {
+                    return Ok(());
+                }
+                Slot { settings: slot.settings.clone(), disk: slot.disk.clone(), node: None }
+            };
+            let env = Env::system(self.handle.clone())?;
+            let deadline = env.deadline(START);
+            let node = loop {
+                match self.open(index, &slot).await {
+                    // Another process may have this port for a moment.
+                    Err(error) if error.is_taken() && !deadline.passed() => {}
+                    opened => break opened?,
+                }
+                env.sleep(POLL_INTERVAL * 10).await;
+            };
+            joined(&node).await?;
+            self.slot(index)?.lock().node = Some(node);
+            Ok(())
+        })
     }
 
     /// Partitions the network into groups of nodes, given by index. Nodes in different groups cannot reach
@@ -250,22 +257,24 @@ impl Cluster {
     ///
     /// # Errors
     /// `Timeout`, with the amount of work that is left.
-    pub async fn settle(&self, timeout: Duration) -> Result<()> {
-        let env = Env::system(self.handle.clone())?;
-        let deadline = env.deadline(timeout);
-        loop {
-            let nodes: Vec<Node> = self.nodes().into_iter().flatten().collect();
-            // In this order, because a write that ends may leave a hint.
-            let left: usize = nodes.iter().map(|node| node.writes_in_flight() + node.unsettled()).sum();
-            if left == 0 && same_epoch(&nodes) {
-                return Ok(());
+    pub fn settle(&self, timeout: Duration) -> BoxFuture<'_, Result<()>> {
+        Box::pin(async move {
+            let env = Env::system(self.handle.clone())?;
+            let deadline = env.deadline(timeout);
+            loop {
+                let nodes: Vec<Node> = self.nodes().into_iter().flatten().collect();
+                // In this order, because a write that ends may leave a hint.
+                let left: usize = nodes.iter().map(|node| node.writes_in_flight() + node.unsettled()).sum();
+                if left == 0 && same_epoch(&nodes) {
+                    return Ok(());
+                }
+                if deadline.passed() {
+                    let text = format!("{left} writes, hints or copies are not settled yet");
+                    return Err(Error::new(ErrorKind::Timeout, text).during("settle"));
+                }
+                env.sleep(POLL_INTERVAL).await;
             }
-            if deadline.passed() {
-                let text = format!("{left} writes, hints or copies are not settled yet");
-                return Err(Error::new(ErrorKind::Timeout, text).during("settle"));
-            }
-            env.sleep(POLL_INTERVAL).await;
-        }
+        })
     }
 
     /// Shuts down every node gracefully, one after the other.

@@ -9,6 +9,7 @@ use rand::rngs::SmallRng;
 use rand::{RngCore, SeedableRng};
 use tokio::time::Instant;
 
+use ringkeep_base::CollectMap;
 use ringkeep_base::ids::{Epoch, NodeNumber, Time};
 use ringkeep_base::versions::RELEASE;
 use ringkeep_membership::gossip::{Ack, Syn};
@@ -76,8 +77,8 @@ impl Crowd {
             members
         };
         Self {
-            members: numbers().map(|number| (number, member(number))).collect(),
-            conditions: numbers().map(|number| (number, Condition::Well)).collect(),
+            members: numbers().map(|number| (number, member(number))).collect_map(),
+            conditions: numbers().map(|number| (number, Condition::Well)).collect_map(),
             random: SmallRng::seed_from_u64(seed),
             loss,
             now,

@@ -29,6 +29,7 @@ use hyper_util::rt::{TokioIo, TokioTimer};
 use ringkeep::{Env, Error, Node, Result, Settings};
 use ringkeep_base::Refusals;
 use ringkeep_base::account::Charge;
+use ringkeep_base::env::BoxFuture;
 use ringkeep_base::settings::{is_loopback, parse_address};
 use ringkeep_wire::{
     ConnectionLimit, ConnectionPermit, Limits, Tokens, close_in_children, leaves_descriptors,
@@ -84,19 +85,23 @@ pub struct Page {
 ///
 /// # Errors
 /// The same as for `Node::open`. `Io` if the web server cannot listen; nothing else has been touched then.
-pub async fn open(mut settings: Settings, env: Env) -> Result<(Node, Option<Page>)> {
-    settings.validate().map_err(|error| error.during("open"))?;
-    let Some(address) = settings.admin.take() else { return Ok((Node::open(settings, env).await?, None)) };
-    let tokens = Tokens::of(&settings.tls).map_err(|error| error.during("open"))?;
-    let listener = listen(&address).await.map_err(|error| error.during("open"))?;
-    // Hostnames that clients may use for this machine.
-    let named = [Some(&address), settings.advertise.as_ref(), settings.listen.as_ref()];
-    let named = named.into_iter().flatten().filter_map(|address| parse_address(address).ok());
-    let names: Vec<_> = named.map(|(host, _)| host).collect();
-    let access = Access::new(names, tokens, guarded(&settings, &address));
-    let node = Node::open(settings, env).await?;
-    let page = Page::serve(&node, listener, access)?;
-    Ok((node, Some(page)))
+pub fn open(mut settings: Settings, env: Env) -> BoxFuture<'static, Result<(Node, Option<Page>)>> {
+    Box::pin(async move {
+        settings.validate().map_err(|error| error.during("open"))?;
+        let Some(address) = settings.admin.take() else {
+            return Ok((Node::open(settings, env).await?, None));
+        };
+        let tokens = Tokens::of(&settings.tls).map_err(|error| error.during("open"))?;
+        let listener = listen(&address).await.map_err(|error| error.during("open"))?;
+        // Hostnames that clients may use for this machine.
+        let named = [Some(&address), settings.advertise.as_ref(), settings.listen.as_ref()];
+        let named = named.into_iter().flatten().filter_map(|address| parse_address(address).ok());
+        let names: Vec<_> = named.map(|(host, _)| host).collect();
+        let access = Access::new(names, tokens, guarded(&settings, &address));
+        let node = Node::open(settings, env).await?;
+        let page = Page::serve(&node, listener, access)?;
+        Ok((node, Some(page)))
+    })
 }
 
 /// Returns why admin requests require a token, or `None` if they do not. They do not if only this machine can

@@ -14,6 +14,7 @@ use ringkeep::{Env, Error, Kind, Node, Result, Settings};
 use ringkeep_admin::Page;
 use ringkeep_base::AccessLevel;
 use ringkeep_base::account::Accounts;
+use ringkeep_base::env::BoxFuture;
 use ringkeep_base::settings::{TlsSettings, is_loopback, parse_address};
 use ringkeep_node as node;
 use ringkeep_ring::majority;
@@ -59,29 +60,31 @@ pub struct Ports {
 ///
 /// # Errors
 /// The same as for `ringkeep_admin::open` and `Gateway::open`.
-pub async fn open(mut settings: Settings, env: Env) -> Result<(Node, Ports)> {
-    settings.validate().map_err(|error| error.during("open"))?;
-    let redis = std::mem::take(&mut settings.redis);
-    let wanted = redis.listen.map(|listen| GatewaySettings {
-        insecure: settings.insecure,
-        bucket: redis.bucket,
-        tokens: settings.tls.tokens.clone(),
-        tls: redis.tls.then(|| settings.tls.clone()),
-        clients_max: settings.limits.connections,
-        clients_per_address_max: settings.limits.connections_per_address,
-        handshake: Duration::from_millis(settings.timeouts.connect_ms),
-        ..GatewaySettings::new(listen)
-    });
-    let (node, page) = ringkeep_admin::open(settings, env).await?;
-    let Some(wanted) = wanted else { return Ok((node, Ports { page, gateway: None })) };
-    match Gateway::open(&node, wanted).await {
-        Ok(gateway) => Ok((node, Ports { page, gateway: Some(gateway) })),
-        Err(error) => {
-            // Report the gateway's error, not one from closing the node.
-            let _closed = node.close(None).await;
-            Err(error.during("open"))
+pub fn open(mut settings: Settings, env: Env) -> BoxFuture<'static, Result<(Node, Ports)>> {
+    Box::pin(async move {
+        settings.validate().map_err(|error| error.during("open"))?;
+        let redis = std::mem::take(&mut settings.redis);
+        let wanted = redis.listen.map(|listen| GatewaySettings {
+            insecure: settings.insecure,
+            bucket: redis.bucket,
+            tokens: settings.tls.tokens.clone(),
+            tls: redis.tls.then(|| settings.tls.clone()),
+            clients_max: settings.limits.connections,
+            clients_per_address_max: settings.limits.connections_per_address,
+            handshake: Duration::from_millis(settings.timeouts.connect_ms),
+            ..GatewaySettings::new(listen)
+        });
+        let (node, page) = ringkeep_admin::open(settings, env).await?;
+        let Some(wanted) = wanted else { return Ok((node, Ports { page, gateway: None })) };
+        match Gateway::open(&node, wanted).await {
+            Ok(gateway) => Ok((node, Ports { page, gateway: Some(gateway) })),
+            Err(error) => {
+                // Report the gateway's error, not one from closing the node.
+                let _closed = node.close(None).await;
+                Err(error.during("open"))
+            }
         }
-    }
+    })
 }
 
 /// Logs a warning for each port that the settings of an attached process ask for, and on which nothing listens.

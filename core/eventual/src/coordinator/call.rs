@@ -15,6 +15,7 @@ use super::in_flight::InFlightPermit;
 use super::tally::{Count, Coverage, Progress, Tally};
 use super::{Coordinator, refusal, reported_epoch};
 use crate::replica::Hints;
+use ringkeep_base::CollectMap;
 use ringkeep_base::Env;
 use ringkeep_base::env::Deadline;
 use ringkeep_base::error::{Error, Result};
@@ -239,6 +240,6 @@ impl Coordinator {
             Err(error) => (std::mem::take(&mut state.replies), Some((error, state.newest_epoch))),
         };
         let failures = std::mem::take(&mut state.tally.failed);
-        Answers { replies: replies.into_iter().collect(), failures, error }
+        Answers { replies: replies.into_iter().collect_map(), failures, error }
     }
 }

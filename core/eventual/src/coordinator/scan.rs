@@ -14,6 +14,7 @@ use super::quorum::Requirement;
 use super::tally::{Count, Coverage};
 use super::{Coordinator, KeyReplicas, no_such_bucket};
 use crate::replica::{CopySet, PageQuery};
+use ringkeep_base::CollectMap;
 use ringkeep_base::account;
 use ringkeep_base::error::{Error, ErrorKind, Result};
 use ringkeep_base::ids::{BucketId, Epoch, NodeNumber};
@@ -226,7 +227,7 @@ impl Coordinator {
             let items = items.into_iter().filter(|item| item.bucket == request.bucket);
             (node, Listed { items: items.map(|item| (item.key, item.content)).collect(), more })
         });
-        Ok(lists.collect())
+        Ok(lists.collect_map())
     }
 }
 

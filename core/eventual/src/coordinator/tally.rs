@@ -4,6 +4,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use super::quorum::{Group, Requirement, quorum_detail, unavailable};
+use ringkeep_base::CollectMap;
 use ringkeep_base::error::{Error, ErrorKind, reasons};
 use ringkeep_base::ids::NodeNumber;
 use ringkeep_ring::preference::Nodes;
@@ -85,7 +86,7 @@ impl Tally {
     /// The replicas that have not replied, and why.
     fn reasons(&self) -> BTreeMap<String, String> {
         let mut replicas: BTreeMap<_, _> =
-            self.failed.iter().map(|(node, reason)| (format!("n{node}"), reason.clone())).collect();
+            self.failed.iter().map(|(node, reason)| (format!("n{node}"), reason.clone())).collect_map();
         let asked = self.requirement.owners().into_iter().chain(self.asked.iter().copied());
         for node in asked.filter(|node| !self.answered.contains(node)) {
             replicas.entry(format!("n{node}")).or_insert_with(|| "no answer".to_owned());
@@ -224,7 +225,7 @@ impl Coverage {
         let reasons: String =
             self.failed.iter().map(|(node, reason)| format!("; n{node}: {reason}")).collect();
         let replicas =
-            self.failed.iter().map(|(node, reason)| (format!("n{node}"), reason.clone())).collect();
+            self.failed.iter().map(|(node, reason)| (format!("n{node}"), reason.clone())).collect_map();
         let detail = quorum_detail(needed, self.answered.len(), replicas);
         Error::new(kind, format!("{text}{reasons}")).with_detail(detail)
     }

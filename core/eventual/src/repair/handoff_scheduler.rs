@@ -13,6 +13,7 @@ use super::exchange::{Exchange, Exchanged};
 use super::handoff::{Handoff, Round};
 use crate::Context;
 use crate::replica::Noted;
+use ringkeep_base::CollectMap;
 use ringkeep_base::error::Result;
 use ringkeep_base::ids::{BucketId, CopyNumber, NodeNumber, PartitionId};
 use ringkeep_peers::current;
@@ -266,7 +267,7 @@ impl HandoffScheduler {
         for partitions in pending.chunks(ROOTS) {
             let mark = self.context.hints.mark();
             let copies: BTreeMap<_, _> =
-                partitions.iter().map(|partition| (*partition, self.actor(*partition))).collect();
+                partitions.iter().map(|partition| (*partition, self.actor(*partition))).collect_map();
             let mut exchanged = Exchanged::default();
             let states = self.exchange.roots(owner, partitions, &mut exchanged).await;
             self.count(exchanged);

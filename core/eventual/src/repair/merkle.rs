@@ -10,6 +10,7 @@ use bytes::Bytes;
 use super::exchange::{Exchange, Exchanged};
 use crate::replica::TreeSummary;
 use crate::replica::merkle::{BITS_MAX, LEVEL_BITS, Region, differing};
+use ringkeep_base::CollectMap;
 use ringkeep_base::error::{Error, Result};
 use ringkeep_base::ids::{BucketId, NodeNumber, PartitionId};
 use ringkeep_ring::{Kind, Topology};
@@ -118,7 +119,7 @@ impl Exchange {
         };
         let ours = self.context.replica.trees.summaries(partition, is_owned);
         let (Some(ours), Some(theirs)) = (ours, trees) else { return Ok(false) };
-        let theirs: BTreeMap<_, _> = theirs.into_iter().map(|tree| (tree.bucket, tree.sum)).collect();
+        let theirs: BTreeMap<_, _> = theirs.into_iter().map(|tree| (tree.bucket, tree.sum)).collect_map();
         Ok(ours.iter().all(|tree| theirs.get(&tree.bucket) == Some(&tree.total)))
     }
 
@@ -194,9 +195,9 @@ impl Exchange {
         exchanged.unsound += u64::from(!counts);
         let ours = self.context.replica.trees.summaries(partition, |bucket| shared.contains(&bucket));
         let (Some(ours), Some(theirs)) = (ours, trees) else { return Ok(None) };
-        let ours = ours.into_iter().map(|tree| (tree.bucket, tree)).collect();
+        let ours = ours.into_iter().map(|tree| (tree.bucket, tree)).collect_map();
         let theirs = theirs.into_iter().filter(|tree| shared.contains(&tree.bucket));
-        Ok(Some((ours, theirs.map(|tree| (tree.bucket, tree)).collect())))
+        Ok(Some((ours, theirs.map(|tree| (tree.bucket, tree)).collect_map())))
     }
 
     /// Repairs one bucket. Returns false if a tree is no longer available.
@@ -301,7 +302,7 @@ impl Exchange {
             let reply = self.ask_merkle(pair.peer, request, exchanged).await?;
             let MerkleResponse::Leaves { counts, until, keys } = reply else { return Err(wrong()) };
             exchanged.unsound += u64::from(!counts);
-            let mut theirs: BTreeMap<Bytes, u128> = keys.into_iter().collect();
+            let mut theirs: BTreeMap<Bytes, u128> = keys.into_iter().collect_map();
             let belongs = |key: &Bytes| topology.partition_of(bucket, key) == pair.partition;
             if (!until.is_empty() && until <= after) || !theirs.keys().all(belongs) {
                 return Err(Error::corrupt("a page with keys of another range"));

@@ -8,6 +8,7 @@ use bytes::Bytes;
 
 use super::exchange::{Exchange, Exchanged, Position};
 use crate::replica::{CopyId, PageQuery};
+use ringkeep_base::CollectMap;
 use ringkeep_base::error::{Error, ErrorKind, Result};
 use ringkeep_base::ids::{BucketId, NodeNumber, PartitionId, Time};
 use ringkeep_causality::encoding;
@@ -78,7 +79,7 @@ impl Exchange {
             let request = PageRequest { bucket, inclusive: true, ..request };
             let (theirs, their_last) = self.ask_page(owner, request, &mut exchanged).await?;
             let theirs: BTreeMap<Position, Bytes> =
-                theirs.into_iter().map(|item| ((item.bucket, item.key), item.content)).collect();
+                theirs.into_iter().map(|item| ((item.bucket, item.key), item.content)).collect_map();
             // The last position that both pages cover, or `None` for the end.
             let our_last = ours.last().filter(|_| page.more).map(|(last, _)| last.clone());
             after = our_last.into_iter().chain(their_last).min();

@@ -13,6 +13,7 @@ use super::locks::stripe_of;
 use super::mint::{Mint, Minted, Refusal};
 use super::store::{OpenCopy, Replica, Target};
 use super::trees::RecordChange;
+use ringkeep_base::CollectMap;
 use ringkeep_base::error::{ErrorKind, Result};
 use ringkeep_base::ids::{BucketId, PartitionId, Time};
 use ringkeep_causality::encoding;
@@ -74,7 +75,7 @@ impl Replica {
         // In ascending order, to prevent deadlocks.
         let numbers: BTreeSet<_> = records.iter().map(|(key, _)| stripe_of(bucket, key)).collect();
         let lock = |number| Some((number, self.locks.stripes.get::<usize>(number)?.lock.lock()));
-        let mut stripes: BTreeMap<_, _> = numbers.into_iter().filter_map(lock).collect();
+        let mut stripes: BTreeMap<_, _> = numbers.into_iter().filter_map(lock).collect_map();
         self.retired.check(bucket)?;
         self.clock.check_age(captured)?;
         let Some(stored) = stored() else { return all() };

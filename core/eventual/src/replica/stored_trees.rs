@@ -10,6 +10,7 @@ use bytes::{Buf, BufMut, Bytes};
 use super::merkle::Tree;
 use super::trees::Forest;
 use super::trees::Trees;
+use ringkeep_base::CollectMap;
 use ringkeep_base::error::{ErrorKind, Result};
 use ringkeep_base::ids::{BucketId, CopyNumber, PartitionId};
 use ringkeep_storage::engine::{Batch, Engine};
@@ -142,5 +143,5 @@ fn whole(
         .filter_map(|(partition, (generation, buckets))| {
             Some((partition, (generation, forest(buckets).ok()?)))
         })
-        .collect()
+        .collect_map()
 }

@@ -16,6 +16,7 @@ use super::copies::CopyState;
 use super::merkle::{BITS_MIN, Region, Tree, short};
 use super::page::PageQuery;
 use super::store::Replica;
+use ringkeep_base::CollectMap;
 use ringkeep_base::error::{Error, ErrorKind, Result};
 use ringkeep_base::ids::{BucketId, CopyNumber, PartitionId};
 use ringkeep_causality::{RecordHash, encoding};
@@ -391,7 +392,7 @@ impl Replica {
             self.trees.doubt(partition);
             while self.build_trees(partition)?.is_some() {}
             let counted = self.trees.summaries(partition, |_| true).unwrap_or_default();
-            let found: BTreeMap<_, _> = found.iter().filter(|(_, tree)| tree.keys() > 0).collect();
+            let found: BTreeMap<_, _> = found.iter().filter(|(_, tree)| tree.keys() > 0).collect_map();
             for summary in &counted {
                 let tree = found.get(&summary.bucket);
                 let (keys, total) = tree.map_or((0, 0), |tree| (tree.keys(), tree.total()));

@@ -10,6 +10,7 @@ use super::audit::THIS_PROCESS;
 use super::jobs::{Body, Progress, body};
 use super::{Administration, restore};
 use crate::Node;
+use ringkeep_base::env::BoxFuture;
 use ringkeep_base::error::{Error, ErrorKind, Result};
 use ringkeep_base::settings::check_path;
 use ringkeep_base::watched::Watched;
@@ -48,11 +49,17 @@ impl Node {
     /// # Errors
     /// `InvalidArgument` if the directory is not empty or the node is in memory, `Corruption` if the data is
     /// damaged, `Io`, `StorageFull`.
-    pub async fn backup(&self, directory: &Path, on_progress: OnProgress<'_>) -> Result<BackedUp> {
-        let action = Some(format!("backup {}", directory.display()));
-        let core = self.core();
-        let doing = core.administration.backup(directory, on_progress);
-        core.audit.run(THIS_PROCESS, action, doing).await.map_err(|error| error.during("backup"))
+    pub fn backup<'a>(
+        &'a self,
+        directory: &'a Path,
+        on_progress: OnProgress<'a>,
+    ) -> BoxFuture<'a, Result<BackedUp>> {
+        Box::pin(async move {
+            let action = Some(format!("backup {}", directory.display()));
+            let core = self.core();
+            let doing = core.administration.backup(directory, on_progress);
+            core.audit.run(THIS_PROCESS, action, doing).await.map_err(|error| error.during("backup"))
+        })
     }
 
     /// Loads backups of another cluster's nodes into this cluster, which must be empty. On return, every
@@ -64,11 +71,17 @@ impl Node {
     ///   several clusters or from this one.
     /// - `ClockSkew` if the clock of a backup is not safely behind this node's clock.
     /// - `QuorumUnavailable` if an owner is unreachable. Repeat the restore with the same backups.
-    pub async fn restore(&self, directories: &[PathBuf], on_progress: OnProgress<'_>) -> Result<Restored> {
-        let action = Some(format!("restore {directories:?}"));
-        let core = self.core();
-        let doing = restore::restore(&core, directories, on_progress);
-        core.audit.run(THIS_PROCESS, action, doing).await.map_err(|error| error.during("restore"))
+    pub fn restore<'a>(
+        &'a self,
+        directories: &'a [PathBuf],
+        on_progress: OnProgress<'a>,
+    ) -> BoxFuture<'a, Result<Restored>> {
+        Box::pin(async move {
+            let action = Some(format!("restore {directories:?}"));
+            let core = self.core();
+            let doing = restore::restore(&core, directories, on_progress);
+            core.audit.run(THIS_PROCESS, action, doing).await.map_err(|error| error.during("restore"))
+        })
     }
 }
 

@@ -3,6 +3,7 @@
 use std::collections::BTreeMap;
 use std::time::Duration;
 
+use ringkeep_base::CollectMap;
 use ringkeep_base::NodeNumber;
 use ringkeep_base::settings::Settings;
 use ringkeep_ring::MovePlanner;
@@ -46,7 +47,7 @@ pub(super) fn absence_notes(
     if absent.is_empty() {
         return Vec::new();
     }
-    let up: Reports = up.into_iter().map(|member| (number(member), Report::default())).collect();
+    let up: Reports = up.into_iter().map(|member| (number(member), Report::default())).collect_map();
     let is_ephemeral =
         |member: &&MemberInfo| topology.members.get(&number(member)).is_some_and(|one| one.ephemeral);
     let voters = topology.voters.iter().filter(|voter| up.contains_key(voter)).count();

@@ -4,6 +4,7 @@ use super::problems::ProblemKind;
 use super::{Operation, OperationLatency};
 use crate::lifecycle::engines;
 use crate::{Node, NodeCore};
+use ringkeep_base::env::BoxFuture;
 use ringkeep_base::error::Result;
 use ringkeep_base::ids::NodeNumber;
 use ringkeep_membership::Members;
@@ -87,8 +88,8 @@ impl Node {
     ///
     /// # Errors
     /// `QuorumUnavailable`, `StorageFull` or `Io` with the reason.
-    pub async fn check_started(&self) -> Result<()> {
-        self.core().health.check_started().await
+    pub fn check_started(&self) -> BoxFuture<'_, Result<()>> {
+        Box::pin(async move { self.core().health.check_started().await })
     }
 
     /// The load and clock of each member, including this node.

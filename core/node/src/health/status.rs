@@ -11,7 +11,7 @@ use crate::ephemeral::Departures;
 use crate::lifecycle::{NodeContext, Serving, engines};
 use crate::topology::{Joining, NodeTopology};
 use ringkeep_base::versions::RELEASE;
-use ringkeep_base::{Error, ErrorKind, NodeNumber, Result};
+use ringkeep_base::{CollectMap, Error, ErrorKind, NodeNumber, Result};
 use ringkeep_eventual::coordinator::available::partitions_available;
 use ringkeep_membership::Members;
 use ringkeep_peers::TopologySource;
@@ -78,7 +78,7 @@ impl Health {
         let me = self.context.serving.get().map(|serving| serving.number).unwrap_or_default();
         let read = |members: &mut Members| {
             let states = members.states().map(|state| (state.number, state.recovering.clone()));
-            states.collect::<BTreeMap<_, _>>()
+            states.collect_map()
         };
         let mut recovering = self.topology.with_members(read).unwrap_or_default();
         recovering.insert(me, self.context.serving.get().map(Serving::recovering).unwrap_or_default());
@@ -164,7 +164,7 @@ impl Health {
         let mut problems: BTreeMap<u32, Vec<String>> = self
             .topology
             .with_members(|members| {
-                members.states().map(|state| (state.number.0, state.problems.clone())).collect()
+                members.states().map(|state| (state.number.0, state.problems.clone())).collect_map()
             })
             .unwrap_or_default();
         let own = self.problems.current();

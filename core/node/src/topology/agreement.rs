@@ -12,6 +12,7 @@ use super::founding::first_topology;
 use super::moves::decode_report;
 use super::paxos::{Attempt, Paxos, Voter};
 use crate::lifecycle::{NodeContext, Serving};
+use ringkeep_base::CollectMap;
 use ringkeep_base::env::{Deadline, Env};
 use ringkeep_base::error::{Error, ErrorKind, Result};
 use ringkeep_base::ids::{Epoch, NodeNumber};
@@ -390,7 +391,7 @@ impl Agreement {
         let ask = Kind::AskMoves(proto::AskMoves { epoch: Some(epoch.into()) });
         let mut replies = self.paxos.ask_voters(&others, &ask, deadline);
         let own = |me| (me, Report { epoch, ..self.report() });
-        let mut reached: Reports = me.map(own).into_iter().collect();
+        let mut reached: Reports = me.map(own).into_iter().collect_map();
         while let Some((node, reply)) = replies.recv().await {
             if let Ok(Kind::MovesReply(reply)) = reply
                 && let Ok(report) = decode_report(reply)

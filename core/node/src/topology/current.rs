@@ -12,6 +12,7 @@ use super::routing::Unstored;
 use super::standing::Standing;
 use crate::health::NodeClock;
 use crate::lifecycle::{NodeContext, Serving, engines};
+use ringkeep_base::CollectMap;
 use ringkeep_base::env::{BoxFuture, Deadline, Env};
 use ringkeep_base::error::{Error, ErrorKind, Result};
 use ringkeep_base::events::{EventKind, Events};
@@ -444,7 +445,7 @@ impl NodeTopology {
                 let starts = members.states().map(|state| (state.number, state.start));
                 let own = members.own();
                 let own = Peer { number: own.number.0, address: own.address.clone(), start: own.start };
-                (starts.collect::<BTreeMap<_, _>>(), Some(own))
+                (starts.collect_map(), Some(own))
             })
             .unwrap_or_default();
         let others = addresses.into_iter().map(|(node, address)| Peer {

@@ -11,6 +11,7 @@ use tokio::time::Instant;
 use super::{Agreement, NodeTopology};
 use crate::lifecycle::{NodeContext, ShutdownGate};
 use ringkeep_base::Backoff;
+use ringkeep_base::CollectMap;
 use ringkeep_base::env::Env;
 use ringkeep_base::error::{Error, ErrorKind, Result};
 use ringkeep_base::ids::{Epoch, NodeNumber, PartitionId};
@@ -257,7 +258,7 @@ impl Moves {
             missed_ms: missed
                 .into_iter()
                 .map(|(node, time)| (node.0, u32::try_from(time.as_millis()).unwrap_or(u32::MAX)))
-                .collect(),
+                .collect_map(),
             closing,
         }))
     }
@@ -291,7 +292,7 @@ pub(super) fn decode_report(reply: proto::MovesReply) -> Result<Report> {
             .missed_ms
             .into_iter()
             .map(|(node, ms)| (NodeNumber(node), Duration::from_millis(ms.into())))
-            .collect(),
+            .collect_map(),
         closing: reply.closing,
     })
 }

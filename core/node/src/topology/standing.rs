@@ -10,6 +10,7 @@ use parking_lot::Mutex;
 use tokio::time::Instant;
 
 use super::NodeTopology;
+use ringkeep_base::CollectMap;
 use ringkeep_base::error::Result;
 use ringkeep_base::ids::NodeNumber;
 use ringkeep_peers::TopologySource;
@@ -118,7 +119,7 @@ impl NodeTopology {
             let (since, earlier) = *missed.entry(node).or_insert((now, Duration::ZERO));
             (node, earlier.saturating_add(now.saturating_duration_since(since)))
         };
-        absent.into_iter().map(time).collect()
+        absent.into_iter().map(time).collect_map()
     }
 
     /// Stores for the next process how long this node has missed ephemeral members.

@@ -7,6 +7,7 @@ use super::queue::Queue;
 use super::rows::held;
 use super::tree::{DATA_CENTRE_LEVEL, Tree};
 use super::{OWNERS_MAX, POSITIONS_MAX};
+use ringkeep_base::CollectMap;
 
 /// Extends the merged rows with nodes from the data centres' lists, in their order. Returns the index of the
 /// data centre for every place. `wish` names the data centres that had the places before.
@@ -66,5 +67,5 @@ pub(super) fn merge(
 /// Returns the group of each data centre in the tree.
 fn groups<'a>(tree: &Tree, lists: &BTreeMap<&'a str, Vec<Vec<u32>>>) -> BTreeMap<&'a str, usize> {
     let group = |rows: &Vec<Vec<u32>>| rows.first()?.first().map(|node| tree.path(*node)[DATA_CENTRE_LEVEL]);
-    lists.iter().filter_map(|(name, rows)| Some((*name, group(rows)?))).collect()
+    lists.iter().filter_map(|(name, rows)| Some((*name, group(rows)?))).collect_map()
 }

@@ -4,7 +4,7 @@
 use std::collections::BTreeSet;
 
 use super::Placement;
-use ringkeep_base::{NodeNumber, PartitionId};
+use ringkeep_base::{CollectMap, NodeNumber, PartitionId};
 
 impl Placement {
     /// Returns the names of the data centres.
@@ -31,8 +31,10 @@ impl Placement {
             self.order.iter().map(row).collect()
         };
         let none = vec![Vec::new(); partitions];
-        let lists =
-            names.iter().map(|name| (name.clone(), self.lists.get(name).unwrap_or(&none).clone())).collect();
+        let lists = names
+            .iter()
+            .map(|name| (name.clone(), self.lists.get(name).unwrap_or(&none).clone()))
+            .collect_map();
         Self { lists, order }
     }
 
@@ -55,7 +57,7 @@ impl Placement {
             self.order.iter().map(|row| row.iter().filter_map(place).collect()).collect()
         };
         let lists = self.lists.iter().filter(|(name, _)| names.contains(*name));
-        Self { lists: lists.map(|(name, lists)| (name.clone(), lists.clone())).collect(), order }
+        Self { lists: lists.map(|(name, lists)| (name.clone(), lists.clone())).collect_map(), order }
     }
 
     /// Replaces the row of a partition by that of another placement with the same data centres.

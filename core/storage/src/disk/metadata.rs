@@ -21,6 +21,7 @@ use super::view::View;
 use crate::engine::{Batch, Lsn, Operation, ScanPage};
 use crate::key::{is_own, own_bounds};
 use crate::unreadable::read_damaged;
+use ringkeep_base::CollectMap;
 use ringkeep_base::error::{Error, Result};
 
 /// Number of identical files.
@@ -176,7 +177,7 @@ impl MetadataFiles {
     pub(super) fn new(folder: PathBuf, recalled: Recalled, faults: Faults) -> Self {
         let next_number = recalled.next_number;
         let entries = recalled.entries.into_iter();
-        let known = entries.filter_map(|(key, (_, value))| Some((key, value?))).collect();
+        let known = entries.filter_map(|(key, (_, value))| Some((key, value?))).collect_map();
         let known = NodeMetadata(Arc::new(RwLock::new(known)));
         Self { folder, known, open: None, next_number, unsynced: false, faults }
     }

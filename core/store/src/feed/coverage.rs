@@ -8,6 +8,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use tokio::time::Instant;
 
+use ringkeep_base::CollectMap;
 use ringkeep_base::ids::{BucketId, Epoch, NodeNumber, PartitionId};
 use ringkeep_base::planted;
 use ringkeep_ring::{BucketSettings, Topology, majority};
@@ -65,7 +66,7 @@ impl Coverage {
         let link =
             Link { is_trusted: true, is_down: false, revision: 0, epoch: Epoch::default(), heard: now };
         let mut coverage = Self {
-            links: topology.members.keys().map(|member| (*member, link)).collect(),
+            links: topology.members.keys().map(|member| (*member, link)).collect_map(),
             epoch: topology.epoch,
             owners_since: Vec::new(),
             uncovered: BTreeSet::new(),

@@ -215,9 +215,11 @@ impl Mirror {
     ///
     /// # Errors
     /// `Timeout`, `QuorumUnavailable`, and the final errors of `get`.
-    pub async fn sync(&self, timeout: Option<Duration>) -> Result<()> {
-        let synced = async { self.watcher.sync(self.watcher.bucket.deadline(timeout)?).await };
-        synced.await.map_err(|error| error.during("sync"))
+    pub fn sync(&self, timeout: Option<Duration>) -> BoxFuture<'_, Result<()>> {
+        Box::pin(async move {
+            let synced = async { self.watcher.sync(self.watcher.bucket.deadline(timeout)?).await };
+            synced.await.map_err(|error| error.during("sync"))
+        })
     }
 
     /// Ends the mirror, and frees its memory. Idempotent.

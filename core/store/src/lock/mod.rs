@@ -232,7 +232,9 @@ impl Lock {
     /// # Errors
     /// `ConditionFailed` if the lock was lost before. After any other error, the lock is not renewed any more,
     /// and the release is repeated in the background.
-    pub async fn release(&self) -> Result<()> {
-        self.guard.finish(Ending::Released, 0).await.map_err(|error| error.during("release"))
+    pub fn release(&self) -> BoxFuture<'_, Result<()>> {
+        Box::pin(async move {
+            self.guard.finish(Ending::Released, 0).await.map_err(|error| error.during("release"))
+        })
     }
 }

@@ -76,19 +76,21 @@ impl Client {
     ///
     /// # Errors
     /// The same as for `connect`.
-    pub async fn connect_with(
+    pub fn connect_with(
         options: ConnectOptions,
         settings: Settings,
         env: Env,
         transport: Arc<dyn Transport>,
-    ) -> Result<Self> {
-        let deadline = env.deadline(options.defaults.timeout.unwrap_or(settings.timeout()));
-        let client = Self::over(options, settings, env, transport, None)?;
-        client.source.refresh(Epoch { era: 0, number: 1 }, deadline).await?;
-        client.check_defaults()?;
-        let env = client.store.env();
-        env.spawn(FetchedTopology::follow(Arc::downgrade(&client.source), env.clone()));
-        Ok(client)
+    ) -> BoxFuture<'static, Result<Self>> {
+        Box::pin(async move {
+            let deadline = env.deadline(options.defaults.timeout.unwrap_or(settings.timeout()));
+            let client = Self::over(options, settings, env, transport, None)?;
+            client.source.refresh(Epoch { era: 0, number: 1 }, deadline).await?;
+            client.check_defaults()?;
+            let env = client.store.env();
+            env.spawn(FetchedTopology::follow(Arc::downgrade(&client.source), env.clone()));
+            Ok(client)
+        })
     }
 
     /// Rejects defaults that would have no effect. They apply to the default bucket, and only if that is

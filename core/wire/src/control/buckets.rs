@@ -5,7 +5,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use bytes::Bytes;
-use ringkeep_base::{BucketId, Error, PartitionId, Result};
+use ringkeep_base::{BucketId, CollectMap, Error, PartitionId, Result};
 use ringkeep_ring::{BucketSettings, Consistency, Kind, Level as BucketLevel, Replicas, Resolver};
 
 use super::proto::Epoch;
@@ -187,7 +187,7 @@ fn decode_level(what: &str, message: Option<Level>) -> Result<BucketLevel> {
 
 impl From<&BTreeMap<String, u8>> for PerDataCentre {
     fn from(counts: &BTreeMap<String, u8>) -> Self {
-        Self { counts: counts.iter().map(|(name, count)| (name.clone(), u32::from(*count))).collect() }
+        Self { counts: counts.iter().map(|(name, count)| (name.clone(), u32::from(*count))).collect_map() }
     }
 }
 

@@ -3,7 +3,9 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use ringkeep_base::ids::Time;
-use ringkeep_base::{Capabilities, ClusterId, Epoch, Error, NodeNumber, PartitionId, Result, VersionRange};
+use ringkeep_base::{
+    Capabilities, ClusterId, CollectMap, Epoch, Error, NodeNumber, PartitionId, Result, VersionRange,
+};
 use ringkeep_ring::buckets::BUCKETS_MAX;
 use ringkeep_ring::hash::PARTITIONS_MAX;
 use ringkeep_ring::members::DEPARTED_MAX;
@@ -107,7 +109,7 @@ impl TryFrom<proto::Topology> for Topology {
             placement: placement(message.data_centres, &message.order, partitions)?,
             target,
             moves: moves(message.moves)?,
-            departing: message.departing.into_iter().map(departing).collect(),
+            departing: message.departing.into_iter().map(departing).collect_map(),
             relocating: message.relocating.iter().map(relocating).collect::<Result<_>>()?,
             departed: message.departed.into_iter().collect(),
             changed: changed(&message.changed_eras, &message.changed_numbers)?,

@@ -1,6 +1,7 @@
 //! The API of applications under random faults, and the planted bugs that it must reveal. `RINGKEEP_SEEDS`,
 //! `RINGKEEP_SEED_FIRST` and `RINGKEEP_SEED` work as for the other seeds.
 
+use std::ops::Range;
 use std::time::Duration;
 
 use ringkeep::Transaction;
@@ -15,7 +16,7 @@ use ringkeep_simulation::cluster::Plan;
 use ringkeep_simulation::faults::Fault;
 
 use super::planted::is_caught;
-use super::seeds::{number, on_all_threads};
+use super::seeds::{number, on_all_threads, seeds};
 use super::strong::create;
 
 /// Each bug with the promise that it breaks.
@@ -37,25 +38,24 @@ const WAITING_BUGS: [(Bug, &str); 3] =
 
 #[test]
 fn locks_retries_transactions_and_expiry_keep_their_promises() {
-    all_seeds_pass(run, 300);
+    all_seeds_pass(run, seeds(50, 300));
 }
 
 #[test]
 fn queues_semaphores_rate_limits_and_waiters_keep_their_promises() {
-    all_seeds_pass(run_waiting, 60);
+    all_seeds_pass(run_waiting, seeds(15, 60));
 }
 
 #[expect(clippy::print_stdout, reason = "the harness shows the log of a seed")]
-fn all_seeds_pass(run: fn(u64) -> Report, count: u64) {
+fn all_seeds_pass(run: fn(u64) -> Report, seeds: Range<u64>) {
     if let Some(seed) = number("RINGKEEP_SEED") {
         let report = run(seed);
         report.log.iter().for_each(|line| println!("{line}"));
         assert_eq!(report.violations, []);
         return;
     }
-    let (first, count) =
-        (number("RINGKEEP_SEED_FIRST").unwrap_or(0), number("RINGKEEP_SEEDS").unwrap_or(count));
-    let results = on_all_threads(first..first + count, |seed| {
+    let count = seeds.end - seeds.start;
+    let results = on_all_threads(seeds, |seed| {
         let report = run(seed);
         (report.succeeded, report.violations.first().map(|found| format!("seed {seed}: {found}")))
     });

@@ -13,7 +13,7 @@ use ringkeep_simulation::faults::Fault;
 use ringkeep_simulation::liveness::{VOTES, WORKS, run};
 
 use super::planted::is_caught;
-use super::seeds::{number, on_all_threads};
+use super::seeds::{number, on_all_threads, seeds};
 use super::strong::{create, key_of};
 
 #[test]
@@ -24,10 +24,8 @@ fn keys_work_and_votes_return_under_partial_partitions_and_reboots() {
         assert_eq!(violations, []);
         return;
     }
-    let first = number("RINGKEEP_SEED_FIRST").unwrap_or(0);
-    let seeds = first..first + number("RINGKEEP_SEEDS").unwrap_or(100);
     let failure = |seed| run(seed).0.first().map(|found| format!("seed {seed}: {found}"));
-    let failures: Vec<_> = on_all_threads(seeds, failure).into_iter().flatten().collect();
+    let failures: Vec<_> = on_all_threads(seeds(20, 100), failure).into_iter().flatten().collect();
     assert!(failures.is_empty(), "{} seeds failed\n{}", failures.len(), failures.join("\n"));
 }
 

@@ -7,14 +7,9 @@ use std::time::Duration;
 use ringkeep::{AdminOperation, Settings};
 use ringkeep_simulation::deployment::{Deployment, EVENTUAL, NAME};
 
-use crate::seeds::{number, on_all_threads};
+use crate::seeds::{on_all_threads, seeds};
 
 const SECOND: Duration = Duration::from_secs(1);
-
-fn seeds(default: u64) -> std::ops::Range<u64> {
-    let first = number("RINGKEEP_SEED_FIRST").unwrap_or(0);
-    first..first + number("RINGKEEP_SEEDS").unwrap_or(default)
-}
 
 /// Runs a test on this many replicas that are ready and have written for a while.
 fn with_replicas(count: usize, tune: impl FnOnce(&mut Settings), test: impl AsyncFnOnce(&Deployment)) {
@@ -128,7 +123,7 @@ async fn random_step(app: &Deployment) {
 
 #[test]
 fn random_deployments_and_faults_lose_nothing() {
-    let runs = on_all_threads(seeds(40), |seed| {
+    let runs = on_all_threads(seeds(6, 40), |seed| {
         let run = || {
             Deployment::run(
                 seed,
@@ -158,7 +153,7 @@ fn random_deployments_and_faults_lose_nothing() {
 
 #[test]
 fn replicas_that_start_under_faults_create_one_cluster() {
-    on_all_threads(seeds(100), |seed| {
+    on_all_threads(seeds(20, 100), |seed| {
         let expect = u32::try_from(1 + seed % 3).unwrap();
         Deployment::run(
             seed,

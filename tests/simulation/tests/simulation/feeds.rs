@@ -14,7 +14,7 @@ use ringkeep_simulation::faults::Fault;
 use ringkeep_simulation::feeds::{ENDS_EQUAL, IN_ORDER, run};
 
 use super::planted::is_caught;
-use super::seeds::{number, on_all_threads};
+use super::seeds::{number, on_all_threads, seeds};
 use super::strong::create;
 
 const SECOND: Duration = Duration::from_secs(1);
@@ -27,8 +27,9 @@ fn watchers_mirrors_and_subscribers_keep_their_promises_under_faults() {
         assert_eq!(report.violations, []);
         return;
     }
-    let (first, count) = (number("RINGKEEP_SEED_FIRST").unwrap_or(0), number("RINGKEEP_SEEDS").unwrap_or(90));
-    let results = on_all_threads(first..first + count, |seed| {
+    let seeds = seeds(18, 90);
+    let count = seeds.end - seeds.start;
+    let results = on_all_threads(seeds, |seed| {
         let report = run(seed);
         (
             report.arrived,

@@ -10,7 +10,7 @@ use ringkeep_simulation::{Scale, World, run, scenes};
 use ringkeep_wire::Kind;
 use ringkeep_wire::control::encode_topology;
 
-use super::seeds::{number, on_all_threads};
+use super::seeds::{on_all_threads, seeds};
 
 const NODES: u32 = 40;
 
@@ -65,8 +65,9 @@ fn members_receive_a_patch_unless_they_lack_the_previous_topology() {
 
 #[test]
 fn a_large_cluster_keeps_its_promises() {
-    let first = number("RINGKEEP_SEED_FIRST").unwrap_or(0);
-    let seeds = first..first + number("RINGKEEP_SEEDS").map_or(6, |seeds| seeds.div_ceil(50));
+    // One run costs as much as 50 of a small cluster.
+    let small = seeds(50, 300);
+    let seeds = small.start..small.start + (small.end - small.start).div_ceil(50);
     let failures = on_all_threads(seeds, |seed| run(seed, Scale { nodes: 24, ..Scale::default() }).failure());
     let failures: Vec<String> = failures.into_iter().flatten().collect();
     assert!(failures.is_empty(), "{}", failures.join("\n"));

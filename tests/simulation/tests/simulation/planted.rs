@@ -1,7 +1,11 @@
 //! Planted bugs. Each must be found within 200 seeds, and the seed that finds it must pass without the bug.
 //! Random faults reveal most bugs. Some need several faults in a certain order, so their tests arrange these.
-//! `RINGKEEP_SEED_FIRST=s` starts with another seed.
+//!
+//! `planted_seeds.txt` has a seed that finds each bug. A test searches only if that seed no longer does.
+//! `UPDATE_SEEDS=1` stores the seeds that it finds. `RINGKEEP_SEED_FIRST=s` always searches, from this seed on.
 
+use std::collections::BTreeMap;
+use std::fs::File;
 use std::time::Duration;
 
 use ringkeep_base::planted::{Bug, plant};
@@ -15,6 +19,7 @@ use ringkeep_simulation::{Scale, World, run, scenes};
 
 use super::seeds::{number, on_all_threads};
 
+const SEEDS_FILE: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/planted_seeds.txt");
 /// Number of seeds to try.
 const SEEDS: u64 = 200;
 const GOES_BACK: &str = "quorum reads never go back in time";
@@ -34,14 +39,56 @@ const BUGS: [(Bug, &str); 9] = [
     (Bug::FullDiskRefuses, "one failing disk refuses no request"),
 ];
 
+/// Returns the stored seeds by the name of their bug, and a lock on their file.
+fn read_seeds() -> (BTreeMap<String, u64>, File) {
+    let file = File::open(SEEDS_FILE).unwrap();
+    file.lock().unwrap();
+    let mut seeds = BTreeMap::new();
+    for line in std::io::read_to_string(&file).unwrap().lines() {
+        let (bug, seed) = line.split_once(' ').unwrap();
+        seeds.insert(bug.to_owned(), seed.parse().unwrap());
+    }
+    (seeds, file)
+}
+
+/// The stored seed of a bug, or 0 for a new bug.
+pub(crate) fn stored_seed(bug: Bug) -> u64 {
+    let (seeds, _lock) = read_seeds();
+    seeds.get(&format!("{bug:?}")).copied().unwrap_or(0)
+}
+
+fn store_seed(bug: Bug, seed: u64) {
+    let (mut seeds, _lock) = read_seeds();
+    seeds.insert(format!("{bug:?}"), seed);
+    let lines: Vec<_> = seeds.iter().map(|(bug, seed)| format!("{bug} {seed}\n")).collect();
+    std::fs::write(SEEDS_FILE, lines.concat()).unwrap();
+}
+
 /// Checks that `breaks` is true for one of the seeds with the bug, and false for the same seed without it.
 pub(crate) fn is_caught(bug: Bug, breaks: impl Fn(u64) -> bool) {
-    let first = number("RINGKEEP_SEED_FIRST").unwrap_or(0);
+    let candidates: Vec<u64> = match number("RINGKEEP_SEED_FIRST") {
+        Some(first) => (first..first + SEEDS).collect(),
+        None => std::iter::once(stored_seed(bug)).chain(0..SEEDS).collect(),
+    };
     plant(Some(bug));
-    let seed = (first..first + SEEDS).find(|seed| breaks(*seed));
+    let seed = candidates.into_iter().find(|seed| breaks(*seed));
     plant(None);
     let seed = seed.unwrap_or_else(|| panic!("{bug:?} was not found in {SEEDS} seeds"));
     assert!(!breaks(seed), "seed {seed} breaks the promise without {bug:?}, too");
+    if std::env::var_os("UPDATE_SEEDS").is_some() {
+        store_seed(bug, seed);
+    }
+}
+
+#[test]
+fn every_planted_bug_has_a_stored_seed() {
+    let (seeds, _lock) = read_seeds();
+    for bug in Bug::ALL {
+        assert!(
+            seeds.contains_key(&format!("{bug:?}")),
+            "{bug:?} has no seed: run its test with UPDATE_SEEDS=1"
+        );
+    }
 }
 
 #[test]
@@ -82,7 +129,7 @@ fn siblings_that_pile_up_are_caught() {
 
 /// Checks that deleted data returns in a scripted scenario with this bug, but not without it.
 fn is_caught_in(nodes: u32, bug: Bug, scene: &impl AsyncFn(&World)) {
-    let plan = Plan { record_age_max_ms: 2_000, ..Plan::new(1, nodes, Durability::Sync) };
+    let plan = Plan { record_age_max_ms: 2_000, ..Plan::new(stored_seed(bug), nodes, Durability::Sync) };
     let broken = |planted| {
         plant(planted);
         let broken = World::run(plan, async |world| {

@@ -2,6 +2,7 @@
 //! `RINGKEEP_SEEDS=n` sets the number of seeds and `RINGKEEP_SEED_FIRST=s` the first one. `RINGKEEP_SEED=s`
 //! runs a single seed and prints its log.
 
+use std::ops::Range;
 use std::sync::Mutex;
 use std::sync::atomic::{AtomicU64, Ordering};
 
@@ -26,13 +27,15 @@ pub(crate) fn number(name: &str) -> Option<u64> {
     Some(text.parse().unwrap_or_else(|_| panic!("{name}={text:?} is not a number")))
 }
 
-fn seeds() -> std::ops::Range<u64> {
+/// The seeds of a test: `sample` of them in `make test`, and `all` in `make test-all`.
+pub(crate) fn seeds(sample: u64, all: u64) -> Range<u64> {
     let first = number("RINGKEEP_SEED_FIRST").unwrap_or(0);
-    first..first + number("RINGKEEP_SEEDS").unwrap_or(400)
+    let count = if std::env::var_os("TEST_ALL").is_some() { all } else { sample };
+    first..first + number("RINGKEEP_SEEDS").unwrap_or(count)
 }
 
 /// Runs a function for each seed, with one thread per processor.
-pub(crate) fn on_all_threads<T: Send>(seeds: std::ops::Range<u64>, each: impl Fn(u64) -> T + Sync) -> Vec<T> {
+pub(crate) fn on_all_threads<T: Send>(seeds: Range<u64>, each: impl Fn(u64) -> T + Sync) -> Vec<T> {
     let next = AtomicU64::new(seeds.start);
     let results = Mutex::new(Vec::new());
     let work = || {
@@ -65,7 +68,7 @@ fn every_seed_keeps_its_promises() {
         }
         return;
     }
-    let reports = on_all_threads(seeds(), |seed| {
+    let reports = on_all_threads(seeds(100, 400), |seed| {
         let report = run(seed, Scale::of(seed));
         let operations = (report.history.operations().len(), report.succeeded());
         (operations, [report.history.collections(), report.epochs, report.damaged], report.failure())
@@ -98,8 +101,8 @@ fn every_seed_keeps_its_promises() {
 
 #[test]
 fn the_same_seed_gives_the_same_log() {
-    let seeds = seeds();
-    let twice = ((seeds.end - seeds.start) / 20).clamp(20, 100);
+    let seeds = seeds(5, 20);
+    let twice = (seeds.end - seeds.start).min(100);
     let differences = on_all_threads(0..twice + DIFFERED.len() as u64, |turn| {
         let known = usize::try_from(turn).ok().and_then(|turn| DIFFERED.get(turn));
         let seed = known.copied().unwrap_or_else(|| seeds.start + turn - DIFFERED.len() as u64);

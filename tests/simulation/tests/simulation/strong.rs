@@ -3,6 +3,7 @@
 //! plants a bug, so that the test lists the seeds that find it.
 
 use std::collections::BTreeSet;
+use std::ops::Range;
 use std::time::Duration;
 
 use bytes::Bytes;
@@ -18,7 +19,8 @@ use ringkeep_simulation::faults::Fault;
 use ringkeep_simulation::strong::{Report, run, run_with_ballast, run_with_local_reads};
 use ringkeep_storage::Engine;
 
-use super::seeds::{number, on_all_threads};
+use super::planted::stored_seed;
+use super::seeds::{number, on_all_threads, seeds};
 
 /// The bug that `RINGKEEP_BUG` names.
 fn named_bug() -> Option<Bug> {
@@ -29,23 +31,23 @@ fn named_bug() -> Option<Bug> {
 
 #[test]
 fn strong_buckets_are_linearizable_under_faults() {
-    all_seeds_pass(run, 300);
+    all_seeds_pass(run, seeds(100, 300));
 }
 
 #[test]
 fn strong_buckets_are_linearizable_while_replicas_catch_up() {
-    all_seeds_pass(run_with_ballast, 60);
+    all_seeds_pass(run_with_ballast, seeds(10, 60));
 }
 
 #[test]
 fn local_reads_are_linearizable_under_faults() {
-    let share = all_seeds_pass(run_with_local_reads, 200);
+    let share = all_seeds_pass(run_with_local_reads, seeds(30, 200));
     assert!(share > 0.05, "only {share} of the transactions were local reads");
 }
 
 /// Returns the share of local reads among the answers.
 #[expect(clippy::print_stdout, reason = "shows the log of a seed")]
-fn all_seeds_pass(run: fn(u64) -> Report, seeds: u64) -> f64 {
+fn all_seeds_pass(run: fn(u64) -> Report, seeds: Range<u64>) -> f64 {
     let bug = named_bug();
     if let Some(seed) = number("RINGKEEP_SEED") {
         plant(bug);
@@ -54,8 +56,6 @@ fn all_seeds_pass(run: fn(u64) -> Report, seeds: u64) -> f64 {
         assert_eq!(report.violations, []);
         return 1.0;
     }
-    let first = number("RINGKEEP_SEED_FIRST").unwrap_or(0);
-    let seeds = first..first + number("RINGKEEP_SEEDS").unwrap_or(seeds);
     let reports = on_all_threads(seeds, |seed| {
         plant(bug);
         (seed, run(seed))
@@ -77,30 +77,31 @@ fn all_seeds_pass(run: fn(u64) -> Report, seeds: u64) -> f64 {
 /// leads again.
 fn lost_write_returns(planted: Option<Bug>) -> bool {
     plant(planted);
-    let returned = World::run(Plan::new(7, 3, Durability::Sync), async |world| {
-        let World { cluster, env, .. } = world;
-        cluster.start_all().await.unwrap();
-        create(&cluster.node(0), "jobs", 3).await;
-        let jobs = |machine: u32| cluster.node(machine).bucket("jobs");
-        let pause = |seconds| env.sleep(Duration::from_secs(seconds));
-        // All replicas are at the same position, so the first owner leads.
-        jobs(0).put("{j}other", "1").await.unwrap();
-        let owners = owners(&cluster.node(0), "jobs", "{j}");
-        let (old, new) = (owners[0], owners[1]);
-        cluster.apply(&Fault::Isolate { node: old });
-        let error = jobs(old).put("{j}lost", "x").timeout(Duration::from_secs(3)).await.unwrap_err();
-        assert!(error.maybe_applied());
-        pause(10).await;
-        assert_eq!(jobs(new).get("{j}lost").await.unwrap(), None);
-        cluster.apply(&Fault::Heal);
-        pause(10).await;
-        // The deposed leader catches up, and then the new leader is killed.
-        jobs(new).put("{j}other", "2").await.unwrap();
-        pause(1).await;
-        cluster.apply(&Fault::Kill { node: new });
-        pause(10).await;
-        jobs(old).get("{j}lost").await.unwrap().is_some()
-    });
+    let returned =
+        World::run(Plan::new(stored_seed(Bug::DivergedKeysStay), 3, Durability::Sync), async |world| {
+            let World { cluster, env, .. } = world;
+            cluster.start_all().await.unwrap();
+            create(&cluster.node(0), "jobs", 3).await;
+            let jobs = |machine: u32| cluster.node(machine).bucket("jobs");
+            let pause = |seconds| env.sleep(Duration::from_secs(seconds));
+            // All replicas are at the same position, so the first owner leads.
+            jobs(0).put("{j}other", "1").await.unwrap();
+            let owners = owners(&cluster.node(0), "jobs", "{j}");
+            let (old, new) = (owners[0], owners[1]);
+            cluster.apply(&Fault::Isolate { node: old });
+            let error = jobs(old).put("{j}lost", "x").timeout(Duration::from_secs(3)).await.unwrap_err();
+            assert!(error.maybe_applied());
+            pause(10).await;
+            assert_eq!(jobs(new).get("{j}lost").await.unwrap(), None);
+            cluster.apply(&Fault::Heal);
+            pause(10).await;
+            // The deposed leader catches up, and then the new leader is killed.
+            jobs(new).put("{j}other", "2").await.unwrap();
+            pause(1).await;
+            cluster.apply(&Fault::Kill { node: new });
+            pause(10).await;
+            jobs(old).get("{j}lost").await.unwrap().is_some()
+        });
     plant(None);
     returned
 }
