@@ -6,11 +6,12 @@ HOST = $(shell rustc -vV | sed -n 's/^host: //p')
 TARGET ?= $(HOST)
 export CARGO_TARGET_DIR ?= $(CURDIR)/target
 
-.PHONY: help demo test lint docs build install dist bench soak fmt clean
+.PHONY: help demo test test-all lint docs build install dist bench soak fmt clean
 
 help:
 	@echo 'make demo [DATA=dir]  store real files in a ring of three processes in three languages, and replace each one'
-	@echo 'make test             run every test; scripts/test NAME runs one suite'
+	@echo 'make test             test all languages; scripts/test NAME runs one suite'
+	@echo 'make test-all         also the browser, the suites of other projects, the packages and further seeds'
 	@echo 'make lint             check formatting, lints and licences'
 	@echo 'make docs             build the website with all documents'
 	@echo 'make build            build the packages of all languages for tests'
@@ -27,6 +28,9 @@ demo:
 
 test:
 	@scripts/test
+
+test-all:
+	@scripts/test --all
 
 lint:
 	@scripts/lint
@@ -46,7 +50,7 @@ install:
 	@scripts/install-c "$(PREFIX)"
 
 dist:
-	@scripts/setup packages
+	@scripts/setup dist
 	@scripts/build release $(TARGET)
 	@scripts/pack dist $(TARGET)
 	@! find dist -name '*.whl' -size +12288k | grep . || { echo 'the wheel exceeds 12 MiB'; exit 1; }

@@ -37,6 +37,6 @@ def test_the_demo_loses_no_file_and_prints_commands_that_work() -> None:
             assert listening, log
             with urlopen(listening[2], timeout=PATIENCE) as page:
                 assert page.status == 200
-            assert run(shell, "put key value\nget key\n", RINGKEEP_CONNECT=f"ringkeep://{listening[1]}") == "value"
+            assert run(shell, "put key value\nget key\n", RINGKEEP_CONNECT=f"ringkeep://{listening[1]}?timeout=60s") == "value"
         finally:
             node.terminate()

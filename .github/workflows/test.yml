@@ -23,7 +23,7 @@ jobs:
       - uses: mamba-org/setup-micromamba@v2
       - run: make lint
       # Tests of networks, full disks and system packages need root.
-      - run: sudo --preserve-env env "PATH=$PATH" make test
+      - run: sudo --preserve-env env "PATH=$PATH" make test-all
 
   runtimes:
     runs-on: ubuntu-24.04

@@ -18,6 +18,8 @@ pub mod feed;
 #[cfg(test)]
 mod fuzz;
 pub mod guard;
+#[cfg(test)]
+mod header_tests;
 pub mod input;
 pub mod job;
 pub mod lock;

@@ -61,5 +61,5 @@ def run() -> Run:
 def pytest_terminal_summary(terminalreporter: pytest.TerminalReporter) -> None:
     """Prints the reasons of skipped tests in the format that `make test` collects."""
     for report in terminalreporter.stats.get("skipped", []):
-        if isinstance(report, pytest.CollectReport) and isinstance(report.longrepr, tuple):
+        if isinstance(report.longrepr, tuple):
             terminalreporter.write_line(f"SKIPPED: {report.longrepr[2].removeprefix('Skipped: ')}")

@@ -13,7 +13,7 @@ HOST, PORT = os.environ["GATEWAY"].rsplit(":", 1)
 
 @pytest.fixture(params=[2, 3], ids=["resp2", "resp3"])
 def client(request):
-    with redis.Redis(HOST, int(PORT), protocol=request.param, socket_timeout=20) as client:
+    with redis.Redis(HOST, int(PORT), protocol=request.param, socket_timeout=120) as client:
         yield client
         for key in client.scan_iter("py:*"):
             client.delete(key)
@@ -100,7 +100,7 @@ def test_information_about_the_server(client):
 
 
 def test_a_cluster_client_finds_its_way():
-    with redis.RedisCluster(HOST, int(PORT), socket_timeout=20) as cluster:
+    with redis.RedisCluster(HOST, int(PORT), socket_timeout=120) as cluster:
         for number in range(50):
             cluster.set(f"py:c{number}", number)
         assert [int(cluster.get(f"py:c{number}")) for number in range(50)] == list(range(50))

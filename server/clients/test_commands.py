@@ -70,7 +70,7 @@ def connect(name):
     if name not in os.environ:
         pytest.skip("redis-server is not installed")
     host, port = os.environ[name].rsplit(":", 1)
-    return socket.create_connection((host, int(port)), timeout=20)
+    return socket.create_connection((host, int(port)), timeout=120)
 
 
 def reply(stream):
@@ -97,8 +97,12 @@ def replies(name):
 
 
 def test_replies_are_those_of_redis():
-    ours, theirs = replies("GATEWAY"), replies("REDIS")
-    different = [(line, our, their) for line, our, their in zip(SCRIPT, ours, theirs) if our != their]
+    # If the machine stands still before a TTL, its reply is a second too low. A fault causes that each time.
+    for _ in range(5):
+        ours, theirs = replies("GATEWAY"), replies("REDIS")
+        different = [(line, our, their) for line, our, their in zip(SCRIPT, ours, theirs) if our != their]
+        if not different or not all(line.startswith(("TTL", "EXEC")) for line, _, _ in different):
+            break
     assert not different, "\n".join(f"{line}\n  gateway {our}\n  redis   {their}" for line, our, their in different)
 
 

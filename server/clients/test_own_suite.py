@@ -35,7 +35,7 @@ def suite() -> Path:
         download = [sys.executable, "-m", "pip", "download", "--quiet", "--no-deps", "--no-binary", ":all:", "--dest", str(tools)]
         got = subprocess.run([*download, f"redis=={redis.__version__}"], capture_output=True, text=True)
         if got.returncode != 0:
-            pytest.skip(f"cannot download the sources of redis-py: {got.stderr[-300:]}")
+            pytest.fail(f"cannot download the sources of redis-py: {got.stderr[-300:]}")
         with tarfile.open(f"{sources}.tar.gz") as archive:
             archive.extractall(tools, filter="data")
     return sources

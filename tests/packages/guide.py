@@ -93,15 +93,15 @@ def wait_for_member(program: subprocess.Popen[bytes], bucket: ringkeep.Bucket[by
 
 
 def run(path: Path, members: list[Member]) -> int:
-    uri = "ringkeep://" + ",".join(member.listen for member in members)
+    uri = "ringkeep://" + ",".join(member.listen for member in members) + "?timeout=60s"
     name, key, role = KEYS[path.stem]
     with ringkeep.connect(uri) as db:
         program = subprocess.Popen([sys.executable, str(path), uri])
         killed = wait_for_member(program, db.bucket(name), key, role)
         victim = next(member for member in members if member.id == killed)
         victim.kill()
-    if program.poll() is not None:
-        raise SystemExit("the program ended before the member was killed")
+        if program.poll() is not None:
+            raise SystemExit("the program ended before the member was killed")
     victim.start()
     return program.wait()
 

@@ -68,6 +68,8 @@ struct Shared {
     requests_max: usize,
     connections_max: usize,
     refused: AtomicU64,
+    /// Bytes of work in the turns that have ended.
+    past_work: AtomicUsize,
 }
 
 #[derive(Debug, Default)]
@@ -92,6 +94,7 @@ impl Accounts {
             requests_max: settings.limits.client_requests as usize,
             connections_max: settings.limits.connections_per_address as usize,
             refused: AtomicU64::new(0),
+            past_work: AtomicUsize::new(0),
         });
         Arc::new(Self { shared, table: Mutex::default() })
     }
@@ -135,6 +138,14 @@ impl Accounts {
     #[must_use]
     pub fn refused(&self) -> u64 {
         self.shared.refused.load(Relaxed)
+    }
+
+    /// Bytes of work that this node has done for all clients. The last turn of a client that has gone may be missing.
+    #[must_use]
+    pub fn work(&self) -> usize {
+        let table = self.table.lock();
+        let current: usize = table.accounts.values().map(|account| account.work.load(Relaxed)).sum();
+        self.shared.past_work.load(Relaxed) + current
     }
 
     /// Bytes that are charged to all accounts together.
@@ -314,7 +325,8 @@ impl Account {
             // futures, which polls it again at once.
             tokio::task::yield_now().await;
             tokio::task::yield_now().await;
-            self.work.store(0, Relaxed);
+            let work = self.work.swap(0, Relaxed);
+            self.shared.past_work.fetch_add(work, Relaxed);
         }
     }
 }

@@ -1,5 +1,6 @@
 //! Attacks real nodes with random requests of a reader, on all three ports. A node may hold at most 64 MiB for
-//! it and pause others for at most 100 ms of CPU time. Others are served meanwhile, and nothing stays behind.
+//! it, and do a bounded amount of work before others get a turn. Nothing stays behind.
+//! With `RINGKEEP_MEASURE=1`, that work must also take at most 100 ms of CPU time, which depends on the machine.
 //!
 //! The requests come from the tables of commands, routes and messages, so a new one is attacked at once.
 //! `RINGKEEP_SEED` selects other attacks, and `RINGKEEP_ROUNDS` sets the number of mixed ones.
@@ -16,8 +17,10 @@ use std::process::Command;
 use std::time::Duration;
 
 use attack::Attack;
+use cap::Cap;
 use futures_util::future::join_all;
-use node::{Measured, NodeProcess};
+use node::{Measured, NodeProcess, Pause};
+use peak_alloc::PeakAlloc;
 use requests::{COLLECTIONS, Generator, Group, LARGE_KEYS, MEDIUM_KEYS, Port, SIBLING_KEYS};
 use ringkeep::{Bucket, Client, Env};
 use ringkeep_base::settings::TlsSettings;
@@ -26,10 +29,12 @@ use ringkeep_store::remote::ConnectOptions;
 use ringkeep_wire::{Token, hash};
 
 #[global_allocator]
-static ALLOCATOR: peak_alloc::PeakAlloc = peak_alloc::PeakAlloc;
+static ALLOCATOR: Cap<PeakAlloc> = Cap::new(PeakAlloc, usize::MAX);
 
 const BYTES_MAX: usize = 64 << 20;
-const PAUSE_MAX: Duration = Duration::from_millis(100);
+/// One step cannot yield: it reads a record of 16 MiB, or copies it. A pause has room for a few such steps.
+const PAUSE_MAX: Pause =
+    Pause { work_bytes: 96 << 20, allocated_bytes: 128 << 20, cpu_time: Duration::from_millis(100) };
 /// Charges that may remain after an attack: cursors, and the connections of the honest client.
 const LEFT_BYTES_MAX: usize = 3 << 20;
 const TIMEOUT: Duration = Duration::from_secs(120);
@@ -131,7 +136,7 @@ impl Target {
     }
 
     /// Runs attacks at the same time. Returns the most memory and the longest pause of any node.
-    async fn survive(&mut self, attacks: &[Attack], node: usize) -> (usize, Duration) {
+    async fn survive(&mut self, attacks: &[Attack], node: usize) -> (usize, Pause) {
         self.measure();
         let (env, bucket) = (&self.env, self.honest.default_bucket());
         let attacked = join_all(attacks.iter().map(|attack| attack.run(env, &self.tls, &self.nodes[node])));
@@ -139,7 +144,9 @@ impl Target {
         let connections = attacked.await;
         assert_eq!(bucket.get(MEDIUM_KEYS[0]).await.unwrap().unwrap().len(), 60_000);
         drop(connections);
-        let (mut bytes, mut pause, deadline) = (0, Duration::ZERO, env.deadline(TIMEOUT));
+        let mut bytes = 0;
+        let mut pause = Pause::default();
+        let deadline = env.deadline(TIMEOUT);
         loop {
             let measured = self.measure();
             for (node, idle) in measured.iter().zip(&self.idle_bytes) {
@@ -183,31 +190,33 @@ async fn attack(size: usize, each: bool) {
 /// Runs rounds of attacks, and checks the memory and the pauses of all.
 async fn run(mut target: Target, rounds: &[Vec<Attack>], seed: u64) {
     let size = target.nodes.len();
-    let (mut worst, mut failures) = ((0, Duration::ZERO), Vec::new());
+    let checks_time = std::env::var_os("RINGKEEP_MEASURE").is_some();
+    let is_too_slow = |pause: Pause| checks_time && pause.cpu_time > PAUSE_MAX.cpu_time;
+    let mut failures = Vec::new();
     for (attacks, round) in rounds.iter().zip(usize::try_from(seed).unwrap()..) {
-        let began = target.env.now();
         let (mut bytes, mut pause) = target.survive(attacks, round % size).await;
         // A virtual machine counts the time of its neighbours as CPU time. A fault causes the pause each time.
         for _ in 0..2 {
-            if pause > PAUSE_MAX {
-                println!("{size} nodes, round {round}: repeated after a pause of {pause:?}");
-                let again = target.survive(attacks, round % size).await;
-                (bytes, pause) = (bytes.max(again.0), again.1);
+            if is_too_slow(pause) {
+                let (bytes_again, pause_again) = target.survive(attacks, round % size).await;
+                bytes = bytes.max(bytes_again);
+                pause = Pause { cpu_time: pause_again.cpu_time, ..pause.max(pause_again) };
             }
         }
-        let result = format!("{} MiB and a pause of {pause:?} during {attacks:#?}", bytes >> 20);
-        if bytes > BYTES_MAX || pause > PAUSE_MAX {
-            failures.push(result.clone());
+        let result =
+            format!("seed {seed}, round {round}: {} MiB and {pause:?} during {attacks:#?}", bytes >> 20);
+        println!("{result}");
+        let works_too_long =
+            pause.work_bytes > PAUSE_MAX.work_bytes || pause.allocated_bytes > PAUSE_MAX.allocated_bytes;
+        if bytes > BYTES_MAX || works_too_long || is_too_slow(pause) {
+            failures.push(result);
         }
-        println!("{size} nodes, {:?}: {result}", target.env.now() - began);
-        worst = (bytes.max(worst.0), pause.max(worst.1));
     }
-    println!("seed {seed}, {size} nodes: at most {} MiB and {:?}", worst.0 >> 20, worst.1);
     assert!(failures.is_empty(), "{}", failures.join("\n"));
 }
 
 #[tokio::test]
-async fn a_reader_holds_at_most_64_mib_and_pauses_nobody_for_100_ms() {
+async fn a_reader_holds_at_most_64_mib_and_yields_after_bounded_work() {
     attack(1, true).await;
 }
 

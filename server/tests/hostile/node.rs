@@ -5,13 +5,15 @@ use std::io::{BufRead, BufReader, Write};
 use std::path::{Path, PathBuf};
 use std::process::{Child, ChildStdout, Command, Stdio};
 use std::sync::Arc;
-use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 
-use ringkeep::{Env, Settings};
+use parking_lot::Mutex;
+use peak_alloc::PeakAlloc;
+use ringkeep::{Env, Node, Settings};
 use ringkeep_base::settings::TlsSettings;
 use ringkeep_gateway::{Gateway, GatewaySettings};
 use rustix::time::{ClockId, clock_gettime};
+use serde::{Deserialize, Serialize};
 
 use crate::requests::Port;
 use crate::{ALLOCATOR, TIMEOUT};
@@ -20,13 +22,33 @@ use crate::{ALLOCATOR, TIMEOUT};
 const MARK: &str = "node says: ";
 
 /// The state of a node, and its worst since the last measurement.
-#[derive(Debug)]
+#[derive(Debug, Serialize, Deserialize)]
 pub(crate) struct Measured {
     pub(crate) bytes: usize,
     pub(crate) peak_bytes: usize,
     pub(crate) charged_bytes: usize,
-    /// The most CPU time between two turns of a waiting task.
-    pub(crate) pause: Duration,
+    pub(crate) pause: Pause,
+}
+
+/// The most that a node has done between two turns of a waiting task.
+#[derive(Clone, Copy, Default, Debug, Serialize, Deserialize)]
+pub(crate) struct Pause {
+    /// The work that the node counts itself: bytes that it has read, copied or compared.
+    pub(crate) work_bytes: usize,
+    /// This also shows work that the node fails to count.
+    pub(crate) allocated_bytes: usize,
+    /// This depends on the machine.
+    pub(crate) cpu_time: Duration,
+}
+
+impl Pause {
+    pub(crate) fn max(self, other: Self) -> Self {
+        Self {
+            work_bytes: self.work_bytes.max(other.work_bytes),
+            allocated_bytes: self.allocated_bytes.max(other.allocated_bytes),
+            cpu_time: self.cpu_time.max(other.cpu_time),
+        }
+    }
 }
 
 pub(crate) struct NodeProcess {
@@ -70,9 +92,7 @@ impl NodeProcess {
 
     pub(crate) fn measure(&mut self) -> Measured {
         self.child.stdin.as_ref().unwrap().write_all(b"\n").unwrap();
-        let numbers: Vec<usize> = self.words().iter().map(|word| word.parse().unwrap()).collect();
-        let pause = Duration::from_micros(numbers[3] as u64);
-        Measured { bytes: numbers[0], peak_bytes: numbers[1], charged_bytes: numbers[2], pause }
+        serde_json::from_str(&self.words()[0]).unwrap()
     }
 }
 
@@ -103,9 +123,25 @@ fn settings(path: PathBuf, seeds: Vec<String>) -> Settings {
     settings
 }
 
-fn thread_micros() -> u64 {
-    let time = Duration::try_from(clock_gettime(ClockId::ThreadCPUTime)).unwrap();
-    u64::try_from(time.as_micros()).unwrap()
+fn cpu_time_of_thread() -> Duration {
+    Duration::try_from(clock_gettime(ClockId::ThreadCPUTime)).unwrap()
+}
+
+/// Asks for a turn again and again, and notes the longest pause before it gets one.
+async fn watch_pauses(node: Node, longest: Arc<Mutex<Pause>>) {
+    loop {
+        let work_before = node.accounts().work();
+        let allocated_before = ALLOCATOR.total_allocated();
+        let cpu_time_before = cpu_time_of_thread();
+        node.env().sleep(Duration::from_millis(1)).await;
+        let pause = Pause {
+            work_bytes: node.accounts().work().saturating_sub(work_before),
+            allocated_bytes: ALLOCATOR.total_allocated() - allocated_before,
+            cpu_time: cpu_time_of_thread() - cpu_time_before,
+        };
+        let mut longest = longest.lock();
+        *longest = longest.max(pause);
+    }
 }
 
 #[test]
@@ -130,15 +166,8 @@ fn serve() {
     let eventual = GatewaySettings { bucket: Some("eventual".to_owned()), ..redis.clone() };
     let eventual = runtime.block_on(Gateway::open(&node, eventual)).unwrap();
     let (gateway, page) = (runtime.block_on(Gateway::open(&node, redis)).unwrap(), page.unwrap());
-    let longest = Arc::new(AtomicU64::new(0));
-    let (timer, pause) = (env.clone(), Arc::clone(&longest));
-    env.spawn(async move {
-        loop {
-            let before = thread_micros();
-            timer.sleep(Duration::from_millis(1)).await;
-            pause.fetch_max(thread_micros() - before, Ordering::Relaxed);
-        }
-    });
+    let longest = Arc::default();
+    env.spawn(watch_pauses(node.clone(), Arc::clone(&longest)));
     println!(
         "{MARK}{} {} {} {}",
         node.address().unwrap(),
@@ -156,8 +185,13 @@ fn serve() {
                 std::thread::sleep(Duration::from_millis(10));
             }
         }
-        let (bytes, peak) = (ALLOCATOR.current_usage(), ALLOCATOR.peak_usage());
-        ALLOCATOR.reset_peak_usage();
-        println!("{MARK}{bytes} {peak} {} {}", node.accounts().held(), longest.swap(0, Ordering::Relaxed));
+        let measured = Measured {
+            bytes: PeakAlloc.current_usage(),
+            peak_bytes: PeakAlloc.peak_usage(),
+            charged_bytes: node.accounts().held(),
+            pause: std::mem::take(&mut longest.lock()),
+        };
+        PeakAlloc.reset_peak_usage();
+        println!("{MARK}{}", serde_json::to_string(&measured).unwrap());
     }
 }

@@ -4,7 +4,7 @@
 use std::path::Path;
 use std::process::Command;
 
-use crate::page::guarded;
+use crate::page::tokens::guarded;
 use crate::serving::{PROGRAM, Serving};
 
 /// Finds a browser: the one that `CHROMIUM` names, or the first on the path.

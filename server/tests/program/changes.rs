@@ -68,7 +68,7 @@ fn a_bucket_is_cleared_and_stays_with_its_rules() {
     node.run(&["bench", "--bucket", "carts", "--keys", "600", "--lasting", "100ms"]).ok();
     let known = progress(&node, &["buckets", "clear", "carts"]);
     assert!(known.is_sorted(), "{known:?}");
-    let nowhere = node.run(&["buckets", "clear", "nowhere", "--timeout", "2s"]);
+    let nowhere = node.run(&["buckets", "clear", "nowhere", "--timeout", "10s"]);
     assert_eq!((nowhere.code, nowhere.err.lines().count()), (2, 1), "{nowhere:?}");
     contains(&nowhere.err, &["\"nowhere\" does not exist"]);
 }

@@ -10,8 +10,17 @@ use std::time::Duration;
 
 use crate::serving::{PROGRAM, Serving, command};
 
+/// Runs the tests of redis-py itself.
+const OWN_SUITE: &str = "server/clients/test_own_suite.py";
+
 fn top() -> &'static Path {
     Path::new(env!("CARGO_MANIFEST_DIR")).parent().unwrap()
+}
+
+fn pytest() -> Command {
+    let mut pytest = Command::new(top().join("build/.venv/bin/python"));
+    pytest.args(["-m", "pytest", "-q", "-rs", "-p", "no:cacheprovider"]).current_dir(top());
+    pytest
 }
 
 /// A redis-server on a free port; `None` if it is not installed.
@@ -41,9 +50,8 @@ impl Drop for Redis {
 fn redis_py_redis_cli_and_redis_benchmark_work_unchanged() {
     let serving = Serving::start(&["--create"]);
     let redis = Redis::start();
-    let mut pytest = Command::new(top().join("build/.venv/bin/python"));
-    pytest.args(["-m", "pytest", "-q", "-rs", "-p", "no:cacheprovider", "server/clients"]).current_dir(top());
-    pytest.env("GATEWAY", &serving.redis);
+    let mut pytest = pytest();
+    pytest.args(["server/clients", "--ignore", OWN_SUITE]).env("GATEWAY", &serving.redis);
     if let Some(Redis(_, port)) = &redis {
         pytest.env("REDIS", format!("127.0.0.1:{port}"));
     }
@@ -51,20 +59,17 @@ fn redis_py_redis_cli_and_redis_benchmark_work_unchanged() {
 }
 
 #[test]
+#[ignore = "needs redis-py"]
+fn redis_py_passes_its_own_suite() {
+    let serving = Serving::start(&["--create"]);
+    assert!(pytest().arg(OWN_SUITE).env("GATEWAY", &serving.redis).status().unwrap().success());
+}
+
+#[test]
 #[ignore = "needs redis-py, Django and limits"]
 fn programs_for_redis_survive_the_loss_of_their_leader() {
-    let mut pytest = Command::new(top().join("build/.venv/bin/python"));
-    pytest.args([
-        "-m",
-        "pytest",
-        "-q",
-        "-p",
-        "no:cacheprovider",
-        "-k",
-        "sample",
-        "server/programs/test_programs.py",
-    ]);
-    assert!(pytest.current_dir(top()).env("PROGRAM", PROGRAM).status().unwrap().success());
+    let samples = ["-k", "sample", "server/programs/test_programs.py"];
+    assert!(pytest().args(samples).env("PROGRAM", PROGRAM).status().unwrap().success());
 }
 
 #[test]

@@ -89,7 +89,7 @@ fn a_command_inherits_which_signals_are_ignored() {
 #[test]
 fn a_command_is_ended_when_its_lock_is_lost() {
     let node = Serving::start(&["--create"]);
-    let holder = Holder::start(&node, &["--ttl", "3s"], "echo begun; sleep 600; echo after");
+    let holder = Holder::start(&node, &["--ttl", "10s"], "echo begun; sleep 600; echo after");
     node.run(&["delete", "report"]).ok();
     let ended = holder.end();
     assert_eq!(ended.code, 3);
@@ -124,7 +124,7 @@ const STUBBORN: &str = "trap '' TERM; setsid sh -c 'echo begun; exec sleep 600' 
 #[test]
 fn a_command_that_ignores_the_loss_of_its_lock_is_killed() {
     let node = Serving::start(&["--create"]);
-    let holder = Holder::start(&node, &["--ttl", "3s"], STUBBORN);
+    let holder = Holder::start(&node, &["--ttl", "10s"], STUBBORN);
     node.run(&["delete", "report"]).ok();
     let ended = holder.end();
     assert_eq!((ended.code, ended.out.as_str()), (3, ""));

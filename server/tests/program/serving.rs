@@ -54,6 +54,7 @@ impl Serving {
         serve.args(["--admin", "127.0.0.1:0"]);
         // A busy machine can stand still for seconds.
         serve.envs([("RINGKEEP_TIMEOUT_MS", "60000"), ("RINGKEEP_TIMEOUTS_PEER_MS", "20000")]);
+        serve.env("RINGKEEP_TIMEOUTS_CONNECT_MS", "10000");
         serve.args(arguments).envs(environment.iter().copied()).stdout(Stdio::piped());
         let mut child = serve.spawn().unwrap();
         let log = BufReader::new(child.stdout.take().unwrap());

@@ -63,14 +63,12 @@ pub struct Deployment {
 impl Deployment {
     /// Runs `body` in simulated time. `tune` changes the settings of all replicas.
     pub fn run<T>(seed: u64, tune: impl FnOnce(&mut Settings), body: impl AsyncFnOnce(&Self) -> T) -> T {
-        let runtime = tokio::runtime::Builder::new_current_thread().enable_time().start_paused(true).build();
-        let runtime = runtime.expect("a runtime without a network driver needs nothing from the system");
         let seeds = vec![NAME.to_owned()];
         let mut settings =
             Settings { seeds, ephemeral: true, insecure: true, partitions: 8, ..Settings::default() };
         tune(&mut settings);
-        runtime.block_on(async {
-            let env = Env::new(runtime.handle().clone(), Arc::new(SystemClock), seed, String::new());
+        crate::world::block_on(async {
+            let env = Env::new(tokio::runtime::Handle::current(), Arc::new(SystemClock), seed, String::new());
             let network = MemoryNetwork::new(&env, seed, Limits::default());
             let delay = Duration::from_millis(1);
             network.set_usual(LinkQuality { delay, jitter: delay, ..LinkQuality::default() });

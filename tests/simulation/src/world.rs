@@ -3,6 +3,7 @@
 use std::sync::Arc;
 use std::time::Duration;
 
+use futures_util::future::LocalBoxFuture;
 use ringkeep::Result;
 use ringkeep_base::Env;
 use ringkeep_base::env::SystemClock;
@@ -31,25 +32,29 @@ pub struct World {
 impl World {
     /// Creates a world and runs `body` in it on this thread. Simulated time skips all waiting.
     pub fn run<T>(plan: Plan, body: impl AsyncFnOnce(Self) -> T) -> T {
-        let runtime = tokio::runtime::Builder::new_current_thread().enable_time().start_paused(true).build();
-        let runtime = runtime.expect("a runtime without a network driver needs nothing from the system");
-        let handle = runtime.handle().clone();
-        runtime.block_on(async {
-            // The stopwatch reads the time from an environment, and the environment's wall clock reads the
-            // stopwatch.
-            let first = Env::new(handle.clone(), Arc::new(SystemClock), plan.seed, String::new());
-            let stopwatch = Stopwatch::start(&first);
-            let clock = Arc::new(SkewedClock::new(stopwatch.clone()));
-            let env = Env::new(handle, clock, plan.seed, String::new());
-            let cluster = Cluster::new(plan, &env, &stopwatch);
-            let recorder = Recorder::new(stopwatch.clone());
-            cluster.tell(Arc::new(recorder.clone()));
-            let ended = (env.clone(), cluster.clone());
-            let result = body(Self { plan, env, stopwatch, cluster, recorder }).await;
-            ended.1.end_all();
-            ended.0.stop();
+        block_on(async {
+            let world = Self::new(plan);
+            let env = world.env.clone();
+            let cluster = world.cluster.clone();
+            let result = body(world).await;
+            cluster.end_all();
+            env.stop();
             result
         })
+    }
+
+    fn new(plan: Plan) -> Self {
+        let handle = tokio::runtime::Handle::current();
+        // The stopwatch reads the time from an environment, and the environment's wall clock reads the
+        // stopwatch.
+        let first = Env::new(handle.clone(), Arc::new(SystemClock), plan.seed, String::new());
+        let stopwatch = Stopwatch::start(&first);
+        let clock = Arc::new(SkewedClock::new(stopwatch.clone()));
+        let env = Env::new(handle, clock, plan.seed, String::new());
+        let cluster = Cluster::new(plan, &env, &stopwatch);
+        let recorder = Recorder::new(stopwatch.clone());
+        cluster.tell(Arc::new(recorder.clone()));
+        Self { plan, env, stopwatch, cluster, recorder }
     }
 
     /// Waits until the cluster has settled.
@@ -115,4 +120,17 @@ impl World {
         let (r, w) = (Level::Consistency(level), Level::Consistency(level));
         BucketSettings { r, w, ..BucketSettings::eventual(space.name(), Replicas::PerDc(each)) }
     }
+}
+
+/// Runs a future on this thread, in simulated time.
+pub(crate) fn block_on<T>(future: impl Future<Output = T>) -> T {
+    let mut result = None;
+    // Boxed, so that tokio's scheduler is compiled once, and not for each test.
+    block_on_boxed(Box::pin(async { result = Some(future.await) }));
+    result.expect("the future has ended")
+}
+
+fn block_on_boxed(future: LocalBoxFuture<'_, ()>) {
+    let runtime = tokio::runtime::Builder::new_current_thread().enable_time().start_paused(true).build();
+    runtime.expect("a runtime without a network driver needs nothing from the system").block_on(future);
 }

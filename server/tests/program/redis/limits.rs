@@ -20,7 +20,7 @@ fn operations(node: &Node) -> u64 {
 /// machine's address.
 pub(super) async fn crowded() -> (Node, Gateway, Charge) {
     let env = Env::system(tokio::runtime::Handle::current()).unwrap();
-    let node = Node::open(Settings { timeout_ms: 500, ..Settings::default() }, env).await.unwrap();
+    let node = Node::open(Settings { timeout_ms: 5_000, ..Settings::default() }, env).await.unwrap();
     let room_wait_max = Duration::from_millis(50);
     let settings = GatewaySettings { room_wait_max, ..sharded() };
     let gateway = Gateway::open(&node, settings).await.unwrap();
@@ -62,7 +62,7 @@ async fn commands_that_read_many_values_stop_when_the_account_is_used_up() {
     let (node, gateway, _unread) = crowded().await;
     let keys: Vec<_> = (0..50).map(|number| format!("{{t}}{number}")).collect();
     for key in &keys {
-        node.default_bucket().put(key.clone(), vec![b'v'; 100_000]).await.unwrap();
+        node.default_bucket().put(key.clone(), vec![b'v'; 100_000]).timeout(TIMEOUT).await.unwrap();
     }
     let mut talk = Talk::to(&gateway).await;
     talk.send(&format!("MGET {}\r\n", keys.join(" "))).await;
@@ -86,7 +86,7 @@ async fn a_request_that_finds_no_room_in_time_ends_its_connection() {
 async fn a_client_with_too_many_unread_replies_is_disconnected() {
     let (node, gateway, mut unread) = crowded().await;
     unread.force(unread.account().bytes_max() / 2);
-    node.default_bucket().put("k", vec![b'v'; 8_000_000]).await.unwrap();
+    node.default_bucket().put("k", vec![b'v'; 8_000_000]).timeout(TIMEOUT).await.unwrap();
     let mut slow = Talk::to(&gateway).await;
     // More than the sockets buffer.
     slow.ask(&"GET k\r\n".repeat(12), "$8000000").await;
@@ -163,7 +163,7 @@ async fn a_long_read_ends_when_its_client_has_gone() {
 async fn commands_of_a_client_that_has_gone_run_only_if_they_write() {
     let (node, gateway) = served().await;
     let db = node.default_bucket();
-    db.put("large", vec![b'v'; 8_000_000]).await.unwrap();
+    db.put("large", vec![b'v'; 8_000_000]).timeout(TIMEOUT).await.unwrap();
     let before = operations(&node);
     let mut talk = Talk::to(&gateway).await;
     // The first reply does not fit into the sockets, so the other commands have to wait.

@@ -1,7 +1,7 @@
 //! Faults in a cluster of real processes in four languages, under a client that writes to an eventual bucket
 //! continuously: kill -9, SIGSTOP, links cut in one or both directions, 40 % packet loss, a lost disk. No
 //! acknowledged write is lost, requests succeed while one member is away, and all members settle afterwards.
-//! `RINGKEEP_ROUNDS=n` repeats each fault n times (default 2). `RINGKEEP_MEASURE=1` also measures failure
+//! `RINGKEEP_ROUNDS=n` repeats each fault n times (2 in `make test-all`). `RINGKEEP_MEASURE=1` also measures failure
 //! detection.
 
 use ringkeep_process::Failure;
@@ -239,6 +239,7 @@ fn run(network: Network, rounds: usize) -> Result<(), Failure> {
 #[test]
 #[ignore = "needs root, ip and nft"]
 fn no_acknowledged_write_is_lost_while_members_and_links_fail() -> Result<(), Failure> {
-    let rounds = std::env::var("RINGKEEP_ROUNDS").ok().and_then(|text| text.parse().ok()).unwrap_or(2);
+    let usual = if std::env::var_os("TEST_ALL").is_some() { 2 } else { 1 };
+    let rounds = std::env::var("RINGKEEP_ROUNDS").ok().and_then(|text| text.parse().ok()).unwrap_or(usual);
     run(Network::new(MEMBERS)?, rounds)
 }

@@ -3,7 +3,7 @@
 use serde_json::Value;
 
 pub(crate) fn description() -> Value {
-    serde_json::from_str(include_str!("../../src/openapi.json")).unwrap()
+    serde_json::from_str(include_str!("../../../admin/src/openapi.json")).unwrap()
 }
 
 /// Returns the schema of the success response.

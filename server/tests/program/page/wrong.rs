@@ -5,7 +5,7 @@ use ringkeep_admin as admin;
 use ringkeep_testing::Logged;
 use tokio::net::TcpStream;
 
-use crate::talk::{Served, settings};
+use super::talk::{Served, settings};
 
 #[tokio::test]
 async fn invalid_requests_get_a_clear_answer_and_do_not_stop_the_node() {

@@ -7,8 +7,8 @@ use ringkeep_admin::{ROUTES, Right};
 use ringkeep_ring::{BucketSettings, Replicas, Resolver};
 use serde_json::Value;
 
-use crate::described::{answer_to, check, description};
-use crate::talk::{Served, settings};
+use super::described::{answer_to, check, description};
+use super::talk::{Served, settings};
 
 #[test]
 fn the_description_names_everything_that_is_served_and_nothing_else() {

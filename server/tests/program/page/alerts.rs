@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use crate::talk::Served;
+use super::talk::Served;
 
 #[tokio::test]
 async fn metrics_show_dead_members_lost_quorums_and_failed_requests() {

@@ -2,7 +2,7 @@
 
 use std::collections::BTreeSet;
 
-use crate::talk::{Served, settings};
+use super::talk::{Served, settings};
 
 /// Returns all metric names in a text.
 fn named(text: &str) -> BTreeSet<&str> {

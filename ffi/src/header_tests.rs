@@ -1,8 +1,6 @@
 //! Checks that the committed header matches the sources. With RINGKEEP_WRITE_HEADERS set, writes the header
 //! instead of comparing it.
 
-#![allow(clippy::unwrap_used, reason = "a test panics by them")]
-
 use std::ffi::CStr;
 use std::path::Path;
 
