@@ -40,6 +40,8 @@ const ASSURED_BYTES: usize = 1 << 20;
 const TURN_BYTES: usize = 1 << 20;
 /// The work of decoding a frame, or of running a step or an operation, in bytes.
 pub const REQUEST_WORK: usize = 256;
+/// The work of finding or electing the leader of a shard, in bytes. One request can ask that for all shards.
+pub const ELECTION_WORK: usize = 64 << 10;
 
 /// The holder of an account: a token, a certificate, an address, or the application of another member.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]

@@ -304,10 +304,10 @@ impl Lines {
     }
 
     fn set_timer(&mut self, at_ms: u64, timer: Timer) {
-        if self.timers.first().is_none_or(|(first_ms, _)| at_ms < *first_ms) {
-            if let Some(waker) = self.ticker.take() {
-                waker.wake();
-            }
+        if self.timers.first().is_none_or(|(first_ms, _)| at_ms < *first_ms)
+            && let Some(waker) = self.ticker.take()
+        {
+            waker.wake();
         }
         self.timers.insert((at_ms, timer));
     }

@@ -69,7 +69,11 @@ impl Bucket {
             let shard = ShardId { partition, bucket: resolved.id };
             let request = TransactRequest::new(shard, [], deadline, backend.env().trace());
             let answer = Arc::clone(backend).transact(request);
-            asked.push(async move { (partition, answer.await.and_then(TransactResults::only)) });
+            asked.push(async move {
+                account::turn().await;
+                account::work(account::ELECTION_WORK);
+                (partition, answer.await.and_then(TransactResults::only))
+            });
         }
         let answers: Vec<_> = stream::iter(asked).buffer_unordered(LEADERS_CONCURRENCY).collect().await;
         let mut leaders = BTreeMap::new();

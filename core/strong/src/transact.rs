@@ -224,6 +224,8 @@ impl Leader {
                             .await;
                     }
                     Started::Follows => {
+                        account::turn().await;
+                        account::work(account::ELECTION_WORK);
                         let shard = self
                             .replicas
                             .shard(ShardId { partition: transaction.partition, bucket: bucket.id })?;

@@ -443,7 +443,9 @@ impl Generator {
         let pattern = "*0".repeat(100) + "x";
         let refused =
             |line| repeated((None, format!("{line} HTTP/1.1\r\nhost: localhost\r\n\r\n").into()), 1_000);
+        let leaders = "GET /api/v1/ring?bucket=default HTTP/1.1\r\nhost: localhost\r\nauthorization: Bearer reader\r\n\r\n";
         let attacks = [
+            (Port::Http, repeated((None, leaders.into()), 10)),
             (Port::Wire, repeated(gets(1), 60)),
             (Port::Wire, repeated(gets(2), 60)),
             (Port::Wire, repeated(frame(&self.transact(checks, KEYS_MAX, false)), 10)),
