@@ -75,9 +75,10 @@ class Suite:
     def progress(self) -> str:
         output = self.output()
         passed = max(len(PASSED.findall(output)), self.passed())
-        if passed == 0 and ("Compiling" in output or "Blocking" in output):
-            return f"{self.name} is compiling"
-        return f"{self.name} has passed {passed}"
+        if passed > 0:
+            return f"{self.name} has passed {passed}"
+        is_compiling = ("Compiling" in output or "Blocking" in output) and "Finished" not in output
+        return f"{self.name} is compiling" if is_compiling else f"{self.name} is running"
 
     def durations(self) -> list[tuple[float, str]]:
         output = self.output()

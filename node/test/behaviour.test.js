@@ -390,5 +390,5 @@ for (const file of fs.readdirSync(SUITE).filter((name) => name.endsWith('.json')
   }
 }
 
-after(() => console.log(`${counts.passed} passed, ${counts.failed} failed, ${counts.skipped} skipped`))
+after(() => console.log(`cases: ${counts.passed} passed, ${counts.failed} failed, ${counts.skipped} skipped`))
 

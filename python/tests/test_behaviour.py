@@ -34,7 +34,7 @@ def play(flavour: Sync | Aio, case: dict[str, Any], directory: Path) -> None:
 @pytest.mark.parametrize("case", CASES, ids=[f"{case['file']}-{case['name']}" for case in CASES])
 def test_behaviour(flavour: type[Sync | Aio], case: dict[str, Any], tmp_path: Path) -> None:
     if "python" in case.get("skip", {}):
-        pytest.skip(case["skip"]["python"])
+        pytest.skip("a behaviour case does not apply to Python: " + case["skip"]["python"])
     play(flavour(), case, tmp_path)
 
 

@@ -96,7 +96,9 @@ impl Shard {
     pub(crate) fn load(id: ShardId, engine: &dyn Engine, outcomes: &Arc<Outcomes>) -> Result<Self> {
         let hard_state = HardState::load(id, engine)?;
         planted!(PromisesAreForgotten => let hard_state = HardState { current_term: Term::default(), ..hard_state });
-        let backlog = load_backlog(id, &hard_state, engine)?;
+        // A scan of an empty range reads the next block, which can have 16 MiB. One request may load all shards.
+        let is_stored = engine.get(&keys::hard_state(id))?.is_some();
+        let backlog = if is_stored { load_backlog(id, &hard_state, engine)? } else { Backlog::default() };
         let is_empty = backlog.position() == Position::default();
         let changed = match hard_state.replica_state {
             ReplicaState::Incomplete => ChangedKeys::default(),

@@ -32,9 +32,10 @@ use ringkeep_wire::{Token, hash};
 static ALLOCATOR: Cap<PeakAlloc> = Cap::new(PeakAlloc, usize::MAX);
 
 const BYTES_MAX: usize = 64 << 20;
-/// One step cannot yield: it reads a record of 16 MiB, or copies it. A pause has room for a few such steps.
+/// A node cannot yield while it reads and copies a record of 16 MiB, or matches a pattern with one key. The longest
+/// pauses reach half of these numbers of bytes.
 const PAUSE_MAX: Pause =
-    Pause { work_bytes: 96 << 20, allocated_bytes: 128 << 20, cpu_time: Duration::from_millis(100) };
+    Pause { work_bytes: 256 << 20, allocated_bytes: 256 << 20, cpu_time: Duration::from_millis(100) };
 /// Charges that may remain after an attack: cursors, and the connections of the honest client.
 const LEFT_BYTES_MAX: usize = 3 << 20;
 const TIMEOUT: Duration = Duration::from_secs(120);
@@ -177,7 +178,8 @@ async fn attack(size: usize, each: bool) {
                 .map(|attack| vec![attack]),
         );
     }
-    for _ in 0..variable("RINGKEEP_ROUNDS", 4) {
+    let mixed_rounds = if std::env::var_os("TEST_ALL").is_some() { 4 } else { 1 };
+    for _ in 0..variable("RINGKEEP_ROUNDS", mixed_rounds) {
         rounds.push(
             [Port::Wire, Port::Redis, Port::Http, Port::EventualRedis]
                 .map(|port| generator.mixed_attack(port))

@@ -96,5 +96,6 @@ async fn a_node_without_redis_keeps_the_collections_of_a_backup() {
 
     let rebuilt = member(&path, None, WITH_REDIS).await.unwrap();
     let gateway = databases(&rebuilt).await;
+    until_it_uses_redis(&rebuilt).await;
     Talk::to(&gateway).await.ask("LREM list 0 x\r\nLLEN list\r\n", ":0\r\n:300\r\n").await;
 }

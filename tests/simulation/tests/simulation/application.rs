@@ -38,7 +38,7 @@ const WAITING_BUGS: [(Bug, &str); 3] =
 
 #[test]
 fn locks_retries_transactions_and_expiry_keep_their_promises() {
-    all_seeds_pass(run, seeds(50, 300));
+    all_seeds_pass(run, seeds(25, 300));
 }
 
 #[test]

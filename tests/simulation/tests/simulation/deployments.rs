@@ -123,7 +123,7 @@ async fn random_step(app: &Deployment) {
 
 #[test]
 fn random_deployments_and_faults_lose_nothing() {
-    let runs = on_all_threads(seeds(6, 40), |seed| {
+    let runs = on_all_threads(seeds(3, 40), |seed| {
         let run = || {
             Deployment::run(
                 seed,

@@ -12,6 +12,8 @@ use ringkeep_simulation::cluster::Plan;
 use ringkeep_simulation::faults::Fault;
 use ringkeep_simulation::workload::{Shape, Workload};
 
+use super::seeds::seeds;
+
 const OLD: u8 = 1;
 /// Stands for the next release. It differs only in its number.
 const NEW: u8 = 2;
@@ -80,7 +82,7 @@ fn upgraded(seed: u64) {
 
 #[test]
 fn a_ring_is_upgraded_member_by_member_under_load_and_one_is_put_back() {
-    (0..6).for_each(upgraded);
+    seeds(1, 6).for_each(upgraded);
 }
 
 /// The member was downgraded while it was isolated. Meanwhile the others started to use the new version,
