@@ -50,6 +50,7 @@ impl BucketHandle {
 
     /// Prepares an operation. It starts when the caller waits for it or starts it. A plain get whose value is at
     /// hand ends here, without a future.
+    #[inline]
     pub fn run(&self, operation: Operation) -> Op<Reply> {
         if let Operation::Get { key, options } = &operation
             && let ReadOptions { consistency: None, r: None, sloppy: None, timeout: None, event_loop } =

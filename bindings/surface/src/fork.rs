@@ -25,6 +25,7 @@ pub fn in_child(own: fn(RawFd) -> OwnedFd) {
 }
 
 /// Returns the id of the current process.
+#[inline]
 pub(crate) fn pid() -> u32 {
     match PID.load(Ordering::Acquire) {
         UNKNOWN => {

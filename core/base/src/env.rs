@@ -77,6 +77,7 @@ impl Deadline {
     /// The remaining time, or zero if the deadline has passed.
     #[must_use]
     #[expect(clippy::disallowed_methods, reason = "this is the seam")]
+    #[inline]
     pub fn remaining(self) -> Duration {
         self.passes.saturating_duration_since(tokio::time::Instant::now())
     }
@@ -84,12 +85,14 @@ impl Deadline {
     /// The time since the deadline was set, which is the age of the operation.
     #[must_use]
     #[expect(clippy::disallowed_methods, reason = "this is the seam")]
+    #[inline]
     pub fn age(self) -> Duration {
         tokio::time::Instant::now().saturating_duration_since(self.made)
     }
 
     /// Whether the deadline has passed.
     #[must_use]
+    #[inline]
     pub fn passed(self) -> bool {
         self.remaining().is_zero()
     }
@@ -237,18 +240,21 @@ impl Env {
 
     /// The wall clock in Unix milliseconds.
     #[must_use]
+    #[inline]
     pub fn unix_ms(&self) -> u64 {
         self.wall.unix_ms()
     }
 
     /// The wall clock, more exact than `unix_ms`.
     #[must_use]
+    #[inline]
     pub fn time(&self) -> Time {
         self.wall.time()
     }
 
     /// Elapsed time. Unlike `now`, it runs during a suspend. Unlike the wall clock, it is never set.
     #[must_use]
+    #[inline]
     pub fn uptime(&self) -> Duration {
         self.wall.uptime().unwrap_or_else(|| self.now().saturating_duration_since(self.inner.started))
     }
@@ -261,6 +267,7 @@ impl Env {
 
     /// Reads the clocks that a hybrid logical clock follows.
     #[must_use]
+    #[inline]
     pub fn reading(&self) -> Reading {
         Reading { wall: self.time(), uptime: self.uptime() }
     }
@@ -268,6 +275,7 @@ impl Env {
     /// Returns a deadline after this duration.
     #[must_use]
     #[expect(clippy::disallowed_methods, reason = "this is the seam")]
+    #[inline]
     pub fn deadline(&self, after: Duration) -> Deadline {
         // A century is longer than any useful deadline and fits every platform's clock.
         let after = after.min(Duration::from_secs(3_000_000_000));
@@ -278,6 +286,7 @@ impl Env {
     /// Monotonic time. Its origin is arbitrary and fixed for the life of the runtime's clock.
     #[must_use]
     #[expect(clippy::disallowed_methods, reason = "this is the seam")]
+    #[inline]
     pub fn now(&self) -> tokio::time::Instant {
         tokio::time::Instant::now()
     }
@@ -303,6 +312,7 @@ impl Env {
     /// The trace id for the next request of a caller: a counter with a random start. It costs one addition
     /// and leaves the sequence of random numbers unchanged.
     #[must_use]
+    #[inline]
     pub fn trace(&self) -> TraceId {
         TraceId(self.inner.traces.fetch_add(1, Ordering::Relaxed))
     }

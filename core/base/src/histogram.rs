@@ -26,6 +26,7 @@ impl Default for Histogram {
 
 impl Histogram {
     /// Records a duration.
+    #[inline]
     pub fn note(&self, took: Duration) {
         let ns = u64::try_from(took.as_nanos()).unwrap_or(u64::MAX);
         if let Some(count) = self.counts.get(step_of(ns / UNIT_NS)) {

@@ -67,6 +67,7 @@ impl Hlc {
 
     /// The current time: not behind the wall clock, or any time issued or absorbed. Issues nothing.
     #[must_use]
+    #[inline]
     pub fn read(&self, now: Reading) -> Time {
         let origin = self.origin.load(Ordering::Acquire);
         let running = if origin == 0 { 0 } else { origin + now.slow() };

@@ -11,6 +11,7 @@ pub const NAME_BYTES_MAX: usize = 4_000;
 
 /// Whether a key is that of an inner record.
 #[must_use]
+#[inline]
 pub fn is_inner(key: &[u8]) -> bool {
     key.starts_with(MARK)
 }
@@ -24,6 +25,7 @@ pub fn key(kind: u8, name: &[u8], suffix: &[u8]) -> Option<Vec<u8>> {
 
 /// The name in an inner key. `None` for other keys.
 #[must_use]
+#[inline]
 pub fn name(key: &[u8]) -> Option<&[u8]> {
     let ([_, length @ ..], rest) = key.strip_prefix(MARK)?.split_first_chunk::<3>()?;
     rest.get(..usize::from(u16::from_be_bytes(*length)))

@@ -24,6 +24,7 @@ impl Latch {
 
     /// Whether the flag is set.
     #[must_use]
+    #[inline]
     pub fn is_set(&self) -> bool {
         self.is_set.load(Ordering::SeqCst)
     }

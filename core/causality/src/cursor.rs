@@ -36,6 +36,7 @@ impl<'a> Cursor<'a> {
     }
 
     /// Reads a varint of at most 32 bits in its shortest form, so that equal records have equal bytes.
+    #[inline]
     pub(super) fn varint(&mut self, what: &str) -> Result<usize> {
         let mut value: u32 = 0;
         for shift in [0, 7, 14, 21, 28] {
@@ -57,6 +58,7 @@ impl<'a> Cursor<'a> {
     }
 
     /// Reads a time, which must be below 2^63.
+    #[inline]
     pub(super) fn time(&mut self, what: &str) -> Result<Time> {
         let time = Time(self.u64(what)?);
         if time >= Time::LIMIT {

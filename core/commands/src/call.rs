@@ -134,6 +134,7 @@ impl Call {
 
     /// Whether the command can change something.
     #[must_use]
+    #[inline]
     pub fn writes(&self) -> bool {
         self.command.spec().rights == Rights::Write
     }
@@ -209,6 +210,7 @@ pub fn is_inner_key(key: &[u8]) -> bool {
 ///
 /// # Errors
 /// `InvalidArgument` if it is empty or too long, or if it begins as inner keys do.
+#[inline]
 pub fn check_key(key: &[u8], bytes_max: usize) -> Result<()> {
     match key.len() {
         0 => Err(Error::invalid("the key is empty: give it at least one byte")),
@@ -226,6 +228,7 @@ pub fn check_key(key: &[u8], bytes_max: usize) -> Result<()> {
 ///
 /// # Errors
 /// `InvalidArgument` if it is too large.
+#[inline]
 pub fn check_value(value: &[u8], bytes_max: usize) -> Result<()> {
     if value.len() > bytes_max {
         return Err(Error::invalid(format!("the value has {} bytes, more than {bytes_max}", value.len())));

@@ -38,6 +38,7 @@ pub enum Type {
 
 /// Whether a stored value is the head of a collection.
 #[must_use]
+#[inline]
 pub fn is_collection(value: &[u8]) -> bool {
     value.starts_with(MARK)
 }

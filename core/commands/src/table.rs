@@ -115,6 +115,7 @@ macro_rules! table {
 
             /// Returns the properties.
             #[must_use]
+            #[inline]
             pub fn spec(self) -> &'static Spec {
                 match self {
                     $(Self::$command => &const { Spec {

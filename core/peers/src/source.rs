@@ -21,6 +21,7 @@ pub trait TopologySource: Send + Sync + Debug {
 ///
 /// # Errors
 /// `QuorumUnavailable` before the store has joined a cluster.
+#[inline]
 pub fn current(source: &dyn TopologySource) -> Result<Arc<Topology>> {
     source.current().ok_or_else(no_cluster)
 }

@@ -220,6 +220,7 @@ impl BucketSettings {
 
     /// Returns the replica count that a partition's current owners follow.
     #[must_use]
+    #[inline]
     pub fn n_at(&self, partition: PartitionId) -> &Replicas {
         let held = self.earlier.iter().find(|(_, partitions)| partitions.contains(&partition));
         held.map_or(&self.n, |(n, _)| n)

@@ -11,6 +11,7 @@ pub const PARTITIONS_MAX: u32 = 16_384;
 /// Returns the token of a key: its XXH3-64 hash, seeded with the bucket number so that equal keys in
 /// different buckets get different partitions.
 #[must_use]
+#[inline]
 pub fn token(bucket: BucketId, key: &[u8]) -> u64 {
     xxh3_64_with_seed(key, u64::from(bucket.0))
 }

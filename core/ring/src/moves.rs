@@ -130,6 +130,7 @@ impl Topology {
 
     /// Returns the last epoch that changed a partition's owners or a bucket's settings.
     #[must_use]
+    #[inline]
     pub fn changed_for(&self, partition: PartitionId, bucket: &BucketSettings) -> Epoch {
         self.changed_at(partition).max(bucket.changed)
     }

@@ -298,6 +298,7 @@ impl Bucket {
     /// key. It needs no future and no runtime. Only for the crates of Ringkeep.
     #[doc(hidden)]
     #[must_use]
+    #[inline]
     pub fn get_now(&self, key: &[u8], event_loop: bool) -> Option<Option<Bytes>> {
         let topology = self.store.backend.topology()?;
         let bucket = self.find(&topology).ok().filter(|bucket| bucket.kind == Kind::Strong)?;

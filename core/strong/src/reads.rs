@@ -18,6 +18,7 @@ impl LocalReads {
     /// Reads a key at once, if this node is its only owner. `epoch` is the last change of the owners. `None` if the
     /// read needs a transaction: to wait, to delete an expired value or to report an error.
     #[must_use]
+    #[inline]
     pub fn read_now(
         &self,
         id: ShardId,

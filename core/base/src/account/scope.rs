@@ -57,6 +57,7 @@ impl Scope {
 
     /// The scope of the running request, if there is one.
     #[must_use]
+    #[inline]
     pub fn current() -> Option<Self> {
         SCOPE.try_with(Self::clone).ok()
     }
@@ -269,12 +270,14 @@ pub fn is_left_out(value_bytes: usize, list_bytes_max: u32) -> bool {
 }
 
 /// Counts work: bytes that were read, copied or compared.
+#[inline]
 pub fn work(bytes: usize) {
     let _outside = SCOPE.try_with(|scope| scope.account.work(bytes));
 }
 
 /// Whether the client has to call `turn` before its next work.
 #[must_use]
+#[inline]
 pub fn is_turn_over() -> bool {
     SCOPE.try_with(|scope| scope.account.is_turn_over()).unwrap_or(false)
 }
