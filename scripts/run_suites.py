@@ -1,5 +1,5 @@
 """Runs suites of `scripts/test` side by side. Prints their progress, their slowest tests, what they have skipped, and
-the totals. Only the exit status of a suite decides whether it has passed."""
+the totals."""
 
 import argparse
 import contextlib
@@ -47,12 +47,15 @@ class Suite:
         return COLOUR.sub("", self.log.read_text(errors="replace"))
 
     def stop(self) -> None:
+        deadline = time.monotonic() + STOP_TIMEOUT_S
+        # A signal fails once all processes of the group have ended.
         with contextlib.suppress(ProcessLookupError):
             os.killpg(self.process.pid, signal.SIGTERM)
-            try:
-                self.process.wait(STOP_TIMEOUT_S)
-            except subprocess.TimeoutExpired:
-                os.killpg(self.process.pid, signal.SIGKILL)
+            while time.monotonic() < deadline:
+                time.sleep(0.1)
+                self.process.poll()
+                os.killpg(self.process.pid, 0)
+            os.killpg(self.process.pid, signal.SIGKILL)
         self.process.wait()
 
     def count(self, outcome: str) -> int:
@@ -67,10 +70,9 @@ class Suite:
         return self.count("pass")
 
     def failed(self) -> int:
-        if self.process.returncode == 0:
-            return 0
         # A suite can fail before its first test.
-        return max(self.count("fail"), 1)
+        least = 0 if self.process.returncode == 0 else 1
+        return max(self.count("fail"), least)
 
     def progress(self) -> str:
         output = self.output()

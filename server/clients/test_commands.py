@@ -62,6 +62,9 @@ SCRIPT = [
     "WATCH none", "SET none y", "MULTI", "GET none", "EXEC",
 ]  # fmt: skip
 
+#: The positive replies to TTL in the script.
+TTLS = {10, 50, 100}
+
 MALFORMED = ["*1\r\n$-5\r\n", "*x\r\n", "*9999999999999\r\n", 'GET "a\r\n', "*1\r\n:1\r\n", "*1\r\n$x\r\n", "a" * 70_000]
 
 
@@ -96,12 +99,22 @@ def replies(name):
         return [reply(stream) if not line.startswith("HELLO 3 S") else reply(stream)[0] for line in SCRIPT]
 
 
+def is_equal_but_for_ttls(our, their):
+    """Whether two replies differ only by a few seconds in their times to live."""
+    if isinstance(our, tuple) and isinstance(their, tuple):
+        return all(map(is_equal_but_for_ttls, our, their))
+    if our[:1] == their[:1] == b":":
+        low, high = sorted([int(our[1:]), int(their[1:])])
+        return low == high or (high in TTLS and high - low <= 5)
+    return our == their
+
+
 def test_replies_are_those_of_redis():
     # If the machine stands still before a TTL, its reply is a second too low. A fault causes that each time.
     for _ in range(5):
         ours, theirs = replies("GATEWAY"), replies("REDIS")
         different = [(line, our, their) for line, our, their in zip(SCRIPT, ours, theirs) if our != their]
-        if not different or not all(line.startswith(("TTL", "EXEC")) for line, _, _ in different):
+        if not different or not all(is_equal_but_for_ttls(our, their) for _, our, their in different):
             break
     assert not different, "\n".join(f"{line}\n  gateway {our}\n  redis   {their}" for line, our, their in different)
 

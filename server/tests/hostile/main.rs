@@ -36,6 +36,8 @@ const BYTES_MAX: usize = 64 << 20;
 /// pauses reach half of these numbers of bytes.
 const PAUSE_MAX: Pause =
     Pause { work_bytes: 256 << 20, allocated_bytes: 256 << 20, cpu_time: Duration::from_millis(100) };
+/// No machine explains a pause with this much CPU time. It reveals a loop that neither counts its work nor allocates.
+const HANG_TIME: Duration = Duration::from_secs(2);
 /// Charges that may remain after an attack: cursors, and the connections of the honest client.
 const LEFT_BYTES_MAX: usize = 3 << 20;
 const TIMEOUT: Duration = Duration::from_secs(120);
@@ -192,8 +194,9 @@ async fn attack(size: usize, each: bool) {
 /// Runs rounds of attacks, and checks the memory and the pauses of all.
 async fn run(mut target: Target, rounds: &[Vec<Attack>], seed: u64) {
     let size = target.nodes.len();
-    let checks_time = std::env::var_os("RINGKEEP_MEASURE").is_some();
-    let is_too_slow = |pause: Pause| checks_time && pause.cpu_time > PAUSE_MAX.cpu_time;
+    let is_measured = std::env::var_os("RINGKEEP_MEASURE").is_some();
+    let cpu_time_max = if is_measured { PAUSE_MAX.cpu_time } else { HANG_TIME };
+    let is_too_slow = |pause: Pause| pause.cpu_time > cpu_time_max;
     let mut failures = Vec::new();
     for (attacks, round) in rounds.iter().zip(usize::try_from(seed).unwrap()..) {
         let (mut bytes, mut pause) = target.survive(attacks, round % size).await;
