@@ -95,7 +95,9 @@ impl Backend for NodeCore {
             let _guard = self.gate.enter()?;
             let read = account::attempt(request.deadline, || self.read_anywhere(&request, false)).await;
             let (mut record, now) = self.latencies.record(Operation::Read, request.deadline, read)?;
-            record.iter_mut().for_each(|record| account::keep(record.len(), record));
+            if let Some(record) = &mut record {
+                account::keep(record.len(), record);
+            }
             Ok((record, now))
         })
     }
@@ -154,7 +156,9 @@ impl Backend for NodeCore {
                 true => account::attempt(request.deadline, || self.router.scan(&request)).await,
                 false => account::attempt(request.deadline, || self.scan_here(&request)).await,
             };
-            scanned.iter_mut().for_each(keep_page);
+            if let Ok(page) = &mut scanned {
+                keep_page(page);
+            }
             self.latencies.record(Operation::Scan, request.deadline, scanned)
         })
     }

@@ -1,5 +1,7 @@
 //! The parts of feeds that members and stores share: finding the followers of a name, and asking another member.
 
+#![deny(clippy::indexing_slicing, reason = "this code reads outside input")]
+
 use std::collections::{BTreeMap, BTreeSet};
 use std::ops::Bound;
 

@@ -1,6 +1,8 @@
 //! Progress reports of jobs, and following a job at another member by polling it. The node itself runs the
 //! jobs.
 
+#![deny(clippy::indexing_slicing, reason = "this code reads outside input")]
+
 use std::fmt;
 use std::str::FromStr;
 use std::sync::Arc;

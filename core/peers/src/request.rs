@@ -1,5 +1,7 @@
 //! Requests for routing and coordination. Bucket names are resolved, and timeouts have become deadlines.
 
+#![deny(clippy::indexing_slicing, reason = "this code reads outside input")]
+
 use bytes::Bytes;
 
 use super::router::unexpected;

@@ -1,6 +1,8 @@
 //! Routes each operation to an owner of its key, which coordinates it, and fails over if that owner is
 //! unreachable or has a newer topology. A write is retried only if it cannot have been applied.
 
+#![deny(clippy::indexing_slicing, reason = "this code reads outside input")]
+
 use std::sync::Arc;
 use std::time::Duration;
 

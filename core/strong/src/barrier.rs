@@ -1,5 +1,7 @@
 //! Makes sure that a shard has a leader, wherever that is, by sending it an empty transaction.
 
+#![deny(clippy::indexing_slicing, reason = "this code reads outside input")]
+
 use std::sync::Arc;
 
 use super::transact::Leader;

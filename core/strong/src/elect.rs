@@ -6,6 +6,8 @@
 //! voter has each committed batch: two of three owners, but one of two. Replicas refuse a candidate
 //! whose log is behind their own, so every elected leader has all committed batches.
 
+#![deny(clippy::indexing_slicing, reason = "this code reads outside input")]
+
 use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;

@@ -1,6 +1,8 @@
 //! Answers reads of a bucket with `local_reads` from this node's replica, and gets and grants the leases for that
 //! (see `leases`). A node renews the leases of the shards that it has read recently, all in one message to each peer.
 
+#![deny(clippy::indexing_slicing, reason = "this code reads outside input")]
+
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
@@ -208,7 +210,9 @@ impl LocalReads {
         let mut state = shard.as_ref().map(|shard| shard.state.lock());
         let is_read = |state: &State| state.lease.last_read.is_some_and(|at| now < at + IDLE_TIMEOUT);
         if bucket.is_none() || !state.as_deref().is_some_and(is_read) {
-            state.iter_mut().for_each(|state| state.lease.last_read = None);
+            if let Some(state) = &mut state {
+                state.lease.last_read = None;
+            }
             self.wanted.lock().remove(&id);
             return None;
         }

@@ -1,6 +1,8 @@
 //! Finds out when a partition may pass to its new owners: once each of its strong shards is unused, or has a leader
 //! that commits with both sets of owners.
 
+#![deny(clippy::indexing_slicing, reason = "this code reads outside input")]
+
 use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;

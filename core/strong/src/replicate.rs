@@ -7,6 +7,8 @@
 //! queue of their own, so that no request waits for them. The node's throttle sets their pace, unless
 //! the shard cannot commit without them.
 
+#![deny(clippy::indexing_slicing, reason = "this code reads outside input")]
+
 use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;

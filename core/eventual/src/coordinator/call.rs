@@ -2,6 +2,8 @@
 //! Gets, puts, read repairs, scans and explanations use it. A call outlives its caller, so that late failures
 //! still leave hints.
 
+#![deny(clippy::indexing_slicing, reason = "this code reads outside input")]
+
 use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;

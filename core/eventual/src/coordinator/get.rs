@@ -2,6 +2,8 @@
 //! If they differ, the records are merged. A read at a majority or more returns the merge only once enough
 //! owners hold it, so that reads never go back in time. Below a majority, read repair runs in the background.
 
+#![deny(clippy::indexing_slicing, reason = "this code reads outside input")]
+
 use std::sync::Arc;
 
 use bytes::Bytes;

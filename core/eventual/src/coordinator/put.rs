@@ -1,6 +1,8 @@
 //! Coordinates a write: mints a version locally, sends the record to the other owners at once, and answers
 //! when enough have stored it. An owner that does not confirm gets a hint, even if the caller has given up.
 
+#![deny(clippy::indexing_slicing, reason = "this code reads outside input")]
+
 use std::sync::Arc;
 
 use bytes::Bytes;

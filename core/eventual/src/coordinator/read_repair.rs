@@ -1,6 +1,8 @@
 //! Read repair: writes the merged record of a read to the owners that lack it. A read at a majority or more
 //! waits until enough owners hold the record. Below a majority, the repair runs in the background.
 
+#![deny(clippy::indexing_slicing, reason = "this code reads outside input")]
+
 use std::sync::Arc;
 
 use bytes::Bytes;

@@ -3,6 +3,8 @@
 //! records in flight must have expired. Only then do the owners remove or truncate it. See
 //! docs/decisions/0018-settled.md.
 
+#![deny(clippy::indexing_slicing, reason = "this code reads outside input")]
+
 use std::collections::{BTreeMap, VecDeque};
 use std::sync::Arc;
 use std::time::Duration;

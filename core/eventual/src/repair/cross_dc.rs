@@ -2,6 +2,8 @@
 //! node, which forwards it to the other owners there. Each data centre has a rate limit in bytes per second;
 //! the rest waits as hints.
 
+#![deny(clippy::indexing_slicing, reason = "this code reads outside input")]
+
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;

@@ -2,6 +2,8 @@
 //! have them, else by listing all keys. Differing records are pulled, merged and pushed back; a fallback
 //! copy is only pushed. Writes may continue meanwhile, as merging is always safe.
 
+#![deny(clippy::indexing_slicing, reason = "this code reads outside input")]
+
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};

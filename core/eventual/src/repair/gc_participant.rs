@@ -1,6 +1,8 @@
 //! Answers requests of tombstone garbage collection: whether this node holds exactly the expected record of a
 //! key, and whether it has collected the key. A confirmation is synced to disk before it is sent.
 
+#![deny(clippy::indexing_slicing, reason = "this code reads outside input")]
+
 use crate::Context;
 use crate::replica::{CopyRole, Settled};
 use ringkeep_base::error::{Error, ErrorKind, Result};

@@ -1,6 +1,8 @@
 //! Hinted handoff: sends the current record of each hinted key to its owner, at least once and in batches. An
 //! in-flight limit and the throttle keep other requests fast.
 
+#![deny(clippy::indexing_slicing, reason = "this code reads outside input")]
+
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::time::Duration;

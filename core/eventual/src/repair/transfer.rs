@@ -1,6 +1,8 @@
 //! Moves records between two copies in batches: pulls and stores them, or pushes them. Every batch carries the
 //! time at which it was read. If the receiver of a push finds it stale, it is read and sent again.
 
+#![deny(clippy::indexing_slicing, reason = "this code reads outside input")]
+
 use std::collections::{BTreeMap, BTreeSet};
 
 use bytes::Bytes;

@@ -414,7 +414,7 @@ impl Task {
             false => {
                 let key = [self.topic.name.clone()];
                 let value = read(&self.bucket, &resolved, &key, deadline).await.pop().transpose()?.flatten();
-                (key.into_iter().zip([value]).collect(), None)
+                (vec![(self.topic.name.clone(), value)], None)
             }
         };
         let range = (
