@@ -39,7 +39,7 @@ def join(program: str, path: Path, seed: str) -> subprocess.Popen[str]:
 
 def test_it_joins_a_cluster_without_a_redis_port_which_then_gets_none(program: str, tmp_path: Path) -> None:
     seed, port = free_addresses(2)
-    with ringkeep.open(tmp_path / "first", listen=seed, create=True, timeout=TIMEOUT) as first:
+    with ringkeep.open(tmp_path / "first", listen=seed, create=True, timeout_ms=60_000) as first:
         with join(program, tmp_path / "rust", seed) as member:
             assert member.stdout.readline() == "ready\n"
             assert first.incr("visits") == 1
@@ -51,7 +51,7 @@ def test_it_joins_a_cluster_without_a_redis_port_which_then_gets_none(program: s
 
 def test_it_cannot_join_a_cluster_with_a_redis_port(program: str, tmp_path: Path) -> None:
     seed, port = free_addresses(2)
-    with ringkeep.open(tmp_path / "first", listen=seed, create=True, redis={"listen": port}, timeout=TIMEOUT):
+    with ringkeep.open(tmp_path / "first", listen=seed, create=True, redis={"listen": port}, timeout_ms=60_000):
         assert redis.Redis.from_url(f"redis://{port}", socket_timeout=TIMEOUT).rpush("list", "a") == 1
         member = join(program, tmp_path / "rust", seed)
         _, error = member.communicate(timeout=TIMEOUT)

@@ -443,8 +443,12 @@ impl Generator {
         let pattern = "*0".repeat(100) + "x";
         let refused =
             |line| repeated((None, format!("{line} HTTP/1.1\r\nhost: localhost\r\n\r\n").into()), 1_000);
+        // Its value is tiny, but lies in one block with a large one.
+        let before_large = format!("{{a}}{:04000}", 299);
         let leaders = "GET /api/v1/ring?bucket=default HTTP/1.1\r\nhost: localhost\r\nauthorization: Bearer reader\r\n\r\n";
         let attacks = [
+            (Port::EventualRedis, repeated(command(&["TYPE", &before_large]), 300)),
+            (Port::Redis, repeated(command(&["TYPE", &before_large]), 300)),
             (Port::Http, repeated((None, leaders.into()), 10)),
             (Port::Wire, repeated(gets(1), 60)),
             (Port::Wire, repeated(gets(2), 60)),
