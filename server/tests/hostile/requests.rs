@@ -372,6 +372,12 @@ impl Generator {
             let input = Attack { messages: open.to_vec(), ..attack(Port::Redis, &open, false) };
             rounds.extend([vec![attack(port, messages, false)], vec![input, attack(port, messages, true)]]);
         }
+        // The value of this key is tiny, but lies in one block with a large one.
+        let before_large = command(&["TYPE", &format!("{{a}}{:04000}", 299)]);
+        for port in [Port::EventualRedis, Port::Redis] {
+            let messages = repeated(before_large.clone(), 2_000);
+            rounds.push(vec![Attack { messages, connections: 1, ..attack(port, &open, true) }]);
+        }
         // Each waiting scan has a position in each partition.
         for bucket in ["default", "eventual"] {
             let messages = repeated(scan(bucket, &"z".repeat(4_000)), 300);
@@ -443,12 +449,8 @@ impl Generator {
         let pattern = "*0".repeat(100) + "x";
         let refused =
             |line| repeated((None, format!("{line} HTTP/1.1\r\nhost: localhost\r\n\r\n").into()), 1_000);
-        // Its value is tiny, but lies in one block with a large one.
-        let before_large = format!("{{a}}{:04000}", 299);
         let leaders = "GET /api/v1/ring?bucket=default HTTP/1.1\r\nhost: localhost\r\nauthorization: Bearer reader\r\n\r\n";
         let attacks = [
-            (Port::EventualRedis, repeated(command(&["TYPE", &before_large]), 300)),
-            (Port::Redis, repeated(command(&["TYPE", &before_large]), 300)),
             (Port::Http, repeated((None, leaders.into()), 10)),
             (Port::Wire, repeated(gets(1), 60)),
             (Port::Wire, repeated(gets(2), 60)),
