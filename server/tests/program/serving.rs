@@ -64,7 +64,11 @@ impl Serving {
         let text = |name: &str| first[name].as_str().unwrap().to_owned();
         (serving.address, serving.redis) = (text("address"), text("redis"));
         (serving.admin, serving.id) = (text("admin"), text("id"));
-        serving.wait_for("ready");
+        // A node that starts on a full disk says so instead, and serves what it can.
+        let is_full = |line: &Value| {
+            line["kind"] == "waiting" && line["detail"].to_string().contains("the disk is full")
+        };
+        serving.wait_for_line("ready", |line| line["kind"] == "ready" || is_full(line));
         serving
     }
 
@@ -75,11 +79,15 @@ impl Serving {
 
     /// Reads the log until a line of this kind.
     pub(crate) fn wait_for(&mut self, kind: &str) -> Value {
+        self.wait_for_line(kind, |line| line["kind"] == kind)
+    }
+
+    fn wait_for_line(&mut self, name: &str, is_wanted: impl Fn(&Value) -> bool) -> Value {
         loop {
             let mut line = String::new();
-            assert!(self.log.read_line(&mut line).unwrap() > 0, "the node ended before it printed {kind}");
+            assert!(self.log.read_line(&mut line).unwrap() > 0, "the node ended before it printed {name}");
             let line: Value = serde_json::from_str(&line).unwrap();
-            if line["kind"] == kind {
+            if is_wanted(&line) {
                 return line;
             }
         }
