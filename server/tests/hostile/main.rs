@@ -32,10 +32,9 @@ use ringkeep_wire::{Token, hash};
 static ALLOCATOR: Cap<PeakAlloc> = Cap::new(PeakAlloc, usize::MAX);
 
 const BYTES_MAX: usize = 64 << 20;
-/// A node cannot yield while it reads and copies a record of 16 MiB, or matches a pattern with one key. The longest
-/// pauses that were seen had 160 MiB of work, and allocated 130 MiB.
+/// The numbers of bytes correspond to the CPU time: a pause of 44 ms had 624 MiB of work, and allocated 248 MiB.
 const PAUSE_MAX: Pause =
-    Pause { work_bytes: 512 << 20, allocated_bytes: 256 << 20, cpu_time: Duration::from_millis(100) };
+    Pause { work_bytes: 1_400 << 20, allocated_bytes: 512 << 20, cpu_time: Duration::from_millis(100) };
 /// No machine explains a pause with this much CPU time. It reveals a loop that neither counts its work nor allocates.
 const HANG_TIME: Duration = Duration::from_secs(2);
 /// Charges that may remain after an attack: cursors, and the connections of the honest client.
