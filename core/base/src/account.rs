@@ -131,6 +131,7 @@ impl Accounts {
             connections: AtomicUsize::new(0),
             work: AtomicUsize::new(0),
             yielding: tokio::sync::Mutex::default(),
+            receiving: tokio::sync::Mutex::default(),
             waiting: tokio::sync::Mutex::default(),
             reading: Mutex::default(),
         })
@@ -170,6 +171,8 @@ pub struct Account {
     work: AtomicUsize,
     /// The queue of tasks whose turn is over.
     yielding: tokio::sync::Mutex<()>,
+    /// The same queue for the tasks that read its connections.
+    receiving: tokio::sync::Mutex<()>,
     /// The queue of operations whose results found no room.
     waiting: tokio::sync::Mutex<()>,
     /// Held during the one read of the disk that needs no room in the account.
@@ -318,10 +321,20 @@ impl Account {
     /// Lets other clients run if this one has had its turn. All of its tasks wait in one queue, so more
     /// connections give it no more turns.
     pub async fn turn(&self) {
+        self.wait_in(&self.yielding).await;
+    }
+
+    /// Like `turn`, before more input is read. Behind the client's own requests, a connection could take minutes
+    /// to reach the end of its stream, which ends those requests.
+    pub async fn turn_to_receive(&self) {
+        self.wait_in(&self.receiving).await;
+    }
+
+    async fn wait_in(&self, queue: &tokio::sync::Mutex<()>) {
         if !self.is_turn_over() {
             return;
         }
-        let _first = self.yielding.lock().await;
+        let _first = queue.lock().await;
         if self.is_turn_over() {
             // Twice, because a caller may poll a new request once itself before it hands it to a set of
             // futures, which polls it again at once.

@@ -153,3 +153,23 @@ async fn a_client_has_no_more_connections_than_one_address() {
     drop(open);
     connect(1).unwrap();
 }
+
+#[tokio::test]
+async fn a_connection_reads_on_ahead_of_the_requests_that_wait_for_a_turn() {
+    let (env, accounts) = accounts();
+    let account = accounts.of(READER);
+    let done = Arc::new(AtomicUsize::new(0));
+    for _ in 0..100 {
+        let done = Arc::clone(&done);
+        env.spawn(Scope::new(Arc::clone(&account)).run(async move {
+            turn().await;
+            work(8 * MIB);
+            done.fetch_add(1, Relaxed);
+        }));
+    }
+    while done.load(Relaxed) < 3 {
+        tokio::task::yield_now().await;
+    }
+    account.turn_to_receive().await;
+    assert!(done.load(Relaxed) < 10, "{done:?}");
+}

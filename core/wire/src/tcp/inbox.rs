@@ -201,7 +201,7 @@ impl<R: AsyncRead + Unpin> TcpReceiver<R> {
             while more && charge.account().is_overdrawn() {
                 env.sleep(ROOM_INTERVAL).await;
             }
-            charge.account().turn().await;
+            charge.account().turn_to_receive().await;
             Ok(more)
         };
         let late = |what: &str| Error::new(ErrorKind::Timeout, format!("{remote} did not {what} in time"));
