@@ -208,10 +208,20 @@ impl Health {
                 "only {reached} of {} voters can be reached: members and buckets cannot be changed",
                 voters.len()
             )
+        } else if !self.is_accepted() {
+            "the voters have not accepted this node's new release yet".to_owned()
         } else {
             return Ok(());
         };
         Err(Error::new(ErrorKind::QuorumUnavailable, text))
+    }
+
+    /// Whether the topology has this node's capabilities. Until then, a later epoch may need one that it lacks.
+    fn is_accepted(&self) -> bool {
+        let Some(topology) = self.topology.current() else { return false };
+        let capabilities = crate::features::capabilities(&self.context.env);
+        let me = topology.member_with_id(&self.context.identity.id);
+        me.is_none_or(|me| me.capabilities == capabilities)
     }
 
     /// Says why this node is no member.

@@ -57,6 +57,20 @@ async fn a_node_without_redis_neither_joins_nor_restarts_in_a_cluster_with_a_red
 }
 
 #[tokio::test]
+async fn a_member_that_missed_the_first_redis_port_does_not_get_ready_without_redis() {
+    let folder = tempfile::tempdir().unwrap();
+    let first = member(&folder.path().join("first"), None, WITH_REDIS).await.unwrap();
+    let _second = member(&folder.path().join("second"), Some(&first), WITH_REDIS).await.unwrap();
+    let path = folder.path().join("third");
+    let third = member(&path, Some(&first), WITH_REDIS).await.unwrap();
+    third.close(None).await.unwrap();
+
+    let _gateway = databases(&first).await;
+    until_it_uses_redis(&first).await;
+    assert_names_the_feature(&member(&path, Some(&first), WITHOUT_REDIS).await.unwrap_err());
+}
+
+#[tokio::test]
 async fn the_redis_port_refuses_commands_until_every_member_runs_them() {
     let folder = tempfile::tempdir().unwrap();
     let first = member(&folder.path().join("first"), None, WITH_REDIS).await.unwrap();
