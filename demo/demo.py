@@ -42,7 +42,8 @@ SECRET = secrets.token_hex(32)
 VARIABLES = {
     "RINGKEEP_SECRET": SECRET,
     "RINGKEEP_EPHEMERAL": "true",
-    # Sooner than the default, so that the demonstration is short.
+    # Shorter than the defaults, so that the demonstration is.
+    "RINGKEEP_PROBATION_MS": "2000",
     "RINGKEEP_REMOVE_AFTER_MS": "5000",
     # Enough for a busy machine.
     "RINGKEEP_TIMEOUT_MS": "60000",

@@ -5,7 +5,6 @@ import ringkeep from 'ringkeep'
 
 const db = await ringkeep.fromEnv(process.argv[2])
 try {
-  await db.ready({ timeout: 180_000 })
   console.log('ready')
   await text(process.stdin)
 } finally {

@@ -10,7 +10,6 @@ import sys
 import ringkeep
 
 with ringkeep.from_env(sys.argv[1]) as db:
-    db.ready(timeout=180)
     print("ready", flush=True)
     files = db.bucket("files")
     for line in sys.stdin:

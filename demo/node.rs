@@ -3,7 +3,6 @@
 
 use std::io::Read;
 use std::path::PathBuf;
-use std::time::Duration;
 
 use ringkeep::Env;
 
@@ -12,7 +11,6 @@ fn main() -> Result<(), Box<dyn std::error::Error>> {
     let path = PathBuf::from(std::env::args_os().nth(1).ok_or("usage: node DIRECTORY")?);
     let runtime = tokio::runtime::Builder::new_multi_thread().worker_threads(2).enable_all().build()?;
     let db = runtime.block_on(ringkeep::from_env(Some(&path), Env::system(runtime.handle().clone())?))?;
-    runtime.block_on(db.ready(Some(Duration::from_secs(180))))?;
     println!("ready");
     // The parent process keeps the input open as long as this node should run.
     let _end = std::io::stdin().read_to_end(&mut Vec::new());

@@ -711,7 +711,7 @@ rk_status rk_admin(rk_store *s, const char *command, const char *json, rk_entry 
    - remove {"node_id": "...", "force": false}: removes a dead member permanently.
    - backup {"path": "..."}: copies this node's data to a new directory on its machine.
    - backup_file {"path": "..."}: reads the whole cluster into one file. Runs in this process.
-   - restore_file {"path": "..."}: loads such a file into an empty cluster. Runs in this process. */
+   - restore_file {"path": "...", "merge": false}: loads such a file; without merge, only into an empty cluster. */
 rk_status rk_job_start(rk_store *s, const char *command, const char *json, rk_job **out, rk_error *err);
 
 /* The job's id; "" if job is NULL. Borrowed until the job is freed. Any store of the cluster can query the

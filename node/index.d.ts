@@ -440,8 +440,12 @@ export function connect(uri?: string | string[], o?: ConnectOptions): Promise<Cl
  * `RINGKEEP_SEEDS` it is a member that listens on port 7400, and with `RINGKEEP_CONNECT` a client. An unknown variable
  * is an error. `path` is the data directory of a node, unless `RINGKEEP_PATH` names another one. All processes that
  * give the same one share a node.
+ *
+ * With `RINGKEEP_EPHEMERAL`, it resolves once the replica is ready, so that an old one may stop, unless `wait` is false.
+ * It fails if the name in the seeds does not list this process for a minute. If the application has no listener for
+ * SIGTERM or SIGINT, that signal makes the node hand over its data, and ends the process.
  */
-export function fromEnv(path?: string | URL, o?: Abortable): Promise<Node | Client>
+export function fromEnv(path?: string | URL, o?: Abortable & { wait?: boolean }): Promise<Node | Client>
 
 export type LogLevel = 'error' | 'warn' | 'info' | 'debug'
 

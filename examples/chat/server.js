@@ -106,7 +106,6 @@ async function repeat(signal, task) {
 
 async function main() {
   const db = await fromEnv(process.env.DATA ?? 'data')
-  await db.ready({ timeout: 5 * MINUTE })
   const data = db.bucket('default', { codec: 'json' })
   const flags = await data.mirror({ prefix: 'flags:' })
   const secret = await data.getOrSet('cookie-secret', () => crypto.randomUUID())

@@ -13,11 +13,9 @@ services:
       RINGKEEP_SECRET: ${RINGKEEP_SECRET:?run ringkeep secret}
       RINGKEEP_EPHEMERAL: "true"
       RINGKEEP_TIMEOUTS_CLOSE_MS: "45000"
-      # For the health check. It has no TLS, so it stays on loopback.
-      RINGKEEP_ADMIN: 127.0.0.1:7480
     # Passes once this container has its data and any one other container may stop.
     healthcheck:
-      test: [CMD, python, -c, "import urllib.request as r; r.urlopen('http://127.0.0.1:7480/started')"]
+      test: [CMD, python, -c, "import urllib.request as r; r.urlopen('http://127.0.0.1:8000/health')"]
       interval: 2s
       start_period: 1h
     stop_grace_period: 60s

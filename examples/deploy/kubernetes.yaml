@@ -44,6 +44,8 @@ metadata:
   name: app
 spec:
   replicas: 3
+  # A release that crashes within this time replaces no good pod.
+  minReadySeconds: 30
   # One pod at a time. The new one starts before an old one stops.
   strategy:
     rollingUpdate:
@@ -86,26 +88,17 @@ spec:
               value: "true"
             - name: RINGKEEP_TIMEOUTS_CLOSE_MS
               value: "45000"
-            # For the probes. It has no TLS, so it stays on loopback.
-            - name: RINGKEEP_ADMIN
-              value: 127.0.0.1:7480
-          # Passes once this pod has its data and any one other pod may stop. It may take an hour.
-          startupProbe:
-            exec:
-              command: [python, -c, "import urllib.request as r; r.urlopen('http://127.0.0.1:7480/started')"]
-            periodSeconds: 2
-            timeoutSeconds: 10
-            failureThreshold: 1800
-          # Passes while requests work, also if another pod has died.
+          # The application answers only once from_env has returned, so this holds the deployment back.
           readinessProbe:
-            exec:
-              command: [python, -c, "import urllib.request as r; r.urlopen('http://127.0.0.1:7480/ready')"]
-            timeoutSeconds: 10
-          # The pause lets the service stop sending requests. Then the node hands over its data.
+            httpGet:
+              path: /health
+              port: 8000
+            timeoutSeconds: 5
+          # The pause lets the service stop sending requests.
           lifecycle:
             preStop:
               exec:
-                command: [sh, -c, 'sleep 5; ringkeep leave --path "$RINGKEEP_PATH"']
+                command: [sleep, "5"]
           resources:
             requests:
               memory: 1Gi

@@ -22,7 +22,7 @@ pub struct rk_job {
 /// - remove {"node_id": "...", "force": false}: removes a dead member permanently.
 /// - backup {"path": "..."}: copies this node's data to a new directory on its machine.
 /// - backup_file {"path": "..."}: reads the whole cluster into one file. Runs in this process.
-/// - restore_file {"path": "..."}: loads such a file into an empty cluster. Runs in this process.
+/// - restore_file {"path": "...", "merge": false}: loads such a file; without merge, only into an empty cluster.
 #[unsafe(no_mangle)]
 pub unsafe extern "C" fn rk_job_start(
     s: *mut rk_store,

@@ -172,9 +172,10 @@ export interface ClusterAdmin {
   backupFile(path: string | URL, o?: Abortable): Promise<Job>
   /**
    * Loads a file of `backupFile` into this cluster, which must have no keys. The job runs in this process. It
-   * refuses a truncated or damaged file before it changes anything.
+   * refuses a truncated or damaged file before it changes anything. With `merge`, the cluster may be in use: its keys
+   * keep their values, and its queues get the jobs of the file.
    */
-  restoreFile(path: string | URL, o?: Abortable): Promise<Job>
+  restoreFile(path: string | URL, o?: Abortable & { merge?: boolean }): Promise<Job>
   /**
    * Changes the given bucket settings; `ttl: null` removes the TTL. All members apply them within a second. A
    * new `n` moves partitions in the background; see `status`.

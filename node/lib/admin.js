@@ -67,8 +67,9 @@ class ClusterAdmin {
     return this.#start('backup_file', { path: pathText(path) }, o)
   }
 
-  async restoreFile(path, o) {
-    return this.#start('restore_file', { path: pathText(path) }, o)
+  async restoreFile(path, o = {}) {
+    const { merge = false, ...rest } = checkObject(o)
+    return this.#start('restore_file', { path: pathText(path), merge }, rest)
   }
 
   async alterBucket(name, o = {}) {

@@ -3,13 +3,13 @@
 // the same operations.
 
 const fs = require('node:fs/promises')
-const { isMainThread } = require('node:worker_threads')
 const { ClusterAdmin, metrics } = require('./admin.js')
 const { Bucket, INTERNAL } = require('./bucket.js')
 const { bytes, codecNamed, typeName } = require('./codec.js')
 const { IoError, invalid } = require('./errors.js')
 const { hold, loop, native: addon, now, release, run, signalOf } = require('./operations.js')
 const { checkNames, checkObject, connectOptions, isUrl, milliseconds, pathText, tlsFiles } = require('./options.js')
+const { prepare, replicas } = require('./replica.js')
 const { asyncDispose } = require('./strong.js')
 
 const DEFAULT_BUCKET = 'default'
@@ -60,13 +60,6 @@ function bucketOf(native, name, resolves) {
   return native.takeBucket()
 }
 
-/** The addon closes the nodes of a thread that ends, but `process.exit` skips this on the main thread. */
-function closeAtExit() {
-  if (isMainThread && !process.listeners('exit').includes(closeEphemeral)) process.on('exit', closeEphemeral)
-}
-
-const closeEphemeral = () => addon.closeEphemeral()
-
 class Node extends Store {
   #held = false
 
@@ -75,7 +68,10 @@ class Node extends Store {
     Object.defineProperty(this, 'id', { value: native.nodeId, enumerable: true })
     Object.defineProperty(this, 'address', { value: native.address ?? undefined, enumerable: true })
     if (this.address !== undefined) this.ref()
-    if (native.isEphemeral) closeAtExit()
+    if (native.isEphemeral) {
+      prepare()
+      replicas.add(this)
+    }
   }
 
   /** Keeps the process alive until the node is closed. This is the default for listening nodes. */
@@ -97,6 +93,7 @@ class Node extends Store {
       await super.close(o)
     } finally {
       this.unref()
+      replicas.delete(this)
     }
   }
 }
@@ -150,10 +147,12 @@ async function connect(uri = URI_DEFAULT, o = {}) {
 }
 
 async function fromEnv(path, o = {}) {
-  checkNames(o, ['signal'])
+  checkNames(o, ['wait', 'signal'])
   const directory = path === undefined ? undefined : pathText(path)
   // A test may have replaced `process.env` by an object with values of any type.
   const variables = Object.fromEntries(Object.entries(given(process.env)).map(([name, value]) => [name, String(value)]))
+  if (o.wait !== undefined) variables.RINGKEEP_WAIT = String(o.wait)
+  if (addon.describesEphemeral(directory, variables)) prepare()
   return run((id) => loop.openFromEnv(id, directory, variables), signalOf(o), undefined, nodeOrClient)
 }
 

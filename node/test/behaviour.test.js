@@ -162,7 +162,7 @@ const JOBS = {
   remove: (store, { node_id, ...options }) => store.cluster.remove(node_id, options),
   backup: (store, { path }) => store.cluster.backup(path),
   backup_file: (store, { path }) => store.cluster.backupFile(path),
-  restore_file: (store, { path }) => store.cluster.restoreFile(path)
+  restore_file: (store, { path, merge }) => store.cluster.restoreFile(path, { merge })
 }
 
 /** Returns the bounds, the limit and the options of a scan. */

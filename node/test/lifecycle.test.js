@@ -17,11 +17,11 @@ const TIMES = Number(process.env.RINGKEEP_LIFECYCLE_TIMES ?? 20)
 const PATIENCE_MS = 120_000
 
 /** Runs a script in a separate process. It can use `open`, `connect`, `TestCluster` and `dir`. */
-async function run(script, { dir = '' } = {}) {
+async function run(script, { dir = '', logs = '' } = {}) {
   const code = `const { open, connect, TestCluster } = require(${MODULE}); const dir = ${JSON.stringify(dir)};
     (async () => { ${script} })()`
   const { stdout, stderr } = await promisify(execFile)(process.execPath, ['-e', code], { timeout: PATIENCE_MS })
-  assert.equal(stderr, '')
+  assert.equal(stderr, logs)
   return stdout.trim()
 }
 
@@ -91,7 +91,8 @@ describe('the end of a process', () => {
     const script = `const db = await open(dir, { config: { ephemeral: true, timeout_ms: 60000, timeouts: { close_ms: 60000 } } })
       await db.ready(); globalThis.held = await db.lock('k', { ttl: 3600000, wait: 0 })`
     const dir = temporary(t)
-    for (const end of ['process.exit(0)', '', '']) await run(`${script}; ${end}`, { dir })
+    const logs = 'WARNING ringkeep: this ephemeral node has no seeds, so it is a cluster of its own\n'
+    for (const end of ['process.exit(0)', '', '']) await run(`${script}; ${end}`, { dir, logs })
   })
 
   test('acknowledged_writes_survive_exit', async (t) => {

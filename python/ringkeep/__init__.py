@@ -10,6 +10,7 @@ from __future__ import annotations
 from collections.abc import Mapping, Sequence
 from typing import TYPE_CHECKING, Any, Unpack
 
+from . import _exit as _exit
 from . import _ringkeep, errors
 from ._ringkeep import (
     Bucket,
@@ -179,7 +180,7 @@ def connect(
     return _ringkeep.connect_client(uris(uri), client_options(options))
 
 
-def from_env(path: PathLike | None = None) -> Node | Client:
+def from_env(path: PathLike | None = None, *, wait: bool = True) -> Node | Client:
     """Opens the store that the environment variables `RINGKEEP_*` describe.
 
     Without any, it is a single node. With `RINGKEEP_SEEDS` it is a member that listens on port 7400, and with
@@ -188,10 +189,14 @@ def from_env(path: PathLike | None = None) -> Node | Client:
 
     `path` is the data directory of a node, unless `RINGKEEP_PATH` names another one. All processes that give the
     same one share a node, so call this in each worker of a server, after the fork.
+
+    With `RINGKEEP_EPHEMERAL`, it returns once the replica is ready, so that an old one may stop, unless `wait` is
+    false. It raises InvalidArgument if the name in the seeds does not list this process for a minute. If the
+    application has no handler for SIGTERM, that signal raises SystemExit, and the node hands over its data.
     """
     from ._settings import environment
 
-    return _ringkeep.open_from_env(*environment(path))
+    return _ringkeep.open_from_env(*environment(path, wait))
 
 
 _LAZY_IMPORTS = {

@@ -292,12 +292,13 @@ class ClusterAdmin:
         """
         return self._store._start_job("backup_file", to_json({"path": path_text(path)}))
 
-    def restore_file(self, path: PathLike) -> Job:
+    def restore_file(self, path: PathLike, *, merge: bool = False) -> Job:
         """Loads a file of `backup_file` into this cluster, which must have no keys.
 
+        With `merge`, the cluster may be in use: its keys keep their values, and its queues get the jobs of the file.
         The job runs in this process. It refuses a truncated or damaged file before it changes anything.
         """
-        return self._store._start_job("restore_file", to_json({"path": path_text(path)}))
+        return self._store._start_job("restore_file", to_json({"path": path_text(path), "merge": merge}))
 
     def alter_member(self, node_id: str, *, capacity: float | None = None, location: str | None = None) -> None:
         """Changes the capacity or location of a member. Omitted arguments stay as they are.
@@ -408,12 +409,13 @@ class AioClusterAdmin:
         """
         return await self._store._start_job("backup_file", to_json({"path": path_text(path)}))
 
-    async def restore_file(self, path: PathLike) -> AioJob:
+    async def restore_file(self, path: PathLike, *, merge: bool = False) -> AioJob:
         """Loads a file of `backup_file` into this cluster, which must have no keys.
 
+        With `merge`, the cluster may be in use: its keys keep their values, and its queues get the jobs of the file.
         The job runs in this process. It refuses a truncated or damaged file before it changes anything.
         """
-        return await self._store._start_job("restore_file", to_json({"path": path_text(path)}))
+        return await self._store._start_job("restore_file", to_json({"path": path_text(path), "merge": merge}))
 
     async def alter_member(self, node_id: str, *, capacity: float | None = None, location: str | None = None) -> None:
         """Changes the capacity or location of a member. Omitted arguments stay as they are.

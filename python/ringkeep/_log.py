@@ -2,11 +2,11 @@
 
 from __future__ import annotations
 
-import atexit
 import functools
 import logging
 import sys
 import threading
+from collections.abc import Callable
 
 from . import _gevent, _ringkeep
 from ._types import LogLevel
@@ -29,29 +29,51 @@ def log_to(logger: logging.Logger | None, level: LogLevel = "info") -> None:
     full, messages are dropped, and a warning of `ringkeep.log` reports their number. A forked child has no
     logger until it sets one.
 
+    Without this call, an ephemeral node still reports its waits and losses to the logger `ringkeep.deployment`.
+
     The call waits until the earlier logger has finished. Do not hold a lock that one of its handlers needs.
     """
+    _listen(None if logger is None else functools.partial(_log_record, logger), level)
+
+
+def log_deployment() -> None:
+    """Forwards the records that every application must see, unless all are forwarded already."""
+    if _thread is None or not _thread.is_alive():
+        _listen(_log_notice, "info")
+
+
+def _listen(receive: Callable[[int, str, str], None] | None, level: LogLevel) -> None:
     global _thread
-    listener = None if logger is None else _ringkeep.log_listen(level)
-    if logger is None:
+    listener = None if receive is None else _ringkeep.log_listen(level)
+    if receive is None:
         _ringkeep.log_end()
     if _thread is not None and _thread is not threading.current_thread():
         _thread.join()
     _thread = None
-    if logger is not None and listener is not None:
-        _thread = threading.Thread(target=_tell, args=(listener, logger), name="ringkeep-log", daemon=True)
+    if listener is not None:
+        _thread = threading.Thread(target=_forward, args=(listener, receive), name="ringkeep-log", daemon=True)
         _thread.start()
 
 
-def _tell(listener: _ringkeep.LogListener, logger: logging.Logger) -> None:
+def _forward(listener: _ringkeep.LogListener, receive: Callable[[int, str, str], None]) -> None:
     # If gevent has patched `threading`, this is a greenlet. It must not block the others.
     hub = _gevent.hub() if "gevent" in sys.modules else None
     take = listener.take if hub is None else functools.partial(hub.threadpool.apply, listener.take)
     while (record := take()) is not None:
         level, target, message = record
-        part = target.replace("::", ".").removeprefix("ringkeep").lstrip(".")
-        (logger.getChild(part) if part else logger).log(_LEVELS[level], "%s", message)
+        receive(_LEVELS[level], target, message)
 
 
-# Logs the last messages before the process exits.
-atexit.register(log_to, None)
+def _log_record(logger: logging.Logger, level: int, target: str, message: str) -> None:
+    part = target.replace("::", ".").removeprefix("ringkeep").lstrip(".")
+    (logger.getChild(part) if part else logger).log(level, "%s", message)
+
+
+def _log_notice(level: int, target: str, message: str) -> None:
+    if target != "ringkeep::deployment":
+        return
+    logger = logging.getLogger("ringkeep.deployment")
+    if logger.hasHandlers() and not logger.disabled:
+        logger.log(level, "%s", message)
+    else:
+        sys.stderr.write(f"{logging.getLevelName(level)} ringkeep: {message}\n")

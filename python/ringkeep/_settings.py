@@ -40,9 +40,12 @@ def node_settings(arguments: dict[str, Any], defaults: Mapping[str, Any] | None)
     return None if path is None else path_text(path), to_json(settings)
 
 
-def environment(path: Any) -> tuple[str | None, list[tuple[str, str]]]:
+def environment(path: Any, wait: bool) -> tuple[str | None, list[tuple[str, str]]]:
     """Returns the path and the variables of `from_env`."""
-    return None if path is None else path_text(path), list(os.environ.items())
+    variables = dict(os.environ)
+    if not wait:
+        variables["RINGKEEP_WAIT"] = "false"
+    return None if path is None else path_text(path), list(variables.items())
 
 
 def client_options(options: Mapping[str, Any]) -> str:

@@ -618,9 +618,9 @@ def connect(
     return Opening(Client, lambda: _ringkeep.connect_client(uris(uri), client_options(options), is_async=True))
 
 
-def from_env(path: PathLike | None = None) -> Opening[Node | Client]:
+def from_env(path: PathLike | None = None, *, wait: bool = True) -> Opening[Node | Client]:
     """Opens a store like `ringkeep.from_env`. Await the result, or use it with `async with`."""
     return Opening(
         lambda store: Client(store) if isinstance(store, _ringkeep.Client) else Node(store),
-        lambda: _ringkeep.open_from_env(*environment(path), is_async=True),
+        lambda: _ringkeep.open_from_env(*environment(path, wait), is_async=True),
     )

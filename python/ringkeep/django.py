@@ -4,7 +4,8 @@
     SESSION_ENGINE = "django.contrib.sessions.backends.cache"
 
 `LOCATION` is the directory for `ringkeep.from_env`, or a URI for `ringkeep.connect`. Each process opens it at its
-first use. `OPTIONS` can name a strong `BUCKET`, and the `PREFIX` of all keys, by default `django:`. `clear` deletes
+first use, which is too late for a replica: the system check `ringkeep.W001` asks for a line in `wsgi.py`.
+`OPTIONS` can name a strong `BUCKET`, and the `PREFIX` of all keys, by default `django:`. `clear` deletes
 the keys with this prefix.
 
 Values are pickled, as in Django's own backends: anyone who can write to the bucket can run code in its readers.
@@ -20,6 +21,7 @@ from typing import Any
 from asgiref.sync import sync_to_async
 from django.core.cache.backends.base import DEFAULT_TIMEOUT, BaseCache  # type: ignore[import-untyped]
 
+from ._django_checks import check_start_once
 from ._ringkeep import Bucket
 from ._shared import shared_store
 from .errors import ConditionFailed
@@ -32,6 +34,7 @@ class RingkeepCache(BaseCache):  # type: ignore[misc]
 
     def __init__(self, location: str | os.PathLike[str], params: Mapping[str, Any]) -> None:
         super().__init__(params)
+        check_start_once()
         options = params.get("OPTIONS", {})
         self._location = os.fspath(location)
         self._name: str = options.get("BUCKET", "default")

@@ -31,7 +31,8 @@ def kubernetes():
     (deployment,) = (each for each in manifests if each["kind"] == "Deployment")
     (container,) = deployment["spec"]["template"]["spec"]["containers"]
     variables = {each["name"]: each.get("value") for each in container["env"]}
-    probes = [container[name]["exec"]["command"] for name in ("startupProbe", "readinessProbe")]
+    url = "http://127.0.0.1:{port}{path}".format(**container["readinessProbe"]["httpGet"])
+    probes = [[sys.executable, "-c", f"import urllib.request as r; r.urlopen({url!r})"]]
     return variables, probes, container["lifecycle"]["preStop"]["exec"]["command"]
 
 
@@ -52,15 +53,16 @@ def free_address():
 
 class Replica:
     def __init__(self, directory, variables, seed=None):
-        self.address, self.web, self.admin = free_address(), free_address(), free_address()
-        own = {"SECRET": SECRET, "PATH": directory, "LISTEN": self.address, "ADMIN": self.admin, "TIMEOUT_MS": "60000"}
+        self.address = free_address()
+        self.web = free_address()
+        own = {"SECRET": SECRET, "PATH": directory, "LISTEN": self.address, "TIMEOUT_MS": "60000"}
         own |= {"SEEDS": seed or self.address, "EXPECT": "1", "REMOVE_AFTER_MS": "3600000"}
         self.environment = os.environ | variables | {f"RINGKEEP_{name}": value for name, value in own.items()}
         self.log = tempfile.TemporaryFile("w+")
         self.process = subprocess.Popen(self.local(COMMAND), cwd=EXAMPLE, env=self.environment, stderr=self.log)
 
     def local(self, command):
-        return [word.replace("0.0.0.0:8000", self.web).replace("127.0.0.1:7480", self.admin) for word in command]
+        return [word.replace("0.0.0.0:8000", self.web).replace("127.0.0.1:8000", self.web) for word in command]
 
     def until(self, command):
         deadline = time.monotonic() + PATIENCE

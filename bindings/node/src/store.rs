@@ -1,12 +1,13 @@
 //! Stores, behind `node/lib/store.js`.
 
 use std::cell::RefCell;
+use std::collections::BTreeMap;
 use std::rc::Rc;
 use std::time::Duration;
 
 use napi::bindgen_prelude::External;
 use napi_derive::napi;
-use ringkeep_surface::{BucketHandle, Error, StoreHandle};
+use ringkeep_surface::{BucketHandle, Error, StoreHandle, Variables};
 
 use crate::arguments;
 use crate::bucket::Bucket;
@@ -116,4 +117,16 @@ impl Store {
 #[napi]
 pub(crate) fn close_ephemeral() {
     ringkeep_surface::exit::close_ephemeral();
+}
+
+/// Notes that the process ends because of a signal.
+#[napi]
+pub(crate) fn begin_termination() {
+    ringkeep_surface::exit::begin_termination();
+}
+
+/// Whether `fromEnv` would open an ephemeral node.
+#[napi]
+pub(crate) fn describes_ephemeral(path: Option<String>, variables: BTreeMap<String, String>) -> bool {
+    StoreHandle::describes_ephemeral(path.as_deref(), &Variables::new(variables))
 }

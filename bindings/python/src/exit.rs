@@ -74,9 +74,15 @@ pub(crate) fn check() -> Result<()> {
     Ok(())
 }
 
-/// Called by `atexit`.
+/// Notes that the process ends because of SIGTERM.
 #[pyfunction]
-pub(crate) fn end(py: Python<'_>) {
+pub(crate) fn begin_termination() {
+    ringkeep_surface::exit::begin_termination();
+}
+
+/// Closes all stores, because the process ends.
+#[pyfunction]
+pub(crate) fn close_all(py: Python<'_>) {
     EXITING.store(true, Ordering::Release);
     let open = std::mem::take(&mut *OPEN.lock());
     py.detach(|| {

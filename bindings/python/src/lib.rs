@@ -56,6 +56,8 @@ mod _ringkeep {
     #[pymodule_export]
     use crate::errors::redact;
     #[pymodule_export]
+    use crate::exit::{begin_termination, close_all};
+    #[pymodule_export]
     use crate::feed::Feed;
     #[pymodule_export]
     use crate::gevent::Completions;
@@ -84,11 +86,8 @@ mod _ringkeep {
 
     #[pymodule_init]
     fn init(module: &Bound<'_, PyModule>) -> PyResult<()> {
-        let py = module.py();
         crate::fork::watch();
         module.add("__version__", env!("CARGO_PKG_VERSION"))?;
-        let end = pyo3::wrap_pyfunction!(crate::exit::end, module)?;
-        py.import("atexit")?.call_method1("register", (end,))?;
         Ok(())
     }
 }

@@ -179,7 +179,11 @@ pub(crate) fn open_node(
     settings: &str,
     is_async: bool,
 ) -> PyResult<Py<PyAny>> {
-    open(py, StoreHandle::open(or_raise(py, options::settings_from_json(path, settings))?), is_async)
+    let settings = or_raise(py, options::settings_from_json(path, settings))?;
+    if settings.ephemeral {
+        prepare_replica(py)?;
+    }
+    open(py, StoreHandle::open(settings), is_async)
 }
 
 /// Connects a client.
@@ -204,7 +208,16 @@ pub(crate) fn open_from_env(
     variables: Vec<(OsString, OsString)>,
     is_async: bool,
 ) -> PyResult<Py<PyAny>> {
-    open(py, StoreHandle::from_env(path, &Variables::new(variables)), is_async)
+    let variables = Variables::new(variables);
+    if StoreHandle::describes_ephemeral(path, &variables) {
+        prepare_replica(py)?;
+    }
+    open(py, StoreHandle::from_env(path, &variables), is_async)
+}
+
+/// Lets the process hand over at SIGTERM, and log its losses.
+fn prepare_replica(py: Python<'_>) -> PyResult<()> {
+    py.import("ringkeep._replica")?.call_method0("prepare").map(drop)
 }
 
 /// Opens a store. With asyncio, the queue that completes this operation becomes the store's own.

@@ -143,6 +143,10 @@ impl StoreHandle {
     /// Opens a node: validates the settings, locks the directory and listens. With `attach`, it becomes a
     /// client instead if another process has the directory open.
     pub fn open(settings: Settings) -> Op<Self> {
+        Self::open_node(Settings { wait: false, ..settings })
+    }
+
+    fn open_node(settings: Settings) -> Op<Self> {
         let scope = match Scope::new(settings.threads) {
             Ok(scope) => scope,
             Err(error) => return Op::ready(Err(error.during("open"))),
@@ -150,11 +154,14 @@ impl StoreHandle {
         let store_scope = Arc::clone(&scope);
         Op::new(&scope, Kind::Lifecycle, async move {
             let env = Env::system(store_scope.handle().clone())?;
-            if settings.attach {
-                return Ok(Self::over(store_scope, attach(settings, env).await?));
-            }
-            let (node, ports) = ringkeep_gateway::open(settings, env).await?;
-            Ok(Self::over(store_scope, Opened::Node(node, ports)))
+            let opened = if settings.attach {
+                attach(settings, env).await?
+            } else {
+                let (node, ports) = ringkeep_gateway::open(settings, env).await?;
+                Opened::Node(node, ports)
+            };
+            exit::wait_until_ready(&store_scope, opened.store()).await?;
+            Ok(Self::over(store_scope, opened))
         })
     }
 
@@ -166,13 +173,20 @@ impl StoreHandle {
         }
     }
 
-    /// Opens the node or connects the client that the variables describe.
+    /// Opens the node or connects the client that the variables describe. Waits until an ephemeral node is ready.
     pub fn from_env(path: Option<&str>, variables: &Variables) -> Op<Self> {
         match StoreSettings::new(path.map(Path::new), variables) {
-            Ok(StoreSettings::Node(settings)) => Self::open(*settings),
+            Ok(StoreSettings::Node(settings)) => Self::open_node(*settings),
             Ok(StoreSettings::Client(options)) => Self::connect_by(*options),
             Err(error) => Op::ready(Err(error.during("open"))),
         }
+    }
+
+    /// Whether `from_env` would open an ephemeral node.
+    #[must_use]
+    pub fn describes_ephemeral(path: Option<&str>, variables: &Variables) -> bool {
+        let settings = StoreSettings::new(path.map(Path::new), variables);
+        matches!(settings, Ok(StoreSettings::Node(settings)) if settings.ephemeral)
     }
 
     fn connect_by(options: remote::ConnectOptions) -> Op<Self> {
@@ -189,7 +203,7 @@ impl StoreHandle {
     }
 
     fn over(scope: Arc<Scope>, opened: Opened) -> Self {
-        exit::remember(&scope, opened.store());
+        exit::remember(&scope, opened.store(), false);
         Self(Arc::new(Inner { scope, opened: Some(opened), queue: Mutex::new(None), cluster: None }))
     }
 

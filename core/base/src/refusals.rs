@@ -14,17 +14,20 @@ pub struct Refusals {
 impl Refusals {
     /// Counts a refusal. Logs the 1st, 2nd, 4th, 8th … of its kind, and returns true for them.
     pub fn note(&self, what: &'static str, reason: &str) -> bool {
-        let count = {
-            let mut counts = self.counts.lock();
-            let count = counts.entry(what).or_insert(0);
-            *count += 1;
-            *count
-        };
+        let count = self.count(what);
         let telling = count.is_power_of_two();
         if telling {
             tracing::warn!(what, count, reason, "request refused");
         }
         telling
+    }
+
+    /// Counts a refusal without logging it. Returns the number of its kind.
+    pub fn count(&self, what: &'static str) -> u64 {
+        let mut counts = self.counts.lock();
+        let count = counts.entry(what).or_insert(0);
+        *count += 1;
+        *count
     }
 
     /// The number of refusals by reason.

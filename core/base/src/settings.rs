@@ -94,7 +94,8 @@ define_settings! {
         /// all of them: the first nodes create the cluster, and later ones join it.
         seeds: Vec<String> = Vec::new();
         /// How many nodes create a cluster together, if one name in `seeds` stands for all of them. Nodes that
-        /// find a cluster join it without waiting for others.
+        /// find a cluster join it without waiting for others. Failures never shrink a cluster of ephemeral members
+        /// below this number or three, whichever is smaller.
         expect: u32 = 3, 1..=1_000;
         /// This node may be replaced at any time by one with another address and an empty disk. It hands over
         /// its data when it closes, is removed when it stays away, and joins again by itself.
@@ -102,6 +103,12 @@ define_settings! {
         /// How long a majority of the voters must miss an ephemeral member before it is removed. A shorter time
         /// restores the replicas sooner, but copies data after each long pause.
         remove_after_ms: u64 = 30_000, 1_000..=TIMEOUT_MS_MAX;
+        /// How long a new ephemeral member runs before it owns data and votes. A release that crashes within this
+        /// time does no harm. A longer time also delays the replacement of a dead member.
+        probation_ms: u64 = 10_000, 0..=TIMEOUT_MS_MAX;
+        /// Lets `from_env` wait until an ephemeral member is ready, which holds a deployment back until an old
+        /// replica may stop. Without it, a probe must wait for `ready`.
+        wait: bool = true;
         /// Name of the cluster. Nodes and clients with another name are rejected, so that a wrong address
         /// does not mix two clusters. Without it, none are.
         cluster_name: Option<String> = None;

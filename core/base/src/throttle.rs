@@ -59,6 +59,8 @@ struct State {
     seen: u64,
     /// When the node counts as quiet, unless there are further requests.
     quiet_at: Instant,
+    /// Whether background work comes before requests.
+    is_urgent: bool,
     /// When all units so far have been rested for.
     free_at: Instant,
     /// Time to rest for each unit of work, as a multiple of its duration.
@@ -77,6 +79,7 @@ impl Throttle {
     pub fn new(env: Env) -> Self {
         let state = State {
             seen: 0,
+            is_urgent: false,
             quiet_at: env.now(),
             free_at: env.now(),
             factor: FACTOR_FIRST,
@@ -90,6 +93,11 @@ impl Throttle {
     /// Counts a request that background work must not delay.
     pub fn note_request(&self) {
         self.requests.fetch_add(1, Ordering::Relaxed);
+    }
+
+    /// Lets background work run as if there were no requests, because data is lost unless it ends in time.
+    pub fn set_urgent(&self, is_urgent: bool) {
+        self.state.lock().is_urgent = is_urgent;
     }
 
     /// Adjusts the pace to the latencies of all requests since the start. Call it about once a second.
@@ -152,7 +160,7 @@ impl Throttle {
     pub fn had_requests(&self, within: Duration) -> bool {
         let (mut state, now) = (self.state.lock(), self.env.now());
         self.look(&mut state, now);
-        state.seen > 0 && now < state.quiet_at + within
+        !state.is_urgent && state.seen > 0 && now < state.quiet_at + within
     }
 
     /// Notices new requests. Returns whether the node is quiet.
@@ -161,7 +169,7 @@ impl Throttle {
         if state.seen != requests {
             (state.seen, state.quiet_at) = (requests, now + IDLE_AFTER);
         }
-        state.quiet_at <= now
+        state.is_urgent || state.quiet_at <= now
     }
 
     /// Counts a unit of work. Returns how long to rest.

@@ -126,7 +126,9 @@ impl Call {
     #[must_use]
     pub fn values(&self) -> &[Bytes] {
         match self.command {
-            Command::Push | Command::Put | Command::Restore => self.arguments.get(1..2).unwrap_or_default(),
+            Command::Push | Command::Put | Command::Restore | Command::Merge => {
+                self.arguments.get(1..2).unwrap_or_default()
+            }
             command if command.spec().group.is_empty() => &[],
             _ => self.options(1),
         }
@@ -152,7 +154,7 @@ impl Call {
     pub fn reads_inner_records(&self) -> bool {
         use Command::{Claim, DeadJobs, Extend, Finish, Push, QueueStats, RateLimit, Revive};
         matches!(self.command, RateLimit | Push | Claim | Extend | Finish | QueueStats | DeadJobs | Revive)
-            || matches!(self.command, Command::ExtensionRead | Command::ExtensionWrite)
+            || matches!(self.command, Command::ExtensionRead | Command::ExtensionWrite | Command::Merge)
     }
 
     /// Whether the command may wait at the leader, so that its duration says nothing.
@@ -177,8 +179,8 @@ impl Call {
             return Err(Error::invalid(format!("wrong number of arguments for '{name}' command")));
         }
         let is_allowed = |key: &Bytes| {
-            use Command::{Acquire, Collect, Release, Renew, Restore};
-            matches!(self.command, Restore | Acquire | Renew | Release | Collect) && is_inner_key(key)
+            use Command::{Acquire, Collect, Merge, Release, Renew, Restore};
+            matches!(self.command, Restore | Merge | Acquire | Renew | Release | Collect) && is_inner_key(key)
         };
         self.keys().filter(|key| !is_allowed(key)).try_for_each(|key| check_key(key, key_bytes_max))
     }

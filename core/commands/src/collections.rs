@@ -127,8 +127,19 @@ impl Pages {
     /// # Errors
     /// `InvalidArgument` if this is not the key of an anchor.
     pub fn of_anchor(key: &Bytes) -> Result<(Self, u64)> {
-        let name = inner::name(key).filter(|_| is_anchor(key));
-        let name = name.ok_or_else(|| Error::invalid("the key is not that of an anchor"))?;
+        if !is_anchor(key) {
+            return Err(Error::invalid("the key is not that of an anchor"));
+        }
+        Self::of_record(key)
+    }
+
+    /// The pages to which a page or an anchor belongs, and its number.
+    ///
+    /// # Errors
+    /// `InvalidArgument` if the key is malformed.
+    pub fn of_record(key: &Bytes) -> Result<(Self, u64)> {
+        let name =
+            inner::name(key).ok_or_else(|| Error::invalid("the key is not that of an inner record"))?;
         suffix(key).map(|[id, number]| (Self { id, name: key.slice_ref(name) }, number))
     }
 
@@ -169,7 +180,7 @@ impl Pages {
 /// Whether a key is that of an anchor.
 #[must_use]
 pub fn is_anchor(key: &[u8]) -> bool {
-    key.strip_prefix(inner::MARK).and_then(<[u8]>::first) == Some(&(Inner::Anchor as u8))
+    Inner::Anchor.has(key)
 }
 
 /// The value of an anchor.

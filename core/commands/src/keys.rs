@@ -2,6 +2,7 @@
 
 use super::call::{Call, number};
 use super::collections::{release_pages, type_name};
+use super::packed::Inner;
 use super::reply::{Done, Reply, Stop};
 use super::view::View;
 use ringkeep_base::error::Error;
@@ -59,6 +60,18 @@ pub(crate) fn checkpoint(view: &mut dyn View, call: &Call) -> Done {
 pub(crate) fn restore(view: &mut dyn View, call: &Call) -> Done {
     view.put(call.key(), call.argument(1).clone(), call.expiry)?;
     Ok(Reply::Ok)
+}
+
+/// Unless the record belongs to a queue, the reply is 1 if the key has the value of the backup afterwards.
+pub(crate) fn merge(view: &mut dyn View, call: &Call) -> Done {
+    let key = call.key();
+    if [Inner::Queue, Inner::Job, Inner::Timer, Inner::Lease, Inner::Dead].iter().any(|kind| kind.has(key)) {
+        return super::queues::merge(view, call);
+    }
+    match view.get(key)? {
+        Some(found) => Ok(Reply::Integer((found.value == call.argument(1)).into())),
+        None => restore(view, call).map(|_| Reply::Integer(1)),
+    }
 }
 
 /// The leader stores the cancellation with the id of the request.

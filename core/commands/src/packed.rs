@@ -61,6 +61,13 @@ impl Inner {
         })
     }
 
+    /// Whether a key is that of such a record.
+    #[must_use]
+    #[inline]
+    pub fn has(self, key: &[u8]) -> bool {
+        key.strip_prefix(inner::MARK).and_then(<[u8]>::first) == Some(&(self as u8))
+    }
+
     /// The start of the keys of all such records.
     #[must_use]
     pub fn prefix(self) -> Bytes {

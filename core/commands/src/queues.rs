@@ -12,7 +12,7 @@ use super::packed::{Inner, pack, suffix, unpack};
 use super::reply::{Done, Reply, Stop};
 use super::view::{Expiry, FoundValue, View};
 use ringkeep_base::error::{Error, Result};
-use ringkeep_base::planted;
+use ringkeep_base::{inner, planted};
 
 /// The id of a job: when it is due by the clock of its queue, and a serial number.
 type Id = [u64; 2];
@@ -89,7 +89,11 @@ struct Timer {
 
 impl<'a> Queue<'a> {
     fn load(view: &'a mut dyn View, call: &'a Call) -> Result<Self> {
-        let (name, wall_ms) = (call.key(), view.now_ms());
+        Self::named(view, call.key())
+    }
+
+    fn named(view: &'a mut dyn View, name: &'a Bytes) -> Result<Self> {
+        let wall_ms = view.now_ms();
         let key = Inner::Queue.key(name, [])?;
         let new = [0, 0, 0, wall_ms, 0, wall_ms, 0, 0, 0, 0];
         let [written, offset_ms, serial, due, number, floor, fresh, timers, claimed, dead] =
@@ -359,4 +363,45 @@ pub(crate) fn revive(view: &mut dyn View, call: &Call) -> Done {
     }
     queue.store()?;
     Ok(Reply::Integer(1))
+}
+
+/// Adds a record from the backup of another queue with this name. A job keeps its id, so a repetition finds it. The mark
+/// of a dead job comes before the job. Counts, timers and leases belong to the other queue, and are left out.
+pub(crate) fn merge(view: &mut dyn View, call: &Call) -> Done {
+    let key = call.key();
+    let value = call.argument(1);
+    let Some(name) = inner::name(key).filter(|_| Inner::Job.has(key) || Inner::Dead.has(key)) else {
+        return Ok(Reply::Ok);
+    };
+    let name = key.slice_ref(name);
+    let mut queue = Queue::named(view, &name)?;
+    let [due, mut number] = suffix(key)?;
+    while let Some(job) = queue.view.get(&Inner::Job.key(&name, [due, number])?)? {
+        if Inner::Dead.has(key) || job.value == value {
+            return Ok(Reply::Ok);
+        }
+        // Both queues have used this id.
+        number = number.wrapping_add(1 << 32);
+    }
+    let id = [due, number];
+    let is_dead = queue.view.get(&Inner::Dead.key(&name, id)?)?.is_some();
+    if Inner::Dead.has(key) {
+        // A job after the head cannot be dead, so it gets new attempts.
+        if is_dead || id > queue.head {
+            return Ok(Reply::Ok);
+        }
+        queue.dead = queue.dead.saturating_add(1);
+        queue.view.put(&Inner::Dead.key(&name, id)?, value.clone(), Expiry::Never)?;
+    } else {
+        queue.view.put(&Inner::Job.key(&name, id)?, value.clone(), Expiry::Never)?;
+        if id > queue.head {
+            queue.fresh = queue.fresh.saturating_add(1);
+        } else if !is_dead {
+            queue.set_timer(Timer { at: queue.now, id, attempts: 0, attempts_max: 0 })?;
+        }
+        queue.announce(due)?;
+    }
+    queue.serial = queue.serial.max(number);
+    queue.store()?;
+    Ok(Reply::Ok)
 }

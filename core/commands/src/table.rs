@@ -261,4 +261,6 @@ table! {
     ExtensionWrite("extensionwrite", -4, First, Write, keys::extension, "", ""),
     /// Frees pages of an anchor that no key has, at most as many as the packed number says.
     Collect("collect", 3, First, Write, keys::extension, "", ""),
+    /// Like `Restore`, but a key that exists keeps its value, and a job is added to its queue.
+    Merge("merge", 3, First, Write, keys::merge, "", ""),
 }

@@ -37,6 +37,11 @@ impl Rejections {
         let _logged = self.counts.note(what, reason);
     }
 
+    /// Counts a rejection that also occurs in a healthy cluster, so that it is neither logged nor published.
+    pub fn count_quietly(&self, what: &'static str) {
+        self.counts.count(what);
+    }
+
     /// The number of rejections by reason.
     pub fn counts(&self) -> BTreeMap<&'static str, u64> {
         self.counts.counts()

@@ -11,6 +11,7 @@ use ringkeep_base::error::{Error, ErrorKind, Result};
 use ringkeep_base::ids::Time;
 use ringkeep_base::ids::{BucketId, ClusterId, Epoch, NodeNumber};
 use ringkeep_base::versions::Capabilities;
+use ringkeep_ring::turnover::Turnover;
 use ringkeep_ring::{BucketChanges, BucketSettings, Departure, Location, Member, MoveStep, Topology};
 
 /// Identifies one Paxos instance.
@@ -36,8 +37,8 @@ pub enum TopologyChange {
     Leave(String),
     /// Removes the member with this id, which is lost for good.
     Remove(String),
-    /// Removes a member if the topology is still that of this epoch, in which it was found safe.
-    RemoveAt(String, Epoch),
+    /// Promotes or removes ephemeral members.
+    Turnover(Turnover),
     /// Records whether the member with this id is ephemeral after a restart. If so, it no longer leaves.
     Restart(String, bool),
     /// Ends the report of data that was lost with removed members.
@@ -110,7 +111,7 @@ impl TopologyChange {
     /// `InvalidArgument` or `NoSuchBucket` if the topology does not permit the change. `VersionMismatch` if a
     /// member does not support a required version.
     pub fn apply(&self, topology: &Topology) -> Result<Option<Topology>> {
-        Ok(self.made_to(topology)?.map(Topology::with_common_version))
+        Ok(self.made_to(topology)?.map(|next| next.with_common_version().with_newcomers_placed()))
     }
 
     fn made_to(&self, topology: &Topology) -> Result<Option<Topology>> {
@@ -129,8 +130,8 @@ impl TopologyChange {
             Self::Leave(id) => topology.next().with_leave(id).map(Some),
             Self::Remove(id) if topology.departure(id) == Some(Departure::Removed) => Ok(None),
             Self::Remove(id) => topology.next().with_removal(id).map(Some),
-            Self::RemoveAt(_, epoch) if *epoch != topology.epoch => Ok(None),
-            Self::RemoveAt(id, _) => topology.next().with_removal(id).map(Some),
+            Self::Turnover(turnover) if turnover.base != topology.epoch => Ok(None),
+            Self::Turnover(turnover) => topology.next().with_turnover(turnover).map(Some),
             Self::Restart(id, ephemeral) => Ok(topology.next().with_restart(id, *ephemeral)),
             Self::AcceptLoss if topology.lost.is_empty() => Ok(None),
             Self::AcceptLoss => Ok(Some(topology.next().with_loss_accepted())),

@@ -23,7 +23,7 @@ use ringkeep_peers::{
     Written, cancel_job, find_job,
 };
 use ringkeep_ring::{BucketSettings, Topology};
-use ringkeep_store::{Backend, Status};
+use ringkeep_store::{Backend, Readiness, Status};
 use ringkeep_wire::feed::{FeedPage, FeedRequest};
 use ringkeep_wire::strong::Transaction;
 
@@ -38,14 +38,13 @@ pub(crate) const REPEATABLE: bool = true;
 pub(crate) const ONCE: bool = false;
 
 impl NodeCore {
-    /// Waits until this node is a member and passes a check.
+    /// Waits until this node passes a check.
     async fn wait_until<F: Future<Output = Result<()>>>(
         &self,
         interval: Duration,
         check: impl Fn() -> F,
     ) -> Result<()> {
         let _guard = self.gate.enter()?;
-        self.gate.joined().await?;
         loop {
             match check().await {
                 // Other members may be down, or not heard of yet.
@@ -79,15 +78,18 @@ impl Backend for NodeCore {
 
     fn ready(self: Arc<Self>) -> BoxFuture<'static, Result<()>> {
         Box::pin(async move {
+            self.gate.joined().await?;
             self.wait_until(READY_INTERVAL, || std::future::ready(self.health.check_ready())).await
         })
     }
 
-    fn started(self: Arc<Self>) -> BoxFuture<'static, Result<()>> {
+    fn started(self: Arc<Self>, readiness: Readiness) -> BoxFuture<'static, Result<()>> {
         if !self.settings.ephemeral {
             return self.ready();
         }
-        Box::pin(async move { self.wait_until(STARTED_INTERVAL, || self.health.check_started()).await })
+        Box::pin(
+            async move { self.wait_until(STARTED_INTERVAL, || self.health.check_started(readiness)).await },
+        )
     }
 
     fn read(self: Arc<Self>, request: ReadRequest) -> BoxFuture<'static, Result<(Option<Bytes>, Time)>> {

@@ -27,7 +27,7 @@ use std::ops::Deref;
 use std::sync::{Arc, OnceLock};
 
 use administration::{Administration, AuditLog};
-use ephemeral::{Departures, Incarnation, Incarnations};
+use ephemeral::{Arrival, Departures, Incarnation, Incarnations};
 use health::{Health, Latencies, NodeClock, ProblemMonitor};
 use lifecycle::{Identity, Serving, Shutdown, ShutdownGate};
 use requests::Service;
@@ -235,6 +235,7 @@ pub(crate) struct NodeCore {
     gossip: Arc<Gossip>,
     joining: Arc<Joining>,
     moves: Arc<Moves>,
+    arrival: Arc<Arrival>,
     departures: Arc<Departures>,
 
     // Administration.

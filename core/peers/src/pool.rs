@@ -138,16 +138,15 @@ impl Pool {
         deadline.limit(connected).await?.unwrap_or_else(|_| Err(closed()))
     }
 
-    /// Returns the addresses for which a seed stands now. Empty if the name is unknown, or the lookup takes too long.
-    pub async fn resolve(&self, seed: &str) -> Vec<String> {
-        self.env.deadline(self.connect_timeout).limit(self.transport.resolve(seed)).await.unwrap_or_default()
+    /// Returns the addresses for which a seed stands now. Empty if the name is unknown, `None` after the deadline.
+    pub async fn resolve(&self, seed: &str, deadline: Deadline) -> Option<Vec<String>> {
+        deadline.limit(self.transport.resolve(seed)).await.ok()
     }
 
     /// Returns what to dial for a seed: its addresses if it has several, else the seed itself.
     pub async fn expand(&self, seed: &str) -> Vec<String> {
-        Some(self.resolve(seed).await)
-            .filter(|found| found.len() > 1)
-            .unwrap_or_else(|| vec![seed.to_owned()])
+        let found = self.resolve(seed, self.env.deadline(self.connect_timeout)).await;
+        found.filter(|found| found.len() > 1).unwrap_or_else(|| vec![seed.to_owned()])
     }
 
     /// Sends a request to an address and waits for the reply.

@@ -75,6 +75,9 @@ pub enum AdminOperation {
     RestoreFile {
         /// The file, or `-` for standard input.
         path: PathBuf,
+        /// Allows a cluster that is in use. Its keys keep their values.
+        #[serde(default)]
+        merge: bool,
     },
     /// The members' part of `RestoreFile`: they note that it has begun or ended, and issue later versions than
     /// the old cluster.

@@ -17,8 +17,10 @@ mod owners;
 pub mod placement;
 mod planner;
 pub mod preference;
+mod probation;
 pub mod shard;
 pub mod topology;
+pub mod turnover;
 #[cfg(test)]
 mod vectors;
 pub mod versions;
@@ -34,4 +36,5 @@ pub use next_epoch::NextEpoch;
 pub use owners::{HolderSet, ReplicaSet};
 pub use placement::Placement;
 pub use planner::MovePlanner;
+pub use probation::COPIES_MIN;
 pub use topology::{Member, Topology};

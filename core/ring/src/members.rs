@@ -11,6 +11,7 @@ use super::location::Location;
 use super::moves::Departure;
 use super::next_epoch::NextEpoch;
 use super::placement::place;
+use super::probation::COPIES_MIN;
 use super::topology::{MEMBERS_MAX, Member, Topology, check_data_centres};
 use super::voters;
 use ringkeep_base::{CollectMap, Epoch, Error, NodeNumber, PartitionId, Result};
@@ -29,8 +30,13 @@ impl NextEpoch {
     /// # Errors
     /// `InvalidArgument` for values out of range, the id of a current or former member, or too many members.
     pub fn with_member(self, member: Member) -> Result<(Topology, NodeNumber)> {
-        let (mut next, number) = self.admitted(member)?;
-        next.replan();
+        // The first members of an empty cluster have nothing to lose.
+        let on_probation = member.ephemeral && (self.sealed || self.members.len() >= COPIES_MIN);
+        let (mut next, number) = self.admitted(Member { on_probation, ..member })?;
+        next.sealed |= on_probation;
+        if !on_probation || !next.is_short_of_copies() {
+            next.replan();
+        }
         Ok((next.0, number))
     }
 
@@ -50,7 +56,7 @@ impl NextEpoch {
         }
         let is_alike = old.location == member.location && old.capacity == member.capacity;
         let old = old.number;
-        let (mut next, number) = self.admitted(member)?;
+        let (mut next, number) = self.admitted(Member { on_probation: false, ..member })?;
         let relocates = next.relocating.remove(&old).is_some();
         let departs = next.departing.insert(old, Departure::Removed).is_some() || relocates;
         next.excuse(old);
@@ -61,7 +67,7 @@ impl NextEpoch {
         } else {
             let mut target = next.goal().with_replaced(old, number);
             if !is_alike {
-                target = place(&target, &next.staying_members(), next.partitions);
+                target = place(&target, &next.placed_members(), next.partitions);
             }
             next.aim(&target);
         }
@@ -90,9 +96,12 @@ impl NextEpoch {
             return None;
         }
         let mut next = self;
-        next.members.insert(member.number, Member { ephemeral, ..member.clone() });
+        let on_probation = member.on_probation && ephemeral;
+        next.members.insert(member.number, Member { ephemeral, on_probation, ..member.clone() });
         if stays {
             next.departing.remove(&member.number);
+        }
+        if stays || member.on_probation {
             next.choose_voters();
             next.replan();
         }
@@ -164,7 +173,7 @@ impl NextEpoch {
             }
         }
         check_data_centres(&then)?;
-        if self.staying_members().is_empty() {
+        if self.proven_members().is_empty() {
             return Err(Error::invalid(format!(
                 "n{number} is the last node that could store the data in the meantime: add another node \
                     first"
@@ -237,6 +246,10 @@ impl NextEpoch {
             // No other node could hold the data, so relocating members stay where they are.
             next.relocating.clear();
         }
+        if next.proven_members().is_empty() {
+            let newcomers = next.remaining_members().into_keys().collect();
+            next.promote(&newcomers);
+        }
         if departure == Departure::Leaving {
             next.check_levels()?;
         }
@@ -248,9 +261,15 @@ impl NextEpoch {
         self.voters = voters::choose(&self.voters, &self.remaining_members(), &|_| true);
     }
 
-    /// Computes a new target placement, starting from the current target.
-    fn replan(&mut self) {
-        let target = place(self.goal(), &self.staying_members(), self.partitions);
+    /// Computes a new target placement, starting from the current target. The places of a newcomer that is left out
+    /// return to their present owners, so that nothing has to be copied.
+    pub(super) fn replan(&mut self) {
+        let placed = self.placed_members();
+        let is_left_out = |member: &Member| {
+            member.on_probation && !placed.contains(&member) && self.goal().lists_node(member.number)
+        };
+        let previous = if self.members.values().any(is_left_out) { &self.placement } else { self.goal() };
+        let target = place(previous, &placed, self.partitions);
         self.aim(&target);
     }
 }

@@ -238,6 +238,8 @@ pub struct Report {
     pub missed: BTreeMap<NodeNumber, Duration>,
     /// Whether it is about to close or leave.
     pub closing: bool,
+    /// The size of its data in bytes.
+    pub stored_bytes: u64,
 }
 
 /// Reports by member. Members that did not answer are missing.

@@ -18,7 +18,7 @@ pub(super) const TAKEN_AT_ONCE_MAX: u32 = 64;
 const STARTED_AT_ONCE_MAX: u32 = 64;
 
 /// Moves wait this long for a member that does not answer. It may only restart.
-const DEAD_AFTER: Duration = Duration::from_secs(3);
+pub(super) const DEAD_AFTER: Duration = Duration::from_secs(3);
 
 /// Whether a member does not answer, and most of the others have missed it for a while.
 fn is_dead(node: NodeNumber, reports: &Reports) -> bool {
@@ -83,8 +83,34 @@ impl<'a> MovePlanner<'a> {
         advance
     }
 
-    /// Whether both sets of owners have confirmed stage `Joint`, and all required copies are complete.
     fn may_finish(&self, partition: PartitionId) -> bool {
+        !self.topology.awaits_probation(partition)
+            && !self.goes_to_closing(partition)
+            && self.is_copied(partition)
+    }
+
+    fn goes_to_closing(&self, partition: PartitionId) -> bool {
+        let is_closing = |node| self.reports.get(&node).is_some_and(|report| report.closing);
+        self.topology.copiers(partition).into_iter().any(is_closing)
+    }
+
+    /// Counts the partitions that must move before a member is ready. A newcomer only has to copy its own.
+    #[must_use]
+    pub fn pending(&self, node: NodeNumber) -> usize {
+        let is_pending = |partition: &PartitionId| {
+            if !self.topology.awaits_probation(*partition) {
+                return true;
+            }
+            let is_copied = self.topology.is_joint(*partition) && self.is_copied(*partition);
+            self.topology.is_on_probation(node)
+                && self.topology.copiers(*partition).contains(&node)
+                && !is_copied
+        };
+        self.topology.moves.keys().copied().chain(self.topology.waiting()).filter(is_pending).count()
+    }
+
+    /// Whether both sets of owners have confirmed stage `Joint`, and all required copies are complete.
+    fn is_copied(&self, partition: PartitionId) -> bool {
         let since = self.topology.changed_at(partition);
         let confirmed = |node| self.reports.get(&node).is_some_and(|report| report.epoch >= since);
         let copied = |node: &NodeNumber| {
@@ -106,10 +132,16 @@ impl<'a> MovePlanner<'a> {
             })
     }
 
+    /// Whether the moves leave room for requests. Ephemeral members have only seconds to come and go.
+    #[must_use]
+    pub fn is_paced(&self) -> bool {
+        !self.topology.has_ephemeral_members() && self.reports.values().any(|report| report.busy)
+    }
+
     /// Returns the partitions that can start to move, given that those in `ending` finish now.
     fn startable(&self, ending: &BTreeSet<PartitionId>) -> BTreeSet<PartitionId> {
         let scale = (self.topology.partitions / 256).max(1);
-        let (taken_max, started_max) = match self.reports.values().any(|report| report.busy) {
+        let (taken_max, started_max) = match self.is_paced() {
             true => (TAKEN_AT_ONCE_MAX * scale, STARTED_AT_ONCE_MAX * scale),
             false => (u32::MAX, u32::MAX),
         };
@@ -157,6 +189,12 @@ impl<'a> MovePlanner<'a> {
     /// may be skipped.
     fn may_start(&self, partition: PartitionId) -> bool {
         let answers = |node| self.reports.contains_key(&node);
+        // Beside a silent owner, requests would depend on the newcomer.
+        let needs_newcomer = self.topology.awaits_probation(partition)
+            && !self.topology.holders(partition).into_iter().all(answers);
+        if needs_newcomer || self.goes_to_closing(partition) {
+            return false;
+        }
         self.topology
             .copiers(partition)
             .into_iter()

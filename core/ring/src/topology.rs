@@ -52,6 +52,10 @@ pub struct Member {
     pub capabilities: Capabilities,
     /// Whether the others may remove the node when it stays away.
     pub ephemeral: bool,
+    /// Whether it is a newcomer: an ephemeral member that copies partitions, but neither owns nor votes yet.
+    pub on_probation: bool,
+    /// The hash of the boot id with which an ephemeral member has joined. 0 if unknown.
+    pub machine: u64,
     /// The last epoch in which it became an owner while it was down, without copying. Default: never.
     pub skipped: Epoch,
 }
@@ -68,6 +72,8 @@ impl Member {
             durable: true,
             capabilities: Capabilities::ALL,
             ephemeral: false,
+            on_probation: false,
+            machine: 0,
             skipped: Epoch::default(),
         }
     }

@@ -1,5 +1,6 @@
 //! Selects the voters that agree on topology changes: an odd number of members, up to five, spread over
 //! zones. Memory nodes lose their Paxos promises in a restart, so they vote only if there is no durable node.
+//! Members on probation vote only if a recovery has found no others.
 
 use std::collections::BTreeMap;
 
@@ -19,8 +20,9 @@ pub fn choose(
     members: &BTreeMap<NodeNumber, Member>,
     is_up: &dyn Fn(NodeNumber) -> bool,
 ) -> Vec<NodeNumber> {
-    let durable = members.values().any(|member| member.durable);
-    let eligible: Vec<&Member> = members.values().filter(|member| member.durable || !durable).collect();
+    let rank = |member: &Member| (!member.on_probation, member.durable);
+    let best = members.values().map(rank).max();
+    let eligible: Vec<&Member> = members.values().filter(|member| Some(rank(member)) == best).collect();
     let seats = match eligible.len().min(VOTERS_MAX) {
         even if even % 2 == 0 => even.saturating_sub(1),
         odd => odd,

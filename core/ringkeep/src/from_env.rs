@@ -27,22 +27,28 @@ impl StoreSettings {
         })
     }
 
-    /// Opens the node, or connects the client.
+    /// Opens the node, or connects the client. Waits until an ephemeral node is ready, unless `wait` is off.
     ///
     /// # Errors
-    /// The same as for [`Node::open`], [`Attached::open`] and [`Client::connect`].
+    /// The same as for [`Node::open`], [`Attached::open`] and [`Client::connect`]. `InvalidArgument` if the name in
+    /// the seeds does not list an ephemeral node for a minute.
     pub async fn open(self, env: Env) -> Result<Store> {
-        Ok(match self {
+        let store = match self {
             Self::Node(settings) if settings.attach => Attached::open(*settings, env).await?.store().clone(),
             Self::Node(settings) => Node::open(*settings, env).await?.store().clone(),
             Self::Client(options) => Client::connect_by(*options, env).await?.store().clone(),
-        })
+        };
+        store.ready_once().await?;
+        Ok(store)
     }
 }
 
 /// Opens the store that the variables `RINGKEEP_*` describe. Without any, it is a single node. With
 /// `RINGKEEP_SEEDS` it is a member that listens on port 7400, and with `RINGKEEP_CONNECT` a client. All processes
 /// that give the same `path` share one node.
+///
+/// With `RINGKEEP_EPHEMERAL`, it returns once the replica is ready, so that an old one may stop. Dropping the future
+/// ends the wait, and keeps what was copied.
 ///
 /// # Errors
 /// The same as for [`StoreSettings::new`] and [`StoreSettings::open`].

@@ -302,6 +302,14 @@ pub struct EngineStats {
     pub is_failing: bool,
 }
 
+impl EngineStats {
+    /// The size of the data in bytes, with overwritten values that are not freed yet.
+    #[must_use]
+    pub fn stored_bytes(&self) -> u64 {
+        self.table_bytes + self.memory_bytes
+    }
+}
+
 /// An ordered key-value store. All methods are thread-safe.
 pub trait Engine: Send + Sync + fmt::Debug {
     /// Returns the value if it is known without disk access.

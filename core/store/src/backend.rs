@@ -32,7 +32,7 @@ pub trait Backend: Send + Sync + Debug + 'static {
     /// Waits until operations can be served.
     fn ready(self: Arc<Self>) -> BoxFuture<'static, Result<()>>;
     /// Waits as `Store::ready` does. An ephemeral node needs more than `ready` for that.
-    fn started(self: Arc<Self>) -> BoxFuture<'static, Result<()>> {
+    fn started(self: Arc<Self>, _readiness: Readiness) -> BoxFuture<'static, Result<()>> {
         self.ready()
     }
     /// Reads the merged and encoded record of a key, or `None` if the key has no record. The time is the wall
@@ -86,4 +86,13 @@ pub trait Backend: Send + Sync + Debug + 'static {
     fn close(self: Arc<Self>, timeout: Duration) -> BoxFuture<'static, Result<()>>;
     /// Stops all tasks. Called when the last handle is dropped without `close`.
     fn abandon(&self);
+}
+
+/// The moment at which an ephemeral node must be ready.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub enum Readiness {
+    /// During the call.
+    Now,
+    /// At any time since its directory has joined the cluster.
+    Once,
 }

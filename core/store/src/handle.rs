@@ -7,7 +7,7 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 
 use super::admin::Status;
-use super::backend::Backend;
+use super::backend::{Backend, Readiness};
 use super::bucket::Bucket;
 use super::feed::Feeds;
 use super::lock::Locks;
@@ -127,13 +127,24 @@ impl Store {
         Box::pin(async move {
             let timeout = check_timeout(timeout.unwrap_or(READY_TIMEOUT))?;
             let deadline = store.backend.env().deadline(timeout);
-            let ready = Arc::clone(&store.backend).started();
+            let ready = Arc::clone(&store.backend).started(Readiness::Now);
             match deadline.limit(ready).await {
                 Ok(result) => result,
                 Err(_) => Err(Error::new(ErrorKind::Timeout, store.backend.unready())),
             }
             .map_err(|error| error.during("ready"))
         })
+    }
+
+    /// The wait of `from_env`: until an ephemeral node has been ready once, unless the setting `wait` is off. It has no
+    /// time limit, because copying takes as long as it takes.
+    #[doc(hidden)]
+    pub async fn ready_once(&self) -> Result<()> {
+        let settings = self.0.backend.settings();
+        if !settings.ephemeral || !settings.wait {
+            return Ok(());
+        }
+        Arc::clone(&self.0.backend).started(Readiness::Once).await.map_err(|error| error.during("open"))
     }
 
     /// Returns the topology that is used for routing, or `None` before there is one.

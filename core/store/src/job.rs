@@ -189,7 +189,8 @@ impl Store {
     pub fn start_job(&self, operation: AdminOperation) -> BoxFuture<'static, Result<Job>> {
         match &operation {
             AdminOperation::BackupFile { path } => return self.backup_file(path),
-            AdminOperation::RestoreFile { path } => return self.restore_file(path),
+            AdminOperation::RestoreFile { path, merge: false } => return self.restore_file(path),
+            AdminOperation::RestoreFile { path, merge: true } => return self.merge_file(&path),
             _ => {}
         }
         let store = Arc::clone(&self.0);

@@ -33,7 +33,7 @@ mod version;
 mod waiters;
 
 pub use admin::{MemberInfo, MemberStatus, Status};
-pub use backend::Backend;
+pub use backend::{Backend, Readiness};
 pub use backup::check_buckets;
 pub use batches::{Replied, Round, rounds};
 pub use bucket::Bucket;

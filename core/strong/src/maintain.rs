@@ -11,6 +11,7 @@ use std::time::Duration;
 use bytes::Bytes;
 use futures_util::{StreamExt, stream};
 
+use super::barrier::behind;
 use super::elect::Elections;
 use super::keys;
 use super::leading::{Follower, Mode};
@@ -235,7 +236,10 @@ impl Maintenance {
 
     async fn maintain_all(&self, work: &mut Work, topology: &Topology) {
         let mut tasks = Vec::new();
-        for id in std::mem::take(&mut work.due) {
+        let mut due = Vec::from_iter(std::mem::take(&mut work.due));
+        // New leaders copy their shards in the order of their elections.
+        due.sort_by_cached_key(|id| topology.staying_owners(id.partition));
+        for id in due {
             let asks = work.unconfirmed.contains(&id) && !self.is_confirmed(id, topology);
             // Boxed, because there may be many shards, and few are looked after at a time.
             tasks.push(async move { (id, Box::pin(self.maintain(id, asks, topology)).await) });
@@ -264,6 +268,10 @@ impl Maintenance {
             return if topology.has_dropped(id.bucket) { self.replicas.drop_shard(id) } else { Ok(()) };
         };
         if !topology.owners(id.partition, bucket).contains(&self.deps.number) {
+            if topology.keeps_copy(self.deps.number, id.partition) {
+                // The shard stays due, because the target can change without a change of its owners.
+                return Err(behind());
+            }
             return self.replicas.drop_shard(id);
         }
         if self.replicas.has_vote(id, topology) && !self.replicas.is_whole(id)? {

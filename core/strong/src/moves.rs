@@ -74,21 +74,27 @@ impl Moves {
             !self.agreed.lock().contains_key(partition)
                 && buckets.any(|bucket| self.replicas.has_turn(topology, *partition, bucket))
         };
-        let mut mine: BTreeMap<_, _> =
-            joint.into_iter().filter(|(partition, _)| is_mine(partition)).collect_map();
+        let mut mine: Vec<_> = joint.into_keys().filter(is_mine).collect();
+        mine.sort_by_cached_key(|partition| topology.staying_owners(*partition));
+        let mut unchecked = BTreeMap::<_, usize>::new();
         let mut work = Vec::new();
-        for partition in mine.keys().copied() {
+        for partition in mine {
             for bucket in topology.buckets.values().filter(|bucket| bucket.kind == Kind::Strong) {
                 let id = ShardId { partition, bucket: bucket.id };
+                *unchecked.entry(partition).or_default() += 1;
                 work.push(async move { (partition, Box::pin(self.agree(id, topology, bucket)).await) });
             }
         }
-        let done: Vec<_> = stream::iter(work).buffer_unordered(CONCURRENCY).collect().await;
-        for (partition, _) in done.iter().filter(|(_, agreed)| agreed.is_err()) {
-            mine.remove(partition);
+        let mut checks = stream::iter(work).buffer_unordered(CONCURRENCY);
+        while let Some((partition, agreed)) = checks.next().await {
+            let shards = unchecked.entry(partition).or_default();
+            *shards -= usize::from(agreed.is_ok());
+            // At once, so that no partition waits for a slower one.
+            if *shards == 0 {
+                self.agreed.lock().insert(partition, topology.changed_at(partition));
+            }
         }
-        self.agreed.lock().extend(mine);
-        done.iter().all(|(_, agreed)| agreed.is_ok())
+        unchecked.values().all(|shards| *shards == 0)
     }
 
     async fn agree(&self, id: ShardId, topology: &Topology, bucket: &BucketSettings) -> Result<()> {

@@ -168,7 +168,7 @@ impl RingCommand {
 
 #[derive(Args, Clone, Debug)]
 pub(super) struct ClientOptions {
-    /// Addresses of one or more members.
+    /// Addresses of one or more members. By default those in RINGKEEP_SEEDS, or ringkeep://127.0.0.1:7400.
     #[arg(
         short,
         long,
@@ -176,10 +176,9 @@ pub(super) struct ClientOptions {
         // The URI can contain a token or a secret.
         hide_env_values = true,
         value_name = "URI",
-        default_value = "ringkeep://127.0.0.1:7400",
         global = true
     )]
-    pub(super) connect: String,
+    pub(super) connect: Option<String>,
     /// Time limit of each request, such as 500ms, 2s or 1m. Also that of wait, and of repair, leave, remove
     /// and drop, which then continue in the background.
     #[arg(long, value_parser = duration::parse, value_name = "TIME", global = true)]
@@ -454,6 +453,9 @@ pub(super) struct Restore {
     /// The file, or - for standard input. With --path, the directories of all nodes' backups.
     #[arg(required = true, value_name = "FILE", value_parser = path())]
     pub(super) files: Vec<PathBuf>,
+    /// Load the file into a cluster that is in use. Keys that exist there keep their values.
+    #[arg(long, conflicts_with = "path")]
+    pub(super) merge: bool,
     /// Load the backups of nodes through the node that runs on this machine with this data directory.
     #[arg(long, value_name = "DIR", value_parser = path())]
     pub(super) path: Option<PathBuf>,

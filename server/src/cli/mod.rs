@@ -155,22 +155,35 @@ async fn ask(client: Client, out: Output, command: RingCommand) -> Outcome {
     }
 }
 
+/// The members that an application with these variables would join, or else a node on this machine.
+fn default_uri(variables: &Variables) -> String {
+    let seeds = variables.get("seeds").unwrap_or_default().split(',');
+    let seeds: Vec<_> = seeds.map(str::trim).filter(|seed| !seed.is_empty()).collect();
+    if seeds.is_empty() {
+        "ringkeep://127.0.0.1:7400".to_owned()
+    } else {
+        format!("ringkeep://{}", seeds.join(","))
+    }
+}
+
 async fn connect(options: &ClientOptions) -> Result<Client, Error> {
     let env = Env::system(tokio::runtime::Handle::current())?;
-    let mut connect_options = remote::ConnectOptions::parse(&options.connect)?;
+    let variables = Variables::new(std::env::vars_os());
+    let uri = options.connect.clone().unwrap_or_else(|| default_uri(&variables));
+    let mut connect_options = remote::ConnectOptions::parse(&uri)?;
     let secrets = [
         ("token", "RINGKEEP_TOKEN", connect_options.token.is_some()),
         ("secret", "RINGKEEP_SECRET", connect_options.secret.is_some()),
         ("key", "RINGKEEP_TLS_KEY", connect_options.tls.key.as_deref().and_then(pem_text).is_some()),
     ];
     if let Some((what, variable, _)) = secrets.into_iter().find(|(.., given)| *given)
-        && std::env::var("RINGKEEP_CONNECT").ok().as_ref() != Some(&options.connect)
+        && variables.get("connect") != Some(&uri)
     {
         return Err(Error::invalid(format!(
             "other users of this machine can read a {what} in --connect: set {variable} instead"
         )));
     }
     connect_options.defaults.timeout = options.timeout.or(connect_options.defaults.timeout);
-    let connect_options = connect_options.with_variables(&Variables::new(std::env::vars_os()))?;
+    let connect_options = connect_options.with_variables(&variables)?;
     Client::connect_by(connect_options, env).await.map_err(|error| error.during("connect"))
 }

@@ -1,6 +1,7 @@
 //! Model check of a founding under one name. Nodes start and die at any time, and the name lists those that run.
 //! Any of them may look it up and propose, with all addresses as its quorum. Acceptors and proposers are the
 //! production code. No second cluster is created while a founder of the first one lives.
+//! An address that is passed over refuses connections, so it is one of the nodes that do not run.
 
 use bytes::Bytes;
 use ringkeep_base::NodeNumber;

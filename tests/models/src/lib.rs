@@ -11,3 +11,5 @@ mod founding;
 mod moves;
 #[cfg(test)]
 mod strong;
+#[cfg(test)]
+mod turnover;

@@ -130,18 +130,32 @@ impl Deployment {
 
     /// Starts a replica with a new address and an empty disk.
     pub async fn add(&self) -> u32 {
-        let replica = {
-            let replicas = &mut self.state.lock().replicas;
-            replicas.push(Replica::default());
-            u32::try_from(replicas.len() - 1).expect("a test has few replicas")
-        };
+        let replica = self.create();
         self.start(replica).await;
         replica
     }
 
-    /// Starts the process of a replica with the disk that it has.
+    /// Creates a replica that neither runs nor is listed.
+    #[must_use]
+    pub fn create(&self) -> u32 {
+        let replicas = &mut self.state.lock().replicas;
+        replicas.push(Replica::default());
+        u32::try_from(replicas.len() - 1).expect("a test has few replicas")
+    }
+
+    /// Gives a replica that does not run an empty disk.
+    pub fn wipe(&self, replica: u32) {
+        self.with(replica, |one| one.disk = MemoryDisk::default());
+    }
+
+    /// Lists a replica, and starts its process with the disk that it has.
     pub async fn start(&self, replica: u32) {
         self.list(replica, true);
+        self.start_process(replica).await;
+    }
+
+    /// Like `start`, without a change of the name.
+    pub async fn start_process(&self, replica: u32) {
         let (disk, pause_switch) = self.with(replica, |one| (one.disk.clone(), one.pause_switch.clone()));
         let env = || {
             let clock = Arc::new(SkewedClock::new(self.stopwatch.clone()));
@@ -195,18 +209,30 @@ impl Deployment {
         }
     }
 
-    /// Waits until all running replicas are ready, and are members of the same topology.
+    /// Waits until all running replicas are ready, and are proven members of the same topology.
+    ///
+    /// # Panics
+    /// If that takes more than five simulated minutes.
     pub async fn all_ready(&self) {
+        let deadline = self.env.deadline(TIMEOUT);
         loop {
             let running = self.running();
             for replica in &running {
                 self.ready(*replica).await;
             }
-            let members =
-                |replica: &u32| self.node(*replica).topology().map(|topology| topology.members.len());
-            if running.iter().all(|replica| members(replica) == Some(running.len())) {
+            let is_settled = |replica: &u32| {
+                let topology = self.node(*replica).topology().filter(|topology| !topology.is_moving());
+                topology
+                    .is_some_and(|now| [now.members.len(), now.proven_members().len()] == [running.len(); 2])
+            };
+            if running.iter().all(is_settled) {
                 return;
             }
+            assert!(
+                !deadline.passed(),
+                "{running:?} do not settle: {:?}",
+                self.node(running[0]).status().await
+            );
             self.env.sleep(Duration::from_millis(100)).await;
         }
     }

@@ -21,6 +21,7 @@ pub mod liveness;
 pub mod observed;
 mod operator;
 mod plan;
+pub mod platform;
 pub mod run;
 pub mod scenes;
 pub mod strong;

@@ -238,13 +238,15 @@ impl Rebalance {
                 tasks.push((*partition, Task::Take(since)));
             }
         }
+        tasks.sort_by_cached_key(|(partition, _)| topology.staying_owners(*partition));
         let uniform = topology.is_uniform();
         let has_leftovers = |partition| {
             let leftovers = || self.context.replica.leftover_buckets(topology, partition);
             !uniform && leftovers().is_some_and(|leftovers| !leftovers.is_empty())
         };
         for (partition, _) in self.context.replica.copies().all() {
-            if !topology.owns_any(me, partition) || has_leftovers(partition) {
+            let has_surplus = !topology.owns_any(me, partition) || has_leftovers(partition);
+            if has_surplus && !topology.keeps_copy(me, partition) {
                 tasks.push((partition, Task::Shed));
             }
         }

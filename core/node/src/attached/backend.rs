@@ -18,7 +18,7 @@ use ringkeep_peers::{
     ReadRequest, ScanRequest, Scanned, TransactRequest, TransactResults, WriteRequest, Written,
 };
 use ringkeep_ring::{BucketSettings, Topology};
-use ringkeep_store::{Backend, Status};
+use ringkeep_store::{Backend, Readiness, Status};
 use ringkeep_wire::feed::{FeedPage, FeedRequest};
 
 impl Backend for AttachedCore {
@@ -42,8 +42,8 @@ impl Backend for AttachedCore {
         Box::pin(async move { self.wait_for_node(Backend::ready).await })
     }
 
-    fn started(self: Arc<Self>) -> BoxFuture<'static, Result<()>> {
-        Box::pin(async move { self.wait_for_node(Backend::started).await })
+    fn started(self: Arc<Self>, readiness: Readiness) -> BoxFuture<'static, Result<()>> {
+        Box::pin(async move { self.wait_for_node(|backend| backend.started(readiness)).await })
     }
 
     fn read(self: Arc<Self>, request: ReadRequest) -> BoxFuture<'static, Result<(Option<Bytes>, Time)>> {

@@ -236,7 +236,7 @@ impl AttachedCore {
     /// Waits for the node, whichever process runs it.
     async fn wait_for_node(
         &self,
-        wait: fn(Arc<dyn Backend>) -> BoxFuture<'static, Result<()>>,
+        wait: impl Fn(Arc<dyn Backend>) -> BoxFuture<'static, Result<()>>,
     ) -> Result<()> {
         loop {
             self.check_open()?;
@@ -252,7 +252,10 @@ impl AttachedCore {
                 Err(error) if is_client && error.kind() == ErrorKind::Closed => {}
                 Err(error) => return Err(error),
                 // The node may have joined its cluster only now.
-                Ok(()) => return self.meet(self.env.deadline(PROBE_TIMEOUT)).await,
+                Ok(()) => match self.meet(self.env.deadline(PROBE_TIMEOUT)).await {
+                    Err(error) if error.retryable() => {}
+                    met => return met,
+                },
             }
             self.env.sleep(PAUSE).await;
         }

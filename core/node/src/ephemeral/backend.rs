@@ -18,7 +18,7 @@ use ringkeep_peers::{
     ReadRequest, ScanRequest, Scanned, TransactRequest, TransactResults, WriteRequest, Written,
 };
 use ringkeep_ring::{BucketSettings, Topology};
-use ringkeep_store::{Backend, Status};
+use ringkeep_store::{Backend, Readiness, Status};
 use ringkeep_wire::feed::{FeedPage, FeedRequest};
 
 impl Incarnations {
@@ -130,8 +130,8 @@ impl Backend for Incarnations {
         self.forward(None, REPEATABLE, move |core| core.ready())
     }
 
-    fn started(self: Arc<Self>) -> BoxFuture<'static, Result<()>> {
-        self.forward(None, REPEATABLE, move |core| core.started())
+    fn started(self: Arc<Self>, readiness: Readiness) -> BoxFuture<'static, Result<()>> {
+        self.forward(None, REPEATABLE, move |core| core.started(readiness))
     }
 
     fn home(&self) -> Option<NodeNumber> {

@@ -1,9 +1,10 @@
-//! Lets ephemeral members go without an operator, and tells when the next one may. Nothing here uses force.
+//! Lets ephemeral members go without an operator. Nothing here uses force.
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
 use std::time::Duration;
 
+use super::notice;
 use crate::lifecycle::{NodeContext, ShutdownGate};
 use crate::topology::{Agreement, Moves, NodeTopology};
 use ringkeep_base::env::Env;
@@ -12,18 +13,18 @@ use ringkeep_base::ids::NodeNumber;
 use ringkeep_base::settings::Settings;
 use ringkeep_membership::chain::TopologyChange;
 use ringkeep_peers::{Peers, TopologySource, no_cluster};
-use ringkeep_ring::MovePlanner;
-use ringkeep_ring::moves::{Report, Reports};
-use ringkeep_ring::{Member, Topology, majority};
+use ringkeep_ring::Topology;
+use ringkeep_ring::moves::Reports;
+use ringkeep_ring::turnover::{Turnover, TurnoverPlanner};
 
 /// Members that begin to close within this time of each other know of it before any of them leaves.
-const CLOSING_WINDOW: Duration = Duration::from_secs(1);
+pub(super) const CLOSING_WINDOW: Duration = Duration::from_secs(1);
 /// How often a closing node asks whether another member stays.
 const CLOSING_INTERVAL: Duration = Duration::from_millis(50);
 /// How long a closing node waits if no member that might stay answers. One may only change its process.
 const SILENCE_MAX: Duration = Duration::from_secs(1);
-/// How often a voter looks for members to remove.
-const REMOVAL_INTERVAL: Duration = Duration::from_millis(500);
+/// How often a voter looks for members to remove, and a leaving member checks its successors.
+const WATCH_INTERVAL: Duration = Duration::from_millis(500);
 
 /// Leaves and removals of ephemeral members.
 pub(crate) struct Departures {
@@ -36,12 +37,6 @@ pub(crate) struct Departures {
     agreement: Arc<Agreement>,
     moves: Arc<Moves>,
     gate: Arc<ShutdownGate>,
-    /// Lets one caller at a time ask all members whether one may stop.
-    checking: tokio::sync::Mutex<()>,
-}
-
-fn unavailable(text: impl Into<String>) -> Error {
-    Error::new(ErrorKind::QuorumUnavailable, text.into())
 }
 
 impl Departures {
@@ -61,7 +56,6 @@ impl Departures {
             agreement: Arc::clone(agreement),
             moves: Arc::clone(moves),
             gate: Arc::clone(gate),
-            checking: tokio::sync::Mutex::default(),
         })
     }
 
@@ -110,6 +104,16 @@ impl Departures {
                 Some(_) => {}
                 None => {
                     self.topology.standing.begin_leave();
+                    let has_choice = topology.members.values().any(|member| member.on_probation)
+                        || !self.topology.missed().is_empty();
+                    // Without a place, this node would leave one copy fewer behind.
+                    if has_choice
+                        && !topology.is_on_probation(me)
+                        && self.turn_over(|planner| planner.before_leave()).await.is_err()
+                    {
+                        self.env.sleep(CLOSING_INTERVAL).await;
+                        continue;
+                    }
                     let deadline = self.env.deadline(self.settings.timeout());
                     match self.agreement.propose(&TopologyChange::Leave(self.id.clone()), deadline).await {
                         // A member that is down may return, or be removed.
@@ -118,85 +122,80 @@ impl Departures {
                     }
                 }
             }
-            self.env.sleep(CLOSING_INTERVAL).await;
+            let is_under_way = topology.departing.contains_key(&me);
+            self.env.sleep(if is_under_way { WATCH_INTERVAL } else { CLOSING_INTERVAL }).await;
         }
     }
 
     /// Removes ephemeral members that stay away, while this node is a voter. Runs until the node closes.
     pub(crate) async fn run(self: Arc<Self>) {
-        let after = Duration::from_millis(self.settings.remove_after_ms);
         while !self.gate.is_closed() {
-            self.env.sleep(REMOVAL_INTERVAL).await;
+            self.env.sleep(WATCH_INTERVAL).await;
             // If this fails, the next process only removes later.
             let _stored = self.topology.store_missed();
-            for (node, _) in self.topology.missed().into_iter().filter(|(_, time)| *time >= after) {
-                let Some(topology) = self.topology.current() else { continue };
-                let is_voter = self.topology.number().is_some_and(|me| topology.voters.contains(&me));
-                let member = topology.members.get(&node).filter(|member| member.ephemeral);
-                if let Some(member) = member.filter(|_| is_voter && !topology.is_removed(node)) {
-                    self.remove_if_safe(member, &topology, after).await;
-                }
+            let Some(topology) = self.topology.current() else { continue };
+            let is_voter = self.topology.number().is_some_and(|me| topology.voters.contains(&me));
+            let is_silent = |(node, time): (NodeNumber, Duration)| {
+                let is_ephemeral = topology.members.get(&node).is_some_and(|member| member.ephemeral);
+                is_ephemeral && time >= SILENCE_MAX && !topology.is_removed(node)
+            };
+            if is_voter && self.topology.missed().into_iter().any(is_silent) {
+                // If this fails, the next round checks again.
+                let _removed = self.turn_over(|planner| planner.after_silence()).await;
             }
         }
     }
 
-    async fn remove_if_safe(&self, member: &Member, topology: &Topology, after: Duration) {
-        let reports = self.ask(topology.members.keys().copied(), topology).await;
-        let misses = |voter: &&NodeNumber| {
-            reports
-                .get(voter)
-                .and_then(|report| report.missed.get(&member.number))
-                .is_some_and(|time| *time >= after)
-        };
-        if reports.contains_key(&member.number)
-            || topology.voters.iter().filter(misses).count() < majority(topology.voters.len())
-            || !MovePlanner::new(topology, &reports).lost_without(member.number, true).is_empty()
-        {
-            return;
-        }
-        let removal = TopologyChange::RemoveAt(member.id.clone(), topology.epoch);
-        // If this fails, or the topology has changed, the next round checks again.
-        let next = self.agreement.propose(&removal, self.env.deadline(self.settings.timeout())).await;
-        if next.is_ok_and(|next| next.is_removed(member.number) || next.is_former(member.number)) {
-            tracing::warn!(member = member.id, "removed an ephemeral member that was missed for {after:?}");
-        }
-    }
-
-    /// Checks whether any one other member may stop now. Asks all of them, because gossip notices a death late.
+    /// Removes the members that had the address of a joining node, unless data could be lost.
     ///
     /// # Errors
-    /// `QuorumUnavailable` with the reason why not.
-    pub(crate) async fn check_redundancy(&self) -> Result<()> {
-        let _turn = self.checking.lock().await;
+    /// The same as for `turn_over`.
+    pub(crate) async fn remove_predecessors(&self, address: &str) -> Result<()> {
+        for (node, known) in self.peers.addresses() {
+            if *known == *address {
+                self.turn_over(|planner| planner.after_restart(node)).await?;
+            }
+        }
+        Ok(())
+    }
+
+    /// Returns the topology, and the reports of its members. Those that are down would only delay them.
+    pub(super) async fn ask_all(&self) -> Result<(Arc<Topology>, Reports)> {
         let topology = self.topology.current().ok_or_else(no_cluster)?;
-        if topology.member_with_id(&self.id).is_none() {
-            return Err(unavailable("this node is no longer a member"));
-        }
-        let name = |node: NodeNumber| {
-            format!("{} (n{node})", topology.members.get(&node).map_or("", |member| member.id.as_str()))
+        let is_asked = |node: &NodeNumber| !self.peers.is_down(*node) && !topology.is_removed(*node);
+        let reports = self.ask(topology.members.keys().copied().filter(is_asked), &topology).await;
+        Ok((topology, reports))
+    }
+
+    /// Asks all members, and proposes the change that `decide` finds necessary, if any.
+    ///
+    /// # Errors
+    /// `QuorumUnavailable` or `Timeout` if the voters did not agree, or another change came first.
+    pub(super) async fn turn_over(
+        &self,
+        decide: impl Fn(TurnoverPlanner<'_>) -> Option<Turnover>,
+    ) -> Result<()> {
+        let (topology, reports) = self.ask_all().await?;
+        let Some(turnover) = decide(TurnoverPlanner::new(&topology, &reports, &self.settings)) else {
+            return Ok(());
         };
-        let silent =
-            |node| unavailable(format!("{} does not answer, and has not been removed yet", name(node)));
-        if let Some(node) = self.topology.missed().into_keys().find(|node| !topology.is_removed(*node)) {
-            return Err(silent(node));
+        let deadline = self.env.deadline(self.settings.timeout());
+        let next = self.agreement.propose(&TopologyChange::Turnover(turnover.clone()), deadline).await?;
+        let is_promoted = turnover.promoted.iter().all(|node| !next.is_on_probation(*node));
+        let is_removed = turnover.removed.is_none_or(|node| next.is_removed(node) || next.is_former(node));
+        if !is_promoted || !is_removed {
+            return Err(Error::new(ErrorKind::QuorumUnavailable, "the members have changed meanwhile"));
         }
-        if topology.is_moving() {
-            return Err(unavailable(format!("{} partitions still have to move", topology.moving())));
-        }
-        if topology.with_seats_taken(&|_| true).is_some() {
-            return Err(unavailable("the cluster has not chosen all of its voters yet"));
-        }
-        let reports = self.ask(topology.members.keys().copied(), &topology).await;
-        for node in topology.members.keys() {
-            let Report { epoch, incomplete, recovering, closing, .. } =
-                reports.get(node).ok_or_else(|| silent(*node))?;
-            let obstacle = match () {
-                () if *closing => "is closing",
-                () if *epoch != topology.epoch => "has another topology",
-                () if !incomplete.is_empty() || !recovering.is_empty() => "has incomplete replicas",
-                () => continue,
+        if let Some(member) = turnover.removed.and_then(|node| topology.members.get(&node)) {
+            let consequence = if member.on_probation {
+                "It was on probation, and owned nothing. Look for a crash in its log"
+            } else {
+                "The others have its data. Stop replicas with SIGTERM, and give them timeouts.close_ms"
             };
-            return Err(unavailable(format!("{} {obstacle}", name(*node))));
+            notice::warn(&format!(
+                "{} (n{}) has vanished without a handover, and was removed. {consequence}",
+                member.id, member.number
+            ));
         }
         Ok(())
     }

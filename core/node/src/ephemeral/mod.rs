@@ -1,11 +1,16 @@
-//! Ephemeral members manage themselves (see `docs/decisions/0049-deployments.md`):
+//! Ephemeral members manage themselves (see decisions 0049 and 0061):
 //!
+//! - `Arrival` finds out when this node is ready, and ends its probation.
 //! - `Departures` lets this node leave when it closes, and removes members that stay away.
 //! - `Incarnations` lets a former member join again as a new one, behind the same handle.
+//! - `notice` tells the application about waits and losses.
 
+mod arrival;
 mod backend;
 mod departures;
 mod incarnations;
+pub(crate) mod notice;
 
+pub(crate) use arrival::Arrival;
 pub(crate) use departures::Departures;
 pub(crate) use incarnations::{Incarnation, Incarnations};

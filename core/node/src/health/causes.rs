@@ -8,6 +8,7 @@ use ringkeep_base::NodeNumber;
 use ringkeep_base::settings::Settings;
 use ringkeep_ring::MovePlanner;
 use ringkeep_ring::moves::{Report, Reports};
+use ringkeep_ring::turnover::members_min;
 use ringkeep_ring::{Topology, majority};
 use ringkeep_store::MemberInfo;
 
@@ -67,16 +68,23 @@ pub(super) fn absence_notes(
     };
     let consequence = consequence
         .map(|text| format!("{text}: start the missing members again. If they are lost for good, {command}"));
+    let proven = topology.proven_members();
+    let live = proven.iter().filter(|member| up.contains_key(&member.number)).count();
     let note = |member: &&MemberInfo| {
         let MemberInfo { id, state, .. } = member;
         let state = if state == "joining" { "has not answered yet" } else { "does not answer" };
         let remedy = if !is_ephemeral(member) {
             format!("start it again, or run \"ringkeep remove {id}\" if it is lost for good")
-        } else if has_voters && MovePlanner::new(topology, &up).lost_without(number(member), true).is_empty()
+        } else if !has_voters
+            || !MovePlanner::new(topology, &up).lost_without(number(member), true).is_empty()
         {
-            format!("it is removed after {} s, unless it returns", settings.remove_after_ms / 1_000)
-        } else {
             format!("it is not removed, because data could be lost. Start it again; or {command}")
+        } else if !proven.iter().any(|one| one.number == number(member)) {
+            "it is removed soon, unless it returns".to_owned()
+        } else if live < members_min(settings) {
+            "it stays a member until a new replica takes its place. Start one".to_owned()
+        } else {
+            format!("it is removed after {} s, unless it returns", settings.remove_after_ms / 1_000)
         };
         format!("{id} (n{}) {state}: {remedy}", member.number)
     };

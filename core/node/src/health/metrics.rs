@@ -76,12 +76,13 @@ impl Node {
         self.core().latencies.by_operation()
     }
 
-    /// Checks whether every key can be read and written through this node.
+    /// Checks whether every key can be read and written through this node. For an ephemeral node that has been
+    /// ready, some keys are enough: all replicas would otherwise go out of service together.
     ///
     /// # Errors
     /// `QuorumUnavailable`, `StorageFull` or `Io` with the reason.
     pub fn check_ready(&self) -> Result<()> {
-        self.core().health.check_ready()
+        self.core().health.check_serves()
     }
 
     /// Checks what `ready` waits for. For an ephemeral node, that is more than `check_ready`.
@@ -89,7 +90,7 @@ impl Node {
     /// # Errors
     /// `QuorumUnavailable`, `StorageFull` or `Io` with the reason.
     pub fn check_started(&self) -> BoxFuture<'_, Result<()>> {
-        Box::pin(async move { self.core().health.check_started().await })
+        Box::pin(async move { self.core().health.check_started(ringkeep_store::Readiness::Now).await })
     }
 
     /// The load and clock of each member, including this node.

@@ -4,6 +4,7 @@
 
 mod causes;
 mod clock;
+mod deployment;
 mod latency;
 mod metrics;
 mod problems;

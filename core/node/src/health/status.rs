@@ -1,13 +1,15 @@
 //! The status of this node, and its view of the cluster.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
+use std::time::Duration;
 
 use parking_lot::Mutex;
 
 use super::causes::{absence_notes, unreachable_notes};
+use super::deployment::{handover_note, machine_note, probation_notes, shortage_note};
 use super::problems::{ProblemKind, ProblemMonitor, refuses_writes, shared_problems};
-use crate::ephemeral::Departures;
+use crate::ephemeral::{Arrival, notice};
 use crate::lifecycle::{NodeContext, Serving, engines};
 use crate::topology::{Joining, NodeTopology};
 use ringkeep_base::versions::RELEASE;
@@ -16,7 +18,10 @@ use ringkeep_eventual::coordinator::available::partitions_available;
 use ringkeep_membership::Members;
 use ringkeep_peers::TopologySource;
 use ringkeep_ring::{BucketSettings, Departure, Kind, Topology, majority};
-use ringkeep_store::{MemberInfo, Status};
+use ringkeep_store::{MemberInfo, Readiness, Status};
+
+/// The application is told about a member that has been silent for this long. A restart takes less.
+const SILENCE_ANNOUNCED: Duration = Duration::from_secs(5);
 
 /// Reports the status of the cluster as this node sees it, and whether it is ready.
 pub(crate) struct Health {
@@ -24,9 +29,11 @@ pub(crate) struct Health {
     topology: Arc<NodeTopology>,
     problems: Arc<ProblemMonitor>,
     joining: Arc<Joining>,
-    departures: Arc<Departures>,
+    arrival: Arc<Arrival>,
     /// Why the last check has found that no other member may stop.
     unready: Mutex<String>,
+    /// The silent members of which the application has been told.
+    announced: Mutex<BTreeSet<NodeNumber>>,
 }
 
 impl Health {
@@ -35,14 +42,15 @@ impl Health {
         topology: &Arc<NodeTopology>,
         problems: &Arc<ProblemMonitor>,
         joining: &Arc<Joining>,
-        departures: &Arc<Departures>,
+        arrival: &Arc<Arrival>,
     ) -> Self {
         Self {
             context: context.clone(),
             topology: Arc::clone(topology),
             problems: Arc::clone(problems),
             joining: Arc::clone(joining),
-            departures: Arc::clone(departures),
+            arrival: Arc::clone(arrival),
+            announced: Mutex::default(),
             unready: Mutex::new("this node has not heard from all other members yet".to_owned()),
         }
     }
@@ -90,6 +98,7 @@ impl Health {
         let all_up = members.iter().all(|member| matches!(member.state.as_str(), "up" | "leaving"));
         let mut notes = self.problem_notes(&members);
         notes.extend(unreachable_notes(&members, &self.topology.missed()));
+        notes.extend(shortage_note(&topology, &reachable, &self.context.settings));
         let moving = topology.moving();
         let health = match (all_up && notes.is_empty() && moving == 0, available) {
             (true, true) => "healthy",
@@ -115,6 +124,9 @@ impl Health {
         notes.extend(version_note(&topology));
         notes.extend(self.collection_notes(&topology));
         notes.extend(pair_note(&topology));
+        notes.extend(probation_notes(&topology));
+        notes.extend(handover_note(self.arrival.handover_time(), &self.context.settings));
+        notes.extend(machine_note(&topology));
         Status {
             health: health.to_owned(),
             available,
@@ -124,6 +136,39 @@ impl Health {
             partitions_moving: u32::try_from(moving).unwrap_or(u32::MAX),
             members,
             notes,
+        }
+    }
+
+    /// Tells the application of an ephemeral node when further owners have fallen silent, and what follows from it.
+    pub(crate) fn announce_losses(&self) {
+        let Some(topology) = self.topology.current() else { return };
+        if !self.context.settings.ephemeral || self.topology.standing.has_left() {
+            return;
+        }
+        let mut missed = self.topology.missed();
+        missed.retain(|node, time| {
+            *time >= SILENCE_ANNOUNCED && !topology.is_on_probation(*node) && !topology.is_removed(*node)
+        });
+        let silent: BTreeSet<_> = missed.into_keys().collect();
+        let announced = std::mem::replace(&mut *self.announced.lock(), silent.clone());
+        if silent.is_subset(&announced) {
+            return;
+        }
+        let me = self.topology.number().unwrap_or_default();
+        let mut members: Vec<_> =
+            topology.members.keys().map(|node| self.member_info(&topology, *node)).collect();
+        // Without a majority, a member may never count as down.
+        for member in members.iter_mut().filter(|member| silent.contains(&NodeNumber(member.number))) {
+            "down".clone_into(&mut member.state);
+        }
+        let reachable: Vec<_> =
+            topology.members.keys().copied().filter(|node| !silent.contains(node)).collect();
+        let available = partitions_available(&topology, me, &reachable, &|_, _| true, &[]);
+        let notes = absence_notes(&topology, &members, available, &self.context.settings).join(". ");
+        if available < topology.partitions {
+            notice::error(&format!("the majority is lost: {notes}"));
+        } else {
+            notice::warn(&format!("a member has vanished without a handover: {notes}"));
         }
     }
 
@@ -216,6 +261,19 @@ impl Health {
         Err(Error::new(ErrorKind::QuorumUnavailable, text))
     }
 
+    /// See `Node::check_ready`.
+    pub(crate) fn check_serves(&self) -> Result<()> {
+        let serves_some = || {
+            self.context.settings.ephemeral
+                && self.arrival.was_ready()
+                && self.status().partitions_available > 0
+        };
+        match self.check_ready() {
+            Err(error) if error.kind() == ErrorKind::QuorumUnavailable && serves_some() => Ok(()),
+            checked => checked,
+        }
+    }
+
     /// Whether the topology has this node's capabilities. Until then, a later epoch may need one that it lacks.
     fn is_accepted(&self) -> bool {
         let Some(topology) = self.topology.current() else { return false };
@@ -236,12 +294,15 @@ impl Health {
     ///
     /// # Errors
     /// The same as for `check_ready`.
-    pub(crate) async fn check_started(&self) -> Result<()> {
+    pub(crate) async fn check_started(&self, readiness: Readiness) -> Result<()> {
+        if readiness == Readiness::Once && self.context.settings.ephemeral {
+            return self.arrival.check_was_ready();
+        }
         self.check_ready()?;
         if !self.context.settings.ephemeral {
             return Ok(());
         }
-        let checked = self.departures.check_redundancy().await;
+        let checked = self.arrival.check_redundancy().await;
         checked.inspect_err(|error| error.message().clone_into(&mut self.unready.lock()))
     }
 

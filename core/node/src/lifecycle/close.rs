@@ -9,10 +9,11 @@ use parking_lot::Mutex;
 
 use super::{NodeContext, ShutdownGate, engines};
 use crate::NodeCore;
-use crate::ephemeral::Departures;
+use crate::ephemeral::{Departures, notice};
 use crate::topology::NodeTopology;
 use ringkeep_base::env::{BoxFuture, poll_once};
 use ringkeep_base::error::Result;
+use ringkeep_peers::TopologySource;
 use ringkeep_wire::Serving;
 
 /// How long a closing node waits for peers to read its responses.
@@ -26,6 +27,7 @@ impl NodeCore {
     pub(crate) async fn shut_down(self: Arc<Self>, timeout: Duration, leaves: LeaveUntil) -> Result<()> {
         // A fenced node is closed already, but not shut down.
         if !self.gate.ending.swap(true, Ordering::AcqRel) {
+            self.arrival.store_probation();
             let core = Arc::clone(&self);
             let mut end = Box::pin(async move { core.shutdown.end(timeout, leaves).await });
             match poll_once(end.as_mut()).await {
@@ -106,11 +108,22 @@ impl Shutdown {
 
     async fn leave_within(&self, time: Duration) {
         let reason = match self.context.env.deadline(time).limit(self.departures.leave(&|_| {})).await {
-            Ok(Ok(_)) => return,
+            Ok(Ok(true)) => return,
+            Ok(Ok(false)) => "no other member answers and stays. Let replicas stop one at a time".to_owned(),
             Ok(Err(error)) => error.message().to_owned(),
-            Err(_) => format!("{time:?} were not enough; raise timeouts.close_ms"),
+            Err(_) => format!(
+                "{time:.1?} were not enough. Raise timeouts.close_ms and the grace period of the platform"
+            ),
         };
-        tracing::warn!(reason, "this node closes without having handed over all of its data");
+        let (Some(topology), Some(me)) = (self.topology.current(), self.topology.number()) else { return };
+        let owned =
+            topology.partition_ids().filter(|partition| topology.holders(*partition).contains(&me)).count();
+        if owned > 0 && self.context.settings.listen.is_some() {
+            notice::error(&format!(
+                "this node closes without having handed over {owned} partitions: {reason}. Their data is lost if most \
+                of their owners lose their directories"
+            ));
+        }
     }
 
     /// Ends an incarnation that was superseded, and frees its ports. The engine stays open.

@@ -6,6 +6,7 @@ use std::sync::{Arc, OnceLock};
 use tokio::sync::Notify;
 
 use super::context::NodeContext;
+use crate::ephemeral::notice;
 use crate::topology::NodeTopology;
 use ringkeep_base::error::{Error, ErrorKind, Result};
 use ringkeep_base::watched::Watched;
@@ -114,7 +115,7 @@ impl ShutdownGate {
             (true, true) => standing.end_leave(),
             (true, false) => {
                 if !self.is_closed() {
-                    tracing::warn!("this node was removed from the cluster: it joins again as a new member");
+                    notice::warn("this node was removed from the cluster: it joins again as a new member");
                 }
                 return self.supersede();
             }

@@ -4,6 +4,7 @@ use std::net::SocketAddr;
 use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
+use crate::ephemeral::notice;
 use crate::topology::own_address;
 use ringkeep_base::account::Accounts;
 use ringkeep_base::env::Env;
@@ -38,7 +39,7 @@ impl Host {
         transport: Arc<dyn Transport>,
     ) -> Result<(Self, Option<Box<dyn Listener>>)> {
         if settings.ephemeral && settings.listen.is_none() {
-            tracing::warn!("this ephemeral node has no seeds, so it is a cluster of its own");
+            notice::warn("this ephemeral node has no seeds, so it is a cluster of its own");
         }
         let clock = TrustedClock::new(&env);
         // Without a port there are never peers to compare the clock with.

@@ -11,7 +11,7 @@ use super::identity::Identity;
 use super::serving::Serving;
 use crate::administration::{Administration, AuditLog};
 use crate::attached::socket_in;
-use crate::ephemeral::{Departures, Incarnation, Incarnations};
+use crate::ephemeral::{Arrival, Departures, Incarnation, Incarnations};
 use crate::health::{Health, Latencies, NodeClock, ProblemMonitor};
 use crate::requests::Service;
 use crate::topology::{
@@ -24,6 +24,7 @@ use ringkeep_base::env::Env;
 use ringkeep_base::error::{Error, ErrorKind, Result};
 use ringkeep_base::events::Events;
 use ringkeep_base::hlc::Hlc;
+use ringkeep_base::ids::Epoch;
 use ringkeep_base::settings::Settings;
 use ringkeep_base::throttle::Throttle;
 use ringkeep_engines::Rejections;
@@ -207,10 +208,11 @@ fn compose(
     let moves = Moves::new(&context, &topology, &agreement, &gate);
     let audit = AuditLog::new(&context.identity.id);
     let departures = Departures::new(&context, &topology, &agreement, &moves, &gate);
+    let arrival = Arrival::new(&context, &topology, &joining, &departures, &gate);
     let administration =
         Administration::new(&context, &topology, &agreement, &moves, &departures, &gate, &audit);
     NodeCore {
-        health: Health::new(&context, &topology, &problems, &joining, &departures),
+        health: Health::new(&context, &topology, &problems, &joining, &arrival),
         shutdown: Shutdown::new(&context, &topology, &gate, &departures),
         router: router(&context, &topology),
         latencies: Latencies::new(Arc::clone(&topology), slow, &throttle),
@@ -222,6 +224,7 @@ fn compose(
         engine: context.engine,
         identity: context.identity,
         incarnation: context.incarnation,
+        arrival,
         departures,
         hlc,
         lease,
@@ -348,7 +351,11 @@ impl NodeCore {
             self.env.spawn(Arc::clone(&self.gossip).run());
             self.env.spawn(Arc::clone(&self.moves).run());
             self.env.spawn(Arc::clone(&self.departures).run());
+            self.env.spawn(Arc::clone(self).hurry_handovers());
             self.env.spawn(host.clone().find_address(Arc::clone(&self.peers)));
+        }
+        if is_ephemeral(&self.settings) {
+            self.env.spawn(Arc::clone(&self.arrival).run());
         }
         if self.serving.get().is_none() {
             self.env.spawn(Arc::clone(&self.joining).run());
@@ -396,8 +403,19 @@ impl NodeCore {
     async fn watch_health(self: Arc<Self>) {
         while !self.gate.is_closed() {
             self.problems.publish_changes();
+            self.health.announce_losses();
             self.latencies.adjust_throttle();
             self.env.sleep(HEALTH_INTERVAL).await;
+        }
+    }
+
+    /// Lifts the throttle while an ephemeral member leaves.
+    async fn hurry_handovers(self: Arc<Self>) {
+        let mut seen = Epoch::default();
+        loop {
+            let topology = self.topology.newer_than(seen).await;
+            self.throttle.set_urgent(topology.has_handover());
+            seen = topology.epoch;
         }
     }
 

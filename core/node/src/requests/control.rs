@@ -14,6 +14,7 @@ use ringkeep_peers::TopologySource;
 use ringkeep_ring::Member;
 use ringkeep_ring::topology::NODE_ID_BYTES_MAX;
 use ringkeep_storage::Batch;
+use ringkeep_store::Readiness;
 use ringkeep_wire::control::{self, Kind, proto};
 use ringkeep_wire::{Connection, Role};
 
@@ -70,11 +71,7 @@ impl NodeCore {
             Kind::GossipDelta(delta) => self.gossip.answer_delta(delta),
             Kind::AskMoves(ask) => self.moves.answer(ask).await,
             Kind::Persist(_) => self.answer_persist(from_member).await,
-            Kind::Status(status) => {
-                let checked = if status.ready { self.health.check_started().await } else { Ok(()) };
-                let unready = checked.err().map(|error| error.message().to_owned()).unwrap_or_default();
-                Ok(Kind::StatusReply(self.status_reply(unready)))
-            }
+            Kind::Status(status) => self.answer_status(status).await,
             Kind::Inspect(_) | Kind::Explain(_) | Kind::FetchEvents(_) => {
                 let reply = tokio::select! {
                     biased;
@@ -93,6 +90,17 @@ impl NodeCore {
         Ok(control::encode(reply.unwrap_or_else(|error| Kind::Error((&error).into()))))
     }
 
+    async fn answer_status(&self, status: proto::Status) -> Result<Kind> {
+        let readiness = if status.once { Readiness::Once } else { Readiness::Now };
+        let checked = if status.ready { self.health.check_started(readiness).await } else { Ok(()) };
+        let unready = match checked {
+            Ok(()) => String::new(),
+            Err(error) if error.kind() == ErrorKind::InvalidArgument => return Err(error),
+            Err(error) => error.message().to_owned(),
+        };
+        Ok(Kind::StatusReply(self.status_reply(unready)))
+    }
+
     async fn answer_join(self: &Arc<Self>, join: proto::Join, peer: &Connection) -> Result<Kind> {
         let member = join.member.ok_or_else(|| Error::invalid("a join without a member"))?;
         let member = Member::try_from(member)?;
@@ -109,6 +117,9 @@ impl NodeCore {
         }
         let deadline = self.env.deadline(self.settings.timeout());
         if member.ephemeral && self.topology.current().is_some_and(|now| now.member_with_id(&id).is_none()) {
+            if join.under_name {
+                self.joining.check_applicant(&join.address, deadline).await?;
+            }
             // It would be removed again and again, and keep other replicas from getting ready.
             let dialed = self.peers.pool().connection(&join.address, deadline).await;
             let reason = |error: Error| {
@@ -120,6 +131,7 @@ impl NodeCore {
             };
             // The next connection has the node's number.
             dialed.map_err(reason)?.close();
+            self.departures.remove_predecessors(&join.address).await?;
         }
         self.agreement.release_joiner(&id, deadline).await?;
         self.topology.expect_joiner(&id, join.address);

@@ -412,7 +412,8 @@ impl Agreement {
         let down = self.peers.down();
         let Some(serving) = self.serving.get() else { return Report { down, ..Report::default() } };
         let (missed, closing) = (self.topology.missed(), self.topology.standing.is_closing());
-        let mut report = Report { down, missed, closing, ..Report::default() };
+        let stored_bytes = self.topology.engine.stats().stored_bytes();
+        let mut report = Report { down, missed, closing, stored_bytes, ..Report::default() };
         serving.engines().iter().for_each(|engine| engine.report(&mut report));
         report
     }

@@ -10,6 +10,7 @@ use parking_lot::Mutex;
 
 use super::routing::Unstored;
 use super::standing::Standing;
+use crate::ephemeral::notice;
 use crate::health::NodeClock;
 use crate::lifecycle::{NodeContext, Serving, engines};
 use ringkeep_base::CollectMap;
@@ -20,6 +21,7 @@ use ringkeep_base::ids::{BucketId, Epoch, NodeNumber};
 use ringkeep_base::versions::Capabilities;
 use ringkeep_base::watched::Watched;
 use ringkeep_engines::Rejections;
+use ringkeep_membership::chain::FIRST;
 use ringkeep_membership::state::ADDRESS_BYTES_MAX;
 use ringkeep_membership::{MemberState, Members};
 use ringkeep_peers::{Peers, TopologySource, no_cluster};
@@ -187,6 +189,13 @@ impl NodeTopology {
     /// Publishes events for what a new topology changes.
     fn publish_change(&self, before: Option<&Topology>) {
         let Some(topology) = self.current() else { return };
+        if topology.epoch == FIRST && topology.member_with_id(&self.id).is_some_and(|me| me.ephemeral) {
+            notice::warn(&format!(
+                "a new, empty cluster was created ({}). If replicas have run before, their data is gone: load a backup \
+                with \"ringkeep restore --merge\"",
+                topology.cluster
+            ));
+        }
         let now = self.env.unix_ms();
         for (number, member) in &topology.members {
             if before.is_none_or(|before| !before.members.contains_key(number)) {
@@ -201,6 +210,11 @@ impl NodeTopology {
     /// The current topology, for tasks that wait for the next one.
     pub(crate) fn watched(&self) -> Arc<Watched<Option<Arc<Topology>>>> {
         Arc::clone(&self.current)
+    }
+
+    /// Waits for a topology after this epoch.
+    pub(crate) async fn newer_than(&self, epoch: Epoch) -> Arc<Topology> {
+        self.current.wait(|current| current.clone().filter(|current| current.epoch > epoch)).await
     }
 
     /// The error that stops this node if the cluster uses a version that it does not support.

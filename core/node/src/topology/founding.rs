@@ -1,5 +1,7 @@
 //! Founds a cluster: this node as its first member, or as one of the founders in a common seed list.
 
+use xxhash_rust::xxh3::xxh3_64;
+
 use ringkeep_base::env::Env;
 use ringkeep_base::error::Result;
 use ringkeep_base::ids::{ClusterId, Epoch, NodeNumber};
@@ -45,6 +47,12 @@ pub(crate) fn member(env: &Env, settings: &Settings, id: &str) -> Result<Member>
         durable: settings.path.is_some(),
         capabilities: crate::features::capabilities(env),
         ephemeral: is_ephemeral(settings),
+        on_probation: false,
+        machine: if settings.ephemeral && !env.boot().is_empty() {
+            xxh3_64(env.boot().as_bytes())
+        } else {
+            0
+        },
         skipped: Epoch::default(),
     })
 }

@@ -394,7 +394,12 @@ impl Gossip {
                 "gossip of n{} with start number {} on a connection with start number {}",
                 own.number, own.start, hello.start
             );
-            self.rejections.report("gossip_impostor", Some(own.number), &reason);
+            if speaker.is_none() && hello.role == Role::Joiner {
+                // Its member has just joined or left.
+                self.rejections.count_quietly(Refused::Stranger.name());
+            } else {
+                self.rejections.report("gossip_impostor", Some(own.number), &reason);
+            }
             return Err(Error::invalid(reason));
         }
         Ok(own)
@@ -428,7 +433,8 @@ impl Gossip {
 
     fn refuse(&self, node: NodeNumber, why: Refused) {
         let reason = match why {
-            Refused::Stranger => format!("n{node} is not a member"),
+            // Gossip about a join or a leave often overtakes its topology.
+            Refused::Stranger => return self.rejections.count_quietly(why.name()),
             Refused::OldStart => {
                 format!("n{node} has a lower start number than before: its disk is a copy or was rolled back")
             }

@@ -176,7 +176,12 @@ impl Handshakes {
             Ok(()) => return Ok(()),
             Err(refused) => refused,
         };
-        self.rejections.report(what, Some(number), &reason);
+        if self.topology.current().is_some_and(|topology| topology.is_former(number)) {
+            // A member that has just left often learns of it in this way.
+            self.rejections.count_quietly(what);
+        } else {
+            self.rejections.report(what, Some(number), &reason);
+        }
         // `Locked` stops the peer for good. But a later start of this node's own number
         // may be the legitimate one.
         let later = self.topology.number() == Some(number) && theirs.start > self.identity.start;
@@ -310,7 +315,12 @@ impl Handshakes {
             }
             None => "a process that is not a member sent a request that only members may send".to_owned(),
         };
-        self.rejections.report("unknown_member", peer, &text);
+        if from_member {
+            // Requests of a member that joins or leaves can overtake its topology.
+            self.rejections.count_quietly("unknown_member");
+        } else {
+            self.rejections.report("unknown_member", peer, &text);
+        }
         Err(Error::invalid(text))
     }
 }

@@ -2,21 +2,20 @@
 //! tells the cluster what has changed.
 
 use std::collections::BTreeMap;
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
-use futures_util::StreamExt;
 use futures_util::future::join_all;
-use futures_util::stream::FuturesUnordered;
 use parking_lot::Mutex;
 use xxhash_rust::xxh3::xxh3_64;
 
 use super::founding::{founders, member};
 use super::seeds::{self, Lookup};
 use super::{Agreement, NodeTopology, Paxos};
-use crate::ephemeral::Incarnation;
+use crate::ephemeral::{Incarnation, notice};
 use crate::lifecycle::{NodeContext, ShutdownGate};
-use ringkeep_base::env::{BoxFuture, Env};
+use ringkeep_base::env::{BoxFuture, Deadline, Env};
 use ringkeep_base::error::{Error, ErrorKind, Result, reasons};
 use ringkeep_base::ids::NodeNumber;
 use ringkeep_base::settings::Settings;
@@ -33,9 +32,17 @@ const PAUSE: Duration = Duration::from_millis(60);
 const APPLICANT_PAUSE: Duration = Duration::from_millis(500);
 /// How long the addresses of the seeds are used before they are looked up again.
 const LOOKUP_INTERVAL: Duration = Duration::from_millis(500);
+/// Time limit for a lookup. A resolver repeats a lost query after five seconds.
+const LOOKUP_TIMEOUT: Duration = Duration::from_secs(12);
 /// How long a node waits for a cluster before it logs what is missing, and how often it then repeats that.
-const FIRST_WARNING: Duration = Duration::from_secs(2);
-const WARNING_INTERVAL: Duration = Duration::from_secs(30);
+const FIRST_NOTICE: Duration = Duration::from_secs(3);
+const NOTICE_INTERVAL: Duration = Duration::from_secs(15);
+/// A shorter wait deserves no warning, because DNS answers are often cached for 30 seconds.
+const USUAL_WAIT: Duration = Duration::from_secs(45);
+/// After this time, a process that the name does not list is taken for one that it will never list.
+const UNLISTED_MAX: Duration = Duration::from_secs(60);
+/// The founders do without an address that has refused connections for this long. gunicorn waits for 30 seconds.
+const REFUSAL_MAX: Duration = Duration::from_secs(15);
 /// Pause between attempts to tell the cluster what has changed with this node's start.
 const ANNOUNCE_INTERVAL: Duration = Duration::from_millis(500);
 
@@ -56,8 +63,14 @@ pub(crate) struct Joining {
     gate: Arc<ShutdownGate>,
     /// Why each seed did not admit this node.
     turned_away: Mutex<BTreeMap<String, String>>,
-    /// Why it cannot found a cluster. May be empty.
+    /// The addresses that refuse connections, each with the time from which it may be passed over.
+    refusing: Mutex<BTreeMap<String, Deadline>>,
+    /// Why it cannot join or found a cluster. May be empty.
     missing: Mutex<String>,
+    /// Set while the name does not list this node: the time at which `from_env` gives up.
+    unlisted: Mutex<Option<Deadline>>,
+    /// Whether the seeds have shown a mistake that does not end by itself, such as another secret.
+    is_misconfigured: AtomicBool,
 }
 
 impl Joining {
@@ -81,7 +94,10 @@ impl Joining {
             founders: founders(&context.settings),
             incarnation: context.incarnation.clone(),
             turned_away: Mutex::default(),
+            refusing: Mutex::default(),
             missing: Mutex::default(),
+            unlisted: Mutex::default(),
+            is_misconfigured: AtomicBool::new(false),
         })
     }
 
@@ -97,22 +113,31 @@ impl Joining {
         if self.incarnation == Incarnation::Applicant {
             self.env.sleep(APPLICANT_PAUSE).await;
         }
-        let (mut lookup, mut looked_up) = (self.look_up().await, self.env.deadline(LOOKUP_INTERVAL));
-        let (mut round, mut outbid, mut logged) = (0, Ballot::default(), self.env.deadline(FIRST_WARNING));
+        let usual_wait = self.env.deadline(USUAL_WAIT);
+        let mut next_notice = self.env.deadline(FIRST_NOTICE);
+        let mut lookup = self.look_up_as_replica().await;
+        let mut next_lookup = self.env.deadline(LOOKUP_INTERVAL);
+        let mut round = 0;
+        let mut outbid = Ballot::default();
         while self.topology.number().is_none() && !self.gate.is_closed() {
-            if looked_up.passed() {
-                (lookup, looked_up) = (self.look_up().await, self.env.deadline(LOOKUP_INTERVAL));
+            if next_lookup.passed() {
+                lookup = self.look_up_as_replica().await;
+                next_lookup = self.env.deadline(LOOKUP_INTERVAL);
             }
-            if !self.join_by_seeds(&lookup).await && self.topology.current().is_none() {
-                *self.missing.lock() =
-                    self.found(&lookup, round, &mut outbid).await.err().unwrap_or_default();
-            }
+            let attempt = match &lookup {
+                Ok(lookup) => self.join_or_found(lookup, round, &mut outbid).await,
+                Err(missing) => {
+                    self.paxos.see_addresses(0);
+                    Err(missing.clone())
+                }
+            };
+            *self.missing.lock() = attempt.err().unwrap_or_default();
             // If the disk fails here, it fails in the next round too, and every operation reports it.
             let _activated = self.topology.activate().await;
-            if self.topology.number().is_none() {
-                if logged.passed() && !self.missing.lock().is_empty() {
-                    tracing::warn!("{}", self.obstacle());
-                    logged = self.env.deadline(WARNING_INTERVAL);
+            if self.topology.number().is_none() && !self.gate.is_closed() {
+                if next_notice.passed() {
+                    self.log_obstacle(usual_wait);
+                    next_notice = self.env.deadline(NOTICE_INTERVAL);
                 }
                 let pause = u32::try_from(1 + self.env.random_below(3)).unwrap_or(1);
                 self.env.sleep(PAUSE * pause).await;
@@ -121,13 +146,108 @@ impl Joining {
         }
     }
 
-    async fn look_up(&self) -> Lookup {
-        let found = self
-            .settings
-            .seeds
-            .iter()
-            .map(async |seed| (seed.clone(), self.peers.pool().resolve(seed).await));
-        Lookup(join_all(found).await)
+    fn log_obstacle(&self, usual_wait: Deadline) {
+        if !self.settings.ephemeral {
+            if !self.missing.lock().is_empty() {
+                tracing::warn!("{}", self.obstacle());
+            }
+        } else if usual_wait.passed() || self.is_misconfigured.load(Ordering::Relaxed) {
+            notice::warn(&self.obstacle());
+        } else {
+            notice::info(&self.obstacle());
+        }
+    }
+
+    /// Fails once the name has not listed this node for a minute.
+    ///
+    /// # Errors
+    /// `InvalidArgument` with the remedies.
+    pub(crate) fn check_listed(&self) -> Result<()> {
+        if self.unlisted.lock().is_some_and(Deadline::passed) {
+            return Err(Error::invalid(self.missing.lock().clone()));
+        }
+        Ok(())
+    }
+
+    /// Refuses a replica that this member's own name does not list. It has reached a stale address of another name.
+    ///
+    /// # Errors
+    /// `QuorumUnavailable`.
+    pub(crate) async fn check_applicant(&self, address: &str, deadline: Deadline) -> Result<()> {
+        let Some(name) = seeds::replicas_name(&self.settings) else { return Ok(()) };
+        let limit = self.env.deadline(deadline.remaining() / 2);
+        // A name that has ceased to exist must not keep successors out.
+        let listed = self.peers.pool().resolve(name, limit).await.unwrap_or_default();
+        if listed.is_empty() || self.is_among(address, &listed).await {
+            return Ok(());
+        }
+        let text = format!(
+            "this member's name {name} does not list {address}: it may belong to another application"
+        );
+        Err(Error::new(ErrorKind::QuorumUnavailable, text))
+    }
+
+    async fn is_among(&self, address: &str, listed: &[String]) -> bool {
+        let found = self.peers.pool().resolve(address, self.env.deadline(LOOKUP_TIMEOUT)).await;
+        found.unwrap_or_default().iter().any(|one| listed.contains(one))
+    }
+
+    /// Looks up the seeds. Fails with a text if none of them gets an answer in time.
+    async fn look_up(&self) -> Result<Lookup, String> {
+        let seeds = &self.settings.seeds;
+        // One slow name in a list must not delay the others.
+        let connect_timeout = Duration::from_millis(self.settings.timeouts.connect_ms);
+        let deadline = self.env.deadline(if seeds.len() == 1 { LOOKUP_TIMEOUT } else { connect_timeout });
+        let found = join_all(seeds.iter().map(|seed| self.peers.pool().resolve(seed, deadline))).await;
+        if found.iter().all(Option::is_none) {
+            return Err(format!(
+                "the DNS lookup of {} takes too long: check the DNS server",
+                seeds.join(", ")
+            ));
+        }
+        Ok(Lookup(seeds.iter().cloned().zip(found.into_iter().map(Option::unwrap_or_default)).collect()))
+    }
+
+    /// Like `look_up`, but also fails if the seeds are one name for all replicas, and this process is none of them.
+    async fn look_up_as_replica(&self) -> Result<Lookup, String> {
+        let lookup = self.look_up().await.inspect_err(|_| *self.unlisted.lock() = None)?;
+        let (Some(name), [(_, listed)]) = (seeds::replicas_name(&self.settings), lookup.0.as_slice()) else {
+            return Ok(lookup);
+        };
+        let is_listed = match self.address.get() {
+            Some(own) => self.is_among(own, listed).await,
+            None if listed.is_empty() => false,
+            // Nobody is asked to admit a node that has not found its address yet.
+            None => true,
+        };
+        if is_listed {
+            *self.unlisted.lock() = None;
+            return Ok(lookup);
+        }
+        self.unlisted.lock().get_or_insert_with(|| self.env.deadline(UNLISTED_MAX));
+        let own = self.address.get().map_or("this process", String::as_str);
+        Err(format!(
+            "{name} lists {} addresses, but not {own}. A job must connect as a client, with \
+            RINGKEEP_CONNECT=ringkeep://{name}. A replica needs a headless service with publishNotReadyAddresses, and \
+            may have to wait for the cache of the DNS",
+            listed.len()
+        ))
+    }
+
+    /// Makes one attempt. Fails with a text as `found` does.
+    async fn join_or_found(&self, lookup: &Lookup, round: u32, outbid: &mut Ballot) -> Result<(), String> {
+        let seeds = self.dial_seeds(lookup).await;
+        self.check_one_cluster(&seeds)?;
+        for seed in &seeds {
+            match self.join_by(seed).await {
+                Ok(()) => return Ok(()),
+                Err(error) => self.note_rejection(seed, &error),
+            }
+        }
+        if self.topology.current().is_some() {
+            return Ok(());
+        }
+        self.found(lookup, round, outbid).await
     }
 
     /// The addresses of the seeds, except this node's.
@@ -170,7 +290,9 @@ impl Joining {
             return Err("it has found one".to_owned());
         }
         let own = self.address.get().map(String::as_str);
-        let founders = lookup.founders(own, &self.settings);
+        let refuses = |address: &str| self.refusing.lock().get(address).is_some_and(|since| since.passed());
+        let listed = lookup.founders(own, &self.settings);
+        let founders = listed.map(|listed| seeds::without_refusing(listed, refuses, self.settings.expect));
         self.paxos.see_addresses(founders.as_deref().map_or(0, seeds::hash));
         let founders = founders?;
         if founders.first().map(String::as_str) != own {
@@ -212,7 +334,7 @@ impl Joining {
         if self.topology.current().is_none_or(|topology| topology.members.len() > 1) {
             return Ok(());
         }
-        for seed in &self.others(&self.look_up().await) {
+        for seed in &self.others(&self.look_up().await.unwrap_or_default()) {
             let deadline = self.env.deadline(Duration::from_millis(self.settings.timeouts.connect_ms));
             let hello = Request::Control(control::encode(Kind::AskMoves(proto::AskMoves::default())));
             // A seed of another cluster rejects this node's handshake.
@@ -229,28 +351,61 @@ impl Joining {
         Ok(())
     }
 
-    /// Asks the seeds to admit this node, in the order in which they accept a connection. Returns whether one did.
-    async fn join_by_seeds(&self, lookup: &Lookup) -> bool {
+    /// Returns the seeds that accept a connection.
+    async fn dial_seeds(&self, lookup: &Lookup) -> Vec<String> {
         if self.address.get().is_none() {
-            return false;
+            return Vec::new();
         }
-        let (seeds, deadline) = (self.others(lookup), self.env.deadline(self.settings.timeout()));
+        let seeds = self.others(lookup);
         self.turned_away.lock().retain(|seed, _| seeds.contains(seed));
-        let dials = seeds.iter().map(async |seed| (seed, self.peers.pool().connection(seed, deadline).await));
-        let mut dials: FuturesUnordered<_> = dials.collect();
-        while let Some((seed, dialed)) = dials.next().await {
-            let joined = match dialed {
-                Ok(_) => self.join_by(seed).await,
-                Err(error) => Err(error),
+        let deadline = self.env.deadline(self.settings.timeout());
+        let dials = join_all(seeds.iter().map(|seed| self.peers.pool().connection(seed, deadline))).await;
+        let mut refusing = self.refusing.lock();
+        let mut earlier = std::mem::take(&mut *refusing);
+        let mut connected = Vec::new();
+        for (seed, dialed) in seeds.into_iter().zip(dials) {
+            let Err(error) = dialed else {
+                connected.push(seed);
+                continue;
             };
-            let Err(error) = joined else { return true };
-            let mut turned_away = self.turned_away.lock();
-            // A timeout must not hide the reason that the seed has given before.
-            if !turned_away.contains_key(seed) || error.kind() != ErrorKind::Timeout {
-                turned_away.insert(seed.clone(), error.message().to_owned());
+            self.note_rejection(&seed, &error);
+            if error.is_refused() {
+                let passed_over = earlier.remove(&seed).unwrap_or_else(|| self.env.deadline(REFUSAL_MAX));
+                refusing.insert(seed, passed_over);
             }
         }
-        false
+        connected
+    }
+
+    fn note_rejection(&self, seed: &str, error: &Error) {
+        if error.kind() == ErrorKind::Unauthorized {
+            self.is_misconfigured.store(true, Ordering::Relaxed);
+        }
+        let mut turned_away = self.turned_away.lock();
+        // A timeout must not hide the reason that the seed has given before.
+        if !turned_away.contains_key(seed) || error.kind() != ErrorKind::Timeout {
+            turned_away.insert(seed.to_owned(), error.message().to_owned());
+        }
+    }
+
+    /// Fails with a text if the seeds belong to several clusters. This node cannot know which is its own.
+    fn check_one_cluster(&self, seeds: &[String]) -> Result<(), String> {
+        let mut clusters = BTreeMap::<_, Vec<&str>>::new();
+        for seed in seeds {
+            if let Some(cluster) = self.peers.pool().hello(seed).and_then(|hello| hello.cluster) {
+                clusters.entry(cluster).or_default().push(seed);
+            }
+        }
+        if clusters.len() <= 1 {
+            return Ok(());
+        }
+        self.is_misconfigured.store(true, Ordering::Relaxed);
+        let names: Vec<_> =
+            clusters.iter().map(|(id, seeds)| format!("{id} at {}", seeds.join(", "))).collect();
+        Err(format!(
+            "its seeds lead to different clusters: {}. Correct the seeds, and give each cluster its own secret",
+            names.join(" and ")
+        ))
     }
 
     async fn join_by(&self, seed: &str) -> Result<()> {
@@ -258,6 +413,7 @@ impl Joining {
             member: Some((&member(&self.env, &self.settings, &self.id)?).into()),
             address: self.address.get().cloned().unwrap_or_default(),
             replace: self.settings.replace.clone().unwrap_or_default(),
+            under_name: seeds::replicas_name(&self.settings).is_some(),
         });
         let request = Request::Control(control::encode(join));
         let deadline = self.env.deadline(self.settings.timeout());

@@ -29,8 +29,10 @@ const POLL_INTERVAL: Duration = Duration::from_millis(50);
 /// Minimum time between steps while other partitions are still being copied, or while any member has requests.
 /// Each step costs every voter several disk syncs, which delay other writes.
 const STEP_INTERVAL_MIN: Duration = Duration::from_secs(2);
-/// Polling interval of a voter that has taken over from the first one.
-const BACKUP_POLL_INTERVAL: Duration = Duration::from_millis(500);
+/// The same while an ephemeral member leaves. It may be killed at any moment.
+const HANDOVER_STEP_INTERVAL: Duration = Duration::from_millis(250);
+/// Polling interval of a voter that has taken over from the first one, and during a probation.
+const SLOW_POLL_INTERVAL: Duration = Duration::from_millis(500);
 /// Polling interval while nothing moves. Each poll also checks whether this node is still a member.
 const IDLE_POLL_INTERVAL: Duration = Duration::from_millis(100);
 /// Time limit for progress reports. Slower members are asked again in the next round.
@@ -69,8 +71,6 @@ pub(crate) struct Moves {
     env: Env,
     /// Time limit for a proposal.
     timeout: Duration,
-    /// Whether moves ignore requests. Ephemeral members have only seconds to come and go.
-    hurries: bool,
     peers: Arc<Peers>,
     topology: Arc<NodeTopology>,
     agreement: Arc<Agreement>,
@@ -87,7 +87,6 @@ impl Moves {
         Arc::new(Self {
             env: context.env.clone(),
             timeout: context.settings.timeout(),
-            hurries: context.settings.ephemeral,
             peers: Arc::clone(&context.peers),
             topology: Arc::clone(topology),
             agreement: Arc::clone(agreement),
@@ -116,7 +115,7 @@ impl Moves {
             }
             let still = self.env.now().saturating_duration_since(seen.1);
             if !topology.is_moving() || turn.is_none_or(|turn| still < STALL_TIMEOUT * turn) {
-                self.env.sleep(IDLE_POLL_INTERVAL).await;
+                self.pause(&topology, IDLE_POLL_INTERVAL).await;
                 continue;
             }
             let reports = self.ask_moves(&topology).await;
@@ -124,12 +123,15 @@ impl Moves {
             let mut advance = planner.advance();
             advance.abandon = planner.stranded();
             advance.abandon.extend(awaited.in_vain(planner.held_up(), self.env.now()));
-            let is_due = topology.is_whole(&advance) && !reports.values().any(|report| report.busy);
-            let is_recent = self.env.now().saturating_duration_since(proposed) < STEP_INTERVAL_MIN;
+            let is_due = topology.is_whole(&advance) && !planner.is_paced();
+            let interval = if topology.has_handover() { HANDOVER_STEP_INTERVAL } else { STEP_INTERVAL_MIN };
+            let is_recent = self.env.now().saturating_duration_since(proposed) < interval;
             let gathers = is_recent && !is_due && advance.abandon.is_empty();
             if advance.is_empty() || gathers {
                 let pause = backoff.pause();
-                self.env.sleep(if turn == Some(0) { pause } else { BACKUP_POLL_INTERVAL }).await;
+                let is_held = topology.moves.keys().any(|partition| topology.awaits_probation(*partition));
+                self.pause(&topology, if turn == Some(0) && !is_held { pause } else { SLOW_POLL_INTERVAL })
+                    .await;
                 continue;
             }
             let step = topology.next().with_advance(&advance);
@@ -147,6 +149,11 @@ impl Moves {
                 Err(_) => self.env.sleep(IDLE_POLL_INTERVAL).await,
             }
         }
+    }
+
+    /// Waits for this time, or until there is a newer topology.
+    async fn pause(&self, topology: &Topology, time: Duration) {
+        let _changed = self.env.deadline(time).limit(self.topology.newer_than(topology.epoch)).await;
     }
 
     /// Adds voters to empty seats once enough members are up.
@@ -219,10 +226,7 @@ impl Moves {
     async fn ask_moves(&self, topology: &Topology) -> Reports {
         let is_asked = |node: &NodeNumber| !topology.is_removed(*node) && !self.peers.is_down(*node);
         let asked: Vec<NodeNumber> = topology.members_in_moves().into_iter().filter(is_asked).collect();
-        let mut reports =
-            self.agreement.reach(asked.into_iter(), topology.epoch, self.env.deadline(REPORT_TIMEOUT)).await;
-        reports.values_mut().for_each(|report| report.busy &= !self.hurries);
-        reports
+        self.agreement.reach(asked.into_iter(), topology.epoch, self.env.deadline(REPORT_TIMEOUT)).await
     }
 
     /// Answers a driver, after catching up with the driver's epoch.
@@ -240,6 +244,7 @@ impl Moves {
             busy,
             missed,
             closing,
+            stored_bytes,
         } = self.agreement.report();
         let reached = |(partition, since): (PartitionId, Epoch)| proto::Reached {
             partition: partition.0.into(),
@@ -260,6 +265,7 @@ impl Moves {
                 .map(|(node, time)| (node.0, u32::try_from(time.as_millis()).unwrap_or(u32::MAX)))
                 .collect_map(),
             closing,
+            stored_bytes,
         }))
     }
 }
@@ -294,5 +300,6 @@ pub(super) fn decode_report(reply: proto::MovesReply) -> Result<Report> {
             .map(|(node, ms)| (NodeNumber(node), Duration::from_millis(ms.into())))
             .collect_map(),
         closing: reply.closing,
+        stored_bytes: reply.stored_bytes,
     })
 }

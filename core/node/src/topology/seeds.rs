@@ -7,7 +7,7 @@ use std::net::{IpAddr, SocketAddr};
 use xxhash_rust::xxh3::xxh3_64;
 
 use ringkeep_base::env::Deadline;
-use ringkeep_base::settings::{Settings, parse_address};
+use ringkeep_base::settings::{Settings, is_loopback, parse_address};
 use ringkeep_wire::Transport;
 
 /// The usual reason why a name lacks nodes that are not ready.
@@ -30,6 +30,25 @@ pub(crate) async fn own_address(
         }
     }
     None
+}
+
+/// The name that lists all replicas, if that is the only seed of an ephemeral node.
+pub(super) fn replicas_name(settings: &Settings) -> Option<&str> {
+    let [seed] = settings.seeds.as_slice() else { return None };
+    let (host, _) = parse_address(seed).ok()?;
+    let is_name = host.parse::<IpAddr>().is_err() && !is_loopback(&host);
+    (settings.ephemeral && is_name).then_some(seed)
+}
+
+/// Leaves out the founders that refuse connections, if at least `expect` and more than two thirds remain.
+pub(super) fn without_refusing(
+    listed: Vec<String>,
+    refuses: impl Fn(&str) -> bool,
+    expect: u32,
+) -> Vec<String> {
+    let rest: Vec<_> = listed.iter().filter(|address| !refuses(address)).cloned().collect();
+    let is_enough = rest.len() >= expect as usize && rest.len() * 3 > listed.len() * 2;
+    if is_enough { rest } else { listed }
 }
 
 /// The result of looking up all seeds: for each, its addresses.

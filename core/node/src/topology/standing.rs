@@ -110,7 +110,7 @@ impl NodeTopology {
         let topology = self.current();
         let is_member =
             |node: &NodeNumber| topology.as_ref().is_some_and(|now| now.members.contains_key(node));
-        absent.extend(self.peers.unreached().into_iter().filter(is_member));
+        absent.extend(self.peers.unreached().into_iter().chain(self.peers.down()).filter(is_member));
         let (mut missed, now) = (self.standing.missed.lock(), self.env.now());
         let is_inherited =
             |(since, earlier): &(Instant, Duration)| !earlier.is_zero() && now < *since + STARTUP_GRACE;

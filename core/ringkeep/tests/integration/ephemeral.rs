@@ -13,7 +13,16 @@ fn env() -> Env {
 fn settings(path: &Path, seed: Option<&Node>) -> Settings {
     let seeds = Vec::from_iter(seed.map(|seed| seed.address().unwrap().to_owned()));
     let (path, listen) = (Some(path.to_owned()), Some("127.0.0.1:0".to_owned()));
-    Settings { path, listen, create: seeds.is_empty(), seeds, ephemeral: true, partitions: 8, ..patient() }
+    Settings {
+        path,
+        listen,
+        create: seeds.is_empty(),
+        seeds,
+        ephemeral: true,
+        probation_ms: 500,
+        partitions: 8,
+        ..patient()
+    }
 }
 
 fn ids(node: &Node) -> Vec<String> {
@@ -125,4 +134,33 @@ async fn a_client_does_not_take_another_cluster_at_its_address_for_its_own() {
     };
     let refused = client.ready(Some(TIMEOUT)).await.unwrap_err();
     assert!(refused.message().contains("now lead to another one"), "{refused}");
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_node_whose_seeds_lead_to_two_clusters_waits_and_names_both() {
+    let (staging, folder) = first_node().await;
+    let (production, _folder) = first_node().await;
+    let mut settings = settings(&folder.path().join("new"), Some(&production));
+    settings.seeds.push(staging.address().unwrap().to_owned());
+    let new = Node::open(settings, env()).await.unwrap();
+    let is_named =
+        |node: &Node| new.backend().unready().contains(&node.topology().unwrap().cluster.to_string());
+    until(new.env(), "both clusters are named", || is_named(&staging) && is_named(&production)).await;
+    assert!(new.topology().is_none());
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn the_status_warns_of_a_handover_that_would_not_fit_and_of_a_single_machine() {
+    let (first, folder) = first_node().await;
+    let mut settings = settings(&folder.path().join("second"), Some(&first));
+    settings.timeouts.close_ms = 1_100;
+    let second = Node::open(settings, env()).await.unwrap();
+    second.ready(Some(TIMEOUT)).await.unwrap();
+    let warns =
+        async |text: &str| second.status().await.unwrap().notes.iter().any(|note| note.contains(text));
+    assert!(warns("one machine holds a majority of 8 partitions").await);
+    assert!(!warns("timeouts.close_ms").await);
+    let value: Vec<u8> = (0..500_000).flat_map(|_| second.env().random().to_le_bytes()).collect();
+    second.default_bucket().put("large", value).await.unwrap();
+    assert!(warns("timeouts.close_ms is 1100").await);
 }

@@ -491,7 +491,12 @@ async fn a_running_member_cannot_be_replaced() {
         version_most: 2,
         ..proto::Member::default()
     };
-    let join = proto::Join { member: Some(member), address: "127.0.0.1:1".to_owned(), replace: live };
+    let join = proto::Join {
+        member: Some(member),
+        address: "127.0.0.1:1".to_owned(),
+        replace: live,
+        under_name: false,
+    };
     let Kind::Error(failure) = joiner.tell(Kind::Join(join)).await else { panic!("the member can join") };
     assert!(
         failure.message.contains("is running: only a node that is down can be replaced"),

@@ -4,6 +4,7 @@
 #![deny(clippy::indexing_slicing, reason = "this code reads outside input")]
 
 mod file;
+mod merge;
 mod restore;
 mod save;
 
@@ -41,10 +42,20 @@ impl Store {
     /// have no keys. An interrupted restore can be repeated. The job ends if this store closes.
     ///
     /// The job checks the whole file before it changes anything. It fails with `Corruption` if the file is
-    /// truncated or damaged, and with `InvalidArgument` if the cluster has data.
+    /// truncated or damaged, and with `InvalidArgument` if the cluster has data. To add the file to
+    /// a cluster that is in use, start `AdminOperation::RestoreFile` with `merge`.
     #[must_use]
     pub fn restore_file(&self, path: impl AsRef<Path>) -> BoxFuture<'static, Result<Job>> {
-        self.start_here("restore_file", path.as_ref(), restore::restore)
+        self.start_here("restore_file", path.as_ref(), |store, path, progress| {
+            restore::restore(store, path, progress, None)
+        })
+    }
+
+    /// Like `restore_file`, for a cluster that is in use.
+    pub(crate) fn merge_file(&self, path: &Path) -> BoxFuture<'static, Result<Job>> {
+        self.start_here("restore_file", path, |store, path, progress| {
+            restore::restore(store, path, progress, Some(merge::Merge::default()))
+        })
     }
 
     fn start_here<F: Future<Output = Result<()>> + Send + 'static>(

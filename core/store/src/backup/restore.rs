@@ -12,6 +12,7 @@ use bytes::Bytes;
 use futures_util::future::try_join_all;
 
 use super::file::{Contents, Reader};
+use super::merge::Merge;
 use super::{STANDARD_STREAM, aside, deadline, majority, retry, share, topology_and_time};
 use crate::batches::Many;
 use crate::entry::Value;
@@ -20,7 +21,7 @@ use crate::many::CONCURRENCY;
 use crate::options::expiry;
 use crate::{AdminOperation, Bucket, ScanOptions, Store, TimeLimit, Ttl, WriteOptions};
 use ringkeep_base::error::{Error, Result};
-use ringkeep_commands::{Call, Command, is_inner_key};
+use ringkeep_commands::{Call, Command, Reply, is_inner_key};
 use ringkeep_peers::Caller;
 use ringkeep_ring::{BucketChanges, BucketSettings, Kind, Resolver, Topology};
 
@@ -37,19 +38,26 @@ struct Item {
 }
 
 /// See `Store::restore_file`.
-pub(super) async fn restore(store: Store, path: PathBuf, progress: Progress) -> Result<()> {
+pub(super) async fn restore(
+    store: Store,
+    path: PathBuf,
+    progress: Progress,
+    mut merge: Option<Merge>,
+) -> Result<()> {
     let (limits, reported) = (store.default_bucket(), progress.clone());
     let (file, contents, bytes) = aside(&store, move || check_file(&path, &limits, &reported)).await?;
     let (topology, now_ms) = topology_and_time(&store).await?;
     check_buckets(&contents.buckets, &topology)?;
     // An interrupted restore may be repeated: loading a key twice does no harm.
-    if topology.restoring != contents.checksum {
+    if merge.is_none() && topology.restoring != contents.checksum {
         check_empty(&store, &topology).await?;
     }
     let (checksum, taken_ms) = (contents.checksum, contents.taken_ms);
     retry(&store, || store.run(AdminOperation::Restoring { checksum, taken_ms })).await?;
     for bucket in &contents.buckets {
-        retry(&store, || store.run(bucket_operation(bucket, &topology))).await?;
+        if merge.is_none() || topology.bucket_named(&bucket.name).is_none() {
+            retry(&store, || store.run(bucket_operation(bucket, &topology))).await?;
+        }
     }
     let (contents, mut reader, mut keys) = (Arc::new(contents), Reader::new(BufReader::new(file)), 0);
     while reader.contents.checksum.is_none() {
@@ -59,7 +67,7 @@ pub(super) async fn restore(store: Store, path: PathBuf, progress: Progress) -> 
         let groups: Vec<_> = items.chunk_by(|one, next| one.bucket == next.bucket).collect();
         for items in groups {
             let bucket = items.first().and_then(|item| contents.buckets.get(item.bucket));
-            load(&store, bucket.ok_or_else(changed)?, items).await?;
+            load(&store, bucket.ok_or_else(changed)?, items, merge.as_mut()).await?;
         }
         keys += items.len();
         let done = CHECK_SHARE + (1.0 - CHECK_SHARE) * share(reader.bytes, bytes);
@@ -187,14 +195,14 @@ async fn check_empty(store: &Store, topology: &Topology) -> Result<()> {
         let queues = if bucket.kind == Kind::Strong { retry(store, queues).await? } else { Vec::new() };
         if let Some((name, _)) = queues.iter().find(|(_, jobs)| jobs.waiting + jobs.claimed + jobs.dead > 0) {
             return Err(Error::invalid(format!(
-                "bucket {:?} already has jobs (queue {name:?}): restore needs an empty cluster. Create a new one",
+                "bucket {:?} already has jobs (queue {name:?}): restore needs an empty cluster. Create a new one, or add --merge",
                 bucket.name
             )));
         }
         if let Some(key) = retry(store, first).await?.map(|item| item.key) {
             let remedy = match topology.restoring {
                 Some(_) => "Repeat the unfinished restore with the same backup",
-                None => "Create a new cluster, or clear its buckets",
+                None => "Create a new cluster, or keep its keys with --merge",
             };
             return Err(Error::invalid(format!(
                 "bucket {:?} already has data (key {:?}): restore needs an empty cluster. {remedy}",
@@ -233,39 +241,66 @@ fn read_chunk(mut reader: FileReader, contents: &Contents, now_ms: u64) -> Resul
 }
 
 /// Writes keys of one bucket.
-async fn load(store: &Store, settings: &BucketSettings, items: &[Item]) -> Result<()> {
+async fn load(
+    store: &Store,
+    settings: &BucketSettings,
+    items: &[Item],
+    merge: Option<&mut Merge>,
+) -> Result<()> {
     let bucket = &store.bucket(&settings.name);
     if settings.kind == Kind::Eventual {
+        let merges = merge.is_some();
         for items in items.chunks(CONCURRENCY) {
-            try_join_all(items.iter().map(|item| retry(store, || put(bucket, settings.resolver, item))))
-                .await?;
+            try_join_all(
+                items.iter().map(|item| retry(store, || put(bucket, settings.resolver, item, merges))),
+            )
+            .await?;
         }
         return Ok(());
     }
-    let resolved = &retry(store, || bucket.resolve_or_wait(deadline(store))).await?;
+    let command = if merge.is_some() { Command::Merge } else { Command::Restore };
     let puts = |Item { key, values, .. }: &Item| {
         Vec::from_iter(values.iter().map(|value| Call {
             expiry: expiry(Some(ttl_of(value))),
-            ..Command::Restore.call([key.clone(), value.bytes.clone()])
+            ..command.call([key.clone(), value.bytes.clone()])
         }))
     };
     let calls: Vec<_> = items.iter().flat_map(puts).collect();
+    match merge {
+        Some(merge) => merge.load(store, bucket, calls).await,
+        None => run_all(store, bucket, &calls).await.map(drop),
+    }
+}
+
+/// Runs commands that can be repeated, and returns their replies.
+pub(super) async fn run_all(store: &Store, bucket: &Bucket, calls: &[Call]) -> Result<Vec<Reply>> {
+    let resolved = &retry(store, || bucket.resolve_or_wait(deadline(store))).await?;
     let many = Many { limit: TimeLimit(None), caller: Caller::Thread, stale: false };
-    let write =
-        async || bucket.run_each(resolved, &calls, many).await.into_iter().try_for_each(|put| put.map(drop));
-    retry(store, write).await?;
-    Ok(())
+    let run = async || {
+        let results = bucket.run_each(resolved, calls, many).await;
+        results.into_iter().map(|result| result.map(|(reply, _)| reply)).collect()
+    };
+    retry(store, run).await
 }
 
 /// Writes the values of a key to an eventual bucket. It skips siblings that an earlier attempt has written.
-async fn put(bucket: &Bucket, resolver: Resolver, Item { key, values, .. }: &Item) -> Result<()> {
+async fn put(
+    bucket: &Bucket,
+    resolver: Resolver,
+    Item { key, values, .. }: &Item,
+    merges: bool,
+) -> Result<()> {
     let read = majority(Kind::Eventual);
     let write =
         WriteOptions { consistency: read.consistency, sloppy: read.sloppy, ..WriteOptions::default() };
     let held = match resolver {
-        Resolver::Siblings => bucket.read(key.clone()).options(read).await?.siblings,
-        Resolver::Lww => Vec::new(),
+        Resolver::Lww if !merges => Vec::new(),
+        _ => bucket.read(key.clone()).options(read).await?.siblings,
     };
+    let is_newer = |held: &Value| values.iter().all(|value| value.bytes != held.bytes);
+    if merges && held.iter().any(is_newer) {
+        return Ok(());
+    }
     for value in values {
         if !held.iter().any(|held| held.bytes == value.bytes) {
             let options = WriteOptions { ttl: Some(ttl_of(value)), ..write.clone() };

@@ -14,7 +14,7 @@ use std::time::Duration;
 use bytes::Bytes;
 use parking_lot::Mutex;
 
-use crate::{Backend, Defaults, MemberStatus, Status, Store};
+use crate::{Backend, Defaults, MemberStatus, Readiness, Status, Store};
 use ringkeep_base::AccessLevel;
 use ringkeep_base::env::{BoxFuture, Deadline, Env};
 use ringkeep_base::error::{Error, ErrorKind, Result};
@@ -240,14 +240,14 @@ impl Backend for ClientCore {
         self.unready.lock().clone().unwrap_or_else(unknown)
     }
 
-    fn started(self: Arc<Self>) -> BoxFuture<'static, Result<()>> {
+    fn started(self: Arc<Self>, readiness: Readiness) -> BoxFuture<'static, Result<()>> {
         if self.peers.relay().is_none() {
             return self.ready();
         }
         Box::pin(async move {
             loop {
                 self.open()?;
-                match self.source.unready(self.env.deadline(self.settings.timeout())).await {
+                match self.source.unready(readiness, self.env.deadline(self.settings.timeout())).await {
                     Ok(reason) if reason.is_empty() => return Ok(()),
                     Ok(reason) => *self.unready.lock() = Some(reason),
                     Err(error) if error.retryable() => {}

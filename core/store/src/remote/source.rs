@@ -4,7 +4,7 @@ use std::collections::{BTreeSet, VecDeque};
 use std::sync::{Arc, Weak};
 use std::time::Duration;
 
-use crate::{MemberInfo, MemberStatus, Status};
+use crate::{MemberInfo, MemberStatus, Readiness, Status};
 use ringkeep_base::env::{BoxFuture, Deadline, Env};
 use ringkeep_base::error::{Error, ErrorKind, Result};
 use ringkeep_base::histogram::Distribution;
@@ -324,8 +324,8 @@ impl FetchedTopology {
     }
 
     /// Returns why the relay is not ready. Empty if it is.
-    pub(super) async fn unready(&self, deadline: Deadline) -> Result<String> {
-        let status = Kind::Status(control::proto::Status { ready: true });
+    pub(super) async fn unready(&self, readiness: Readiness, deadline: Deadline) -> Result<String> {
+        let status = Kind::Status(control::proto::Status { ready: true, once: readiness == Readiness::Once });
         match self.ask_each(self.addresses(), &status, || deadline).await? {
             Kind::StatusReply(reply) => Ok(reply.unready),
             _ => Err(control::unexpected_reply("a request for status")),

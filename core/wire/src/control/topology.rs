@@ -262,6 +262,8 @@ impl From<&Member> for proto::Member {
             version_most: member.capabilities.versions.most.into(),
             lacks_redis: !member.capabilities.redis,
             ephemeral: member.ephemeral,
+            on_probation: member.on_probation,
+            machine: member.machine,
             skipped: (member.skipped != Epoch::default()).then(|| member.skipped.into()),
         }
     }
@@ -284,6 +286,8 @@ impl TryFrom<proto::Member> for Member {
             durable: message.durable,
             capabilities: Capabilities { versions, redis: !message.lacks_redis },
             ephemeral: message.ephemeral,
+            on_probation: message.on_probation,
+            machine: message.machine,
             skipped: super::epoch(message.skipped),
         };
         member.validate()?;

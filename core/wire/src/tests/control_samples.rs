@@ -27,6 +27,8 @@ fn member(number: u32, id: &str, location: &str) -> proto::Member {
         capacity: 1.5,
         durable: true,
         ephemeral: false,
+        on_probation: false,
+        machine: 0,
         skipped: None,
         version_least: 2,
         version_most: 3,
@@ -186,6 +188,7 @@ fn topologies() -> Vec<(&'static str, Kind)> {
         member: Some(joiner()),
         address: "db5.example:7400".to_owned(),
         replace: "p0zd".to_owned(),
+        under_name: false,
     };
     let relocating = vec![proto::Relocating { number: 3, location: "aws/eu/c".to_owned() }];
     let relocated = topology.clone().map(|topology| proto::Topology { relocating, ..topology });
@@ -271,6 +274,7 @@ fn moves_and_status() -> Vec<(&'static str, Kind)> {
         busy: true,
         missed_ms: [(2, 31_000)].into(),
         closing: true,
+        stored_bytes: 0,
     };
     let member = proto::NodeStatus {
         number: 2,

@@ -326,3 +326,23 @@ async fn a_token_needs_the_bucket_of_its_database_and_a_reader_runs_no_script() 
     .await;
     talk.ask("EXISTS k\r\nEVAL_RO return 0\r\n", ":1\r\n-NOPERM this token has no permission").await;
 }
+
+#[tokio::test]
+async fn a_merged_backup_adds_whole_collections_and_keeps_newer_ones() {
+    let folder = tempfile::tempdir().unwrap();
+    let path = folder.path().join("backup");
+    let old = alone().await;
+    let gateway = databases(&old).await;
+    for key in ["missing", "kept"] {
+        Talk::to(&gateway).await.ask(&long_list(key), ":300\r\n").await;
+    }
+    old.backup_file(&path).await.unwrap().wait(None).await.unwrap();
+
+    let new = alone().await;
+    let gateway = databases(&new).await;
+    let mut talk = Talk::to(&gateway).await;
+    talk.ask("RPUSH kept new\r\n", ":1\r\n").await;
+    let merge = ringkeep::AdminOperation::RestoreFile { path, merge: true };
+    new.start_job(merge).await.unwrap().wait(None).await.unwrap();
+    talk.ask("LREM missing 0 x\r\nLLEN missing\r\nLLEN kept\r\n", ":0\r\n:300\r\n:1\r\n").await;
+}

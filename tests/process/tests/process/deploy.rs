@@ -19,7 +19,8 @@ const REQUEST_TIMEOUT: Duration = Duration::from_secs(10);
 /// Each step of a test ends after this many further writes.
 const WRITES_PER_STEP: usize = 50;
 /// With these settings, only a member that hands over its data gets out of the cluster during a test.
-const GRACEFUL: [(&str, &str); 3] = [
+const GRACEFUL: [(&str, &str); 4] = [
+    ("RINGKEEP_PROBATION_MS", "3000"),
     ("RINGKEEP_EXPECT", "1"),
     ("RINGKEEP_REMOVE_AFTER_MS", "3600000"),
     ("RINGKEEP_TIMEOUTS_CLOSE_MS", "150000"),
@@ -263,7 +264,8 @@ fn killed_and_paused_replicas_lose_no_write() -> Result<(), Failure> {
             deployment.ask(paused, "/startup/", |_| true).map(drop)
         }),
     ];
-    run(&[("RINGKEEP_REMOVE_AFTER_MS", "3000")], &steps)
+    // With the default of `expect`, no member of three would be removed.
+    run(&[("RINGKEEP_REMOVE_AFTER_MS", "3000"), ("RINGKEEP_PROBATION_MS", "3000"), ("RINGKEEP_EXPECT", "2")], &steps)
 }
 
 /// Only with `RINGKEEP_MEASURE=1`, because the result depends on the machine.

@@ -12,7 +12,11 @@ use crate::seeds::{on_all_threads, seeds};
 const SECOND: Duration = Duration::from_secs(1);
 
 /// Runs a test on this many replicas that are ready and have written for a while.
-fn with_replicas(count: usize, tune: impl FnOnce(&mut Settings), test: impl AsyncFnOnce(&Deployment)) {
+pub(crate) fn with_replicas(
+    count: usize,
+    tune: impl FnOnce(&mut Settings),
+    test: impl AsyncFnOnce(&Deployment),
+) {
     Deployment::run(1, tune, async |app| {
         app.grow_by(count).await;
         app.create_bucket().await;
@@ -194,7 +198,7 @@ fn waiting_nodes_say_what_is_missing() {
                 async || app.node(0).ready(Some(SECOND * 3)).await.unwrap_err().message().to_owned();
             app.add().await;
             app.network.set_name(NAME, BTreeSet::new());
-            assert!(obstacle().await.contains("app.internal has 0 of 3 addresses: a headless service needs"));
+            assert!(obstacle().await.contains("app.internal:7400 lists 0 addresses, but not m0:7400"));
             app.add().await;
             assert!(obstacle().await.contains("app.internal has 2 of 3 addresses"));
             let refused = app.node(0).default_bucket().get("key").await.unwrap_err();
@@ -231,7 +235,7 @@ fn replicas_that_close_at_once_neither_wait_nor_leave() {
 fn a_removed_member_joins_again_behind_the_same_handle() {
     with_replicas(
         3,
-        |_| {},
+        |settings| settings.expect = 2,
         async |app| {
             let (handle, id) = (app.node(2), app.node(2).id());
             let is_member = || app.node(0).topology().unwrap().member_with_id(&id).is_some();
@@ -260,7 +264,7 @@ fn a_removed_member_joins_again_behind_the_same_handle() {
 fn a_dead_member_is_removed_although_the_others_restart_more_often() {
     with_replicas(
         3,
-        |_| {},
+        |settings| settings.expect = 2,
         async |app| {
             let id = app.node(2).id();
             app.kill(2);
@@ -373,7 +377,7 @@ fn a_member_that_was_removed_during_a_pause_is_not_ready() {
     for pause in 0..10 {
         with_replicas(
             3,
-            |_| {},
+            |settings| settings.expect = 2,
             async |app| {
                 app.pause_switch(2).begin();
                 app.env.sleep(SECOND * 45 + Duration::from_millis(pause * 10)).await;

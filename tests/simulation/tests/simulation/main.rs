@@ -15,6 +15,7 @@ mod large;
 mod levels;
 mod local_reads;
 mod planted;
+mod platform;
 mod recover;
 mod regions;
 mod requests;

@@ -144,6 +144,9 @@ pub struct Join {
     /// The id of a dead member to replace. Empty for none.
     #[prost(string, tag = "3")]
     pub replace: String,
+    /// Whether the node is a replica whose seeds are one name for all.
+    #[prost(bool, tag = "4")]
+    pub under_name: bool,
 }
 
 #[derive(Clone, PartialEq, prost::Message)]
@@ -196,6 +199,8 @@ pub struct MovesReply {
     /// Whether the member is about to close or leave.
     #[prost(bool, tag = "11")]
     pub closing: bool,
+    #[prost(uint64, tag = "12")]
+    pub stored_bytes: u64,
 }
 
 #[derive(Clone, Copy, PartialEq, Eq, Hash, prost::Message)]

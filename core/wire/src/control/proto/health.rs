@@ -107,6 +107,9 @@ pub struct Status {
     /// Asks for `StatusReply::unready`. An ephemeral node then asks all members.
     #[prost(bool, tag = "1")]
     pub ready: bool,
+    /// With `ready`: it is enough that the node has been ready once.
+    #[prost(bool, tag = "2")]
+    pub once: bool,
 }
 
 #[derive(Clone, PartialEq, prost::Message)]

@@ -144,6 +144,11 @@ pub struct Member {
     /// Whether it was built without the commands of Redis.
     #[prost(bool, tag = "10")]
     pub lacks_redis: bool,
+    #[prost(bool, tag = "11")]
+    pub on_probation: bool,
+    /// The hash of its boot id, or 0.
+    #[prost(fixed64, tag = "12")]
+    pub machine: u64,
 }
 
 #[derive(Clone, PartialEq, Eq, Hash, prost::Message)]

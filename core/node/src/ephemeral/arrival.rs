@@ -1,0 +1,278 @@
+//! The first seconds of an ephemeral member: it joins, copies its share, gets ready, and serves its probation.
+
+use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
+use std::time::Duration;
+
+use bytes::{Buf, Bytes};
+use parking_lot::Mutex;
+use tokio::time::Instant;
+
+use super::{Departures, notice};
+use crate::lifecycle::{NodeContext, ShutdownGate};
+use crate::topology::{Joining, NodeTopology};
+use ringkeep_base::{Env, Error, ErrorKind, NodeNumber, Result, Settings};
+use ringkeep_peers::TopologySource;
+use ringkeep_ring::moves::Reports;
+use ringkeep_ring::{COPIES_MIN, MovePlanner, Topology, majority};
+use ringkeep_storage::key::meta_key;
+use ringkeep_storage::{Batch, Engine};
+
+/// Exists once this member has been ready.
+const READY: &str = "node/ready";
+/// The milliseconds of probation that a process has served before it closed in order, as a recycled worker does.
+const SERVED: &str = "node/served";
+/// Pause between two checks, each of which asks all members.
+const CHECK_INTERVAL: Duration = Duration::from_millis(250);
+/// How often a node logs what it waits for.
+const NOTICE_INTERVAL: Duration = Duration::from_secs(5);
+/// How long a member that was ready before tries to find out whether it has been removed since.
+const CONFIRMATION_TIME: Duration = Duration::from_secs(5);
+/// The speed of a handover that is assumed until this node has measured a copy, in bytes per second.
+const BYTES_PER_SECOND: u64 = 20_000_000;
+/// The speed of a smaller copy says little, because elections take most of its time.
+const MEASURED_BYTES_MIN: u64 = 100_000_000;
+
+/// The readiness and the probation of this node.
+pub(crate) struct Arrival {
+    env: Env,
+    settings: Arc<Settings>,
+    engine: Arc<dyn Engine>,
+    topology: Arc<NodeTopology>,
+    joining: Arc<Joining>,
+    departures: Arc<Departures>,
+    gate: Arc<ShutdownGate>,
+    was_ready: AtomicBool,
+    /// The probation that was served at some moment.
+    served: Mutex<(Duration, Instant)>,
+    progress: Mutex<Progress>,
+    /// Lets one caller at a time ask all members.
+    checking: tokio::sync::Mutex<()>,
+}
+
+/// The speed of the moves that this node waits for.
+#[derive(Default)]
+struct Progress {
+    /// The most partitions that were pending, and when.
+    peak: Option<(u64, Instant)>,
+    bytes_per_second: Option<u64>,
+}
+
+impl Progress {
+    /// Notes how many partitions are pending, and describes what is left.
+    fn describe(&mut self, pending: u64, partition_bytes: u64, now: Instant) -> String {
+        let (most, began) = self.peak.filter(|(most, _)| *most >= pending).unwrap_or((pending, now));
+        self.peak = Some((most, began));
+        let done = most - pending;
+        let elapsed_ms = u64::try_from((now - began).as_millis()).unwrap_or(u64::MAX);
+        let done_bytes = done.saturating_mul(partition_bytes);
+        if done_bytes >= MEASURED_BYTES_MIN {
+            self.bytes_per_second = Some(done_bytes.saturating_mul(1_000) / elapsed_ms.max(1));
+        }
+        let bytes = pending.saturating_mul(partition_bytes);
+        let seconds = elapsed_ms.saturating_mul(pending).checked_div(done * 1_000);
+        format!(
+            "{pending} partitions still have to move: about {} MB and {} s are left",
+            bytes.div_ceil(1_000_000),
+            seconds.unwrap_or(bytes / BYTES_PER_SECOND) + 1
+        )
+    }
+}
+
+fn unready(text: impl Into<String>) -> Error {
+    Error::new(ErrorKind::QuorumUnavailable, text.into())
+}
+
+impl Arrival {
+    pub(crate) fn new(
+        context: &NodeContext,
+        topology: &Arc<NodeTopology>,
+        joining: &Arc<Joining>,
+        departures: &Arc<Departures>,
+        gate: &Arc<ShutdownGate>,
+    ) -> Arc<Self> {
+        // If it cannot be read, the probation begins again.
+        let mut stored = context.engine.get(&meta_key(SERVED)).ok().flatten().unwrap_or_default();
+        let served = Duration::from_millis(stored.try_get_u64().unwrap_or(0));
+        Arc::new(Self {
+            env: context.env.clone(),
+            settings: Arc::clone(&context.settings),
+            engine: Arc::clone(&context.engine),
+            topology: Arc::clone(topology),
+            joining: Arc::clone(joining),
+            departures: Arc::clone(departures),
+            gate: Arc::clone(gate),
+            // A node without a port has nobody to wait for.
+            was_ready: AtomicBool::new(context.settings.listen.is_none()),
+            served: Mutex::new((served, context.env.now())),
+            progress: Mutex::default(),
+            checking: tokio::sync::Mutex::default(),
+        })
+    }
+
+    /// Runs until this node has been ready and its probation is over.
+    pub(crate) async fn run(self: Arc<Self>) {
+        // After a crash, the probation begins again.
+        self.store(SERVED, Bytes::new());
+        if self.engine.get(&meta_key(READY)).is_ok_and(|found| found.is_some()) {
+            let _confirmed = self.env.deadline(CONFIRMATION_TIME).limit(self.confirm_membership()).await;
+            self.was_ready.store(!self.gate.is_closed(), Ordering::Release);
+        }
+        let probation = Duration::from_millis(self.settings.probation_ms);
+        let mut next_notice = self.env.deadline(NOTICE_INTERVAL);
+        while !self.gate.is_closed() && !self.topology.standing.has_left() {
+            if self.topology.number().is_some()
+                && !self.was_ready()
+                && let Err(obstacle) = self.check_redundancy().await
+                && next_notice.passed()
+            {
+                notice::info(&format!("this replica is not ready yet: {}", obstacle.message()));
+                next_notice = self.env.deadline(NOTICE_INTERVAL);
+            }
+            match self.newcomer() {
+                Some(me) if self.served() >= probation => {
+                    // If this fails, the next round tries again.
+                    let _promoted = self
+                        .departures
+                        .turn_over(|planner| planner.after_probation(me, self.was_ready()))
+                        .await;
+                }
+                None if self.was_ready() => return,
+                _ => {}
+            }
+            self.env.sleep(CHECK_INTERVAL).await;
+        }
+    }
+
+    /// Waits until most voters have answered. They refuse a former member, which then joins again.
+    async fn confirm_membership(&self) {
+        while let Ok((topology, reports)) = self.departures.ask_all().await {
+            let answers = topology.voters.iter().filter(|voter| reports.contains_key(voter)).count();
+            if answers >= majority(topology.voters.len()) {
+                return;
+            }
+            self.env.sleep(CHECK_INTERVAL).await;
+        }
+    }
+
+    /// This node's number, if it is on probation.
+    fn newcomer(&self) -> Option<NodeNumber> {
+        let topology = self.topology.current()?;
+        self.topology.number().filter(|me| topology.is_on_probation(*me))
+    }
+
+    fn served(&self) -> Duration {
+        let (served, at) = *self.served.lock();
+        served.saturating_add(self.env.now() - at)
+    }
+
+    /// Lets the next process of this directory continue the probation.
+    pub(crate) fn store_probation(&self) {
+        if self.newcomer().is_some() {
+            let served_ms = u64::try_from(self.served().as_millis()).unwrap_or(u64::MAX);
+            self.store(SERVED, Bytes::copy_from_slice(&served_ms.to_be_bytes()));
+        }
+    }
+
+    fn store(&self, name: &str, value: Bytes) {
+        let mut batch = Batch::new();
+        batch.put(meta_key(name), value);
+        // Without the entry, the next process only waits longer.
+        let _stored = self.engine.apply(batch);
+    }
+
+    /// Whether this directory has been ready since it has joined.
+    pub(crate) fn was_ready(&self) -> bool {
+        self.was_ready.load(Ordering::Acquire)
+    }
+
+    /// Checks what `from_env` waits for.
+    ///
+    /// # Errors
+    /// `QuorumUnavailable` while it has to wait, `InvalidArgument` if that is of no use.
+    pub(crate) fn check_was_ready(&self) -> Result<()> {
+        if self.was_ready() {
+            return Ok(());
+        }
+        self.joining.check_listed()?;
+        Err(unready("this node has not been ready yet"))
+    }
+
+    /// An estimate of the time that this node needs to hand over its data.
+    pub(crate) fn handover_time(&self) -> Duration {
+        let bytes_per_second = self.progress.lock().bytes_per_second.unwrap_or(BYTES_PER_SECOND);
+        let copy_ms = self.engine.stats().stored_bytes().saturating_mul(1_000) / bytes_per_second.max(1);
+        super::departures::CLOSING_WINDOW + Duration::from_millis(copy_ms)
+    }
+
+    /// Checks whether any one other member may stop now. Asks all of them, because gossip notices a death late.
+    ///
+    /// # Errors
+    /// `QuorumUnavailable` with the reason why not.
+    pub(crate) async fn check_redundancy(&self) -> Result<()> {
+        let _turn = self.checking.lock().await;
+        let (topology, reports) = self.departures.ask_all().await?;
+        let me = self.topology.number().filter(|me| topology.members.contains_key(me));
+        let me = me.ok_or_else(|| unready("this node is no longer a member"))?;
+        self.check_copies(me, &topology, &reports)?;
+        check_members(me, &topology, &reports)?;
+        if !self.was_ready.swap(true, Ordering::AcqRel) {
+            self.store(READY, Bytes::from_static(b"1"));
+            // The application starts only now.
+            *self.served.lock() = (Duration::ZERO, self.env.now());
+        }
+        Ok(())
+    }
+
+    fn check_copies(&self, me: NodeNumber, topology: &Topology, reports: &Reports) -> Result<()> {
+        let missed = self.topology.missed();
+        let proven = topology.proven_members();
+        for member in &proven {
+            if missed.contains_key(&member.number) || !reports.contains_key(&member.number) {
+                return Err(unready(format!(
+                    "{} (n{}) does not answer, and has not been replaced yet",
+                    member.id, member.number
+                )));
+            }
+        }
+        let pending = MovePlanner::new(topology, reports).pending(me) as u64;
+        if pending > 0 {
+            let bytes = partition_bytes(topology, reports);
+            return Err(unready(self.progress.lock().describe(pending, bytes, self.env.now())));
+        }
+        self.progress.lock().peak = None;
+        if proven.len() < topology.staying_members().len().min(COPIES_MIN) {
+            return Err(unready("the cluster needs a new member that is still on probation (probation_ms)"));
+        }
+        if topology.with_seats_taken(&|_| true).is_some() {
+            return Err(unready("the cluster has not chosen all of its voters yet"));
+        }
+        Ok(())
+    }
+}
+
+/// Checks this node and the members that own data.
+fn check_members(me: NodeNumber, topology: &Topology, reports: &Reports) -> Result<()> {
+    for member in topology.members.values().filter(|member| !member.on_probation || member.number == me) {
+        let obstacle = match reports.get(&member.number) {
+            _ if topology.departing.contains_key(&member.number) => "is leaving",
+            None => "does not answer",
+            Some(report) if report.closing => "is closing",
+            Some(report) if report.epoch != topology.epoch => "has another topology",
+            Some(report) if !report.incomplete.is_empty() || !report.recovering.is_empty() => {
+                "has incomplete replicas"
+            }
+            Some(_) => continue,
+        };
+        return Err(unready(format!("{} (n{}) {obstacle}", member.id, member.number)));
+    }
+    Ok(())
+}
+
+/// The average size of a partition, according to the oldest member that has some.
+fn partition_bytes(topology: &Topology, reports: &Reports) -> u64 {
+    let mut sizes = reports
+        .iter()
+        .filter_map(|(node, report)| report.stored_bytes.checked_div(topology.held_by(*node) as u64));
+    sizes.next().unwrap_or(0)
+}

@@ -1,0 +1,142 @@
+//! Decides when a newcomer is promoted, and when a silent ephemeral member is removed. No decision loses data.
+//! `tests/models/src/turnover.rs` tries them in every order, and decision 0061 has the reasons.
+
+use std::collections::BTreeSet;
+use std::time::Duration;
+
+use super::moves::Reports;
+use super::planner::DEAD_AFTER;
+use super::{COPIES_MIN, Member, MovePlanner, Topology, majority};
+use ringkeep_base::{Epoch, NodeNumber, Settings};
+
+/// A change of the ephemeral members. Valid only for the epoch under which it was found safe.
+#[derive(Clone, PartialEq, Eq, Debug)]
+pub struct Turnover {
+    /// That epoch.
+    pub base: Epoch,
+    /// The newcomers whose probation ends.
+    pub promoted: BTreeSet<NodeNumber>,
+    /// A member that does not answer.
+    pub removed: Option<NodeNumber>,
+}
+
+/// The number of members below which no failure shrinks an ephemeral cluster.
+#[must_use]
+pub fn members_min(settings: &Settings) -> usize {
+    COPIES_MIN.min(settings.expect as usize)
+}
+
+/// A topology, and the reports of the members that answer.
+#[derive(Clone, Copy, Debug)]
+pub struct TurnoverPlanner<'a> {
+    topology: &'a Topology,
+    reports: &'a Reports,
+    settings: &'a Settings,
+}
+
+impl<'a> TurnoverPlanner<'a> {
+    /// Plans with these reports. A member without one has not answered.
+    #[must_use]
+    pub fn new(topology: &'a Topology, reports: &'a Reports, settings: &'a Settings) -> Self {
+        Self { topology, reports, settings }
+    }
+
+    /// The promotion of a newcomer that has run for the time of its probation. Unless the cluster needs it, it must
+    /// have been ready for that time, because its application starts only then.
+    #[must_use]
+    pub fn after_probation(&self, newcomer: NodeNumber, was_ready: bool) -> Option<Turnover> {
+        if !self.stays(newcomer) {
+            return None;
+        }
+        let proven = self.topology.proven_members();
+        let silent: Vec<_> = proven.iter().filter(|member| self.is_silent(member)).collect();
+        if silent.is_empty() {
+            let is_needed = proven.len() < COPIES_MIN;
+            return (was_ready || is_needed).then(|| self.turnover([newcomer], None));
+        }
+        let replaced = silent.into_iter().find(|member| self.may_remove(member, self.patience()))?;
+        Some(self.turnover([newcomer], Some(replaced.number)))
+    }
+
+    /// The change that closing members need so that their data has a place.
+    #[must_use]
+    pub fn before_leave(&self) -> Option<Turnover> {
+        let copies =
+            self.topology.buckets.values().map(|bucket| bucket.n.total()).fold(COPIES_MIN, usize::max);
+        let places = self.places();
+        let members = self.topology.members.keys().copied();
+        let newcomers = members.filter(|node| self.topology.is_on_probation(*node) && self.stays(*node));
+        let needed: Vec<_> = newcomers.take(copies.saturating_sub(places)).collect();
+        if !needed.is_empty() {
+            return Some(self.turnover(needed, None));
+        }
+        if places != 1 {
+            return None;
+        }
+        // Beside a dead member, the only one that stays would have no majority.
+        let dead =
+            self.topology.proven_members().into_iter().find(|member| self.may_remove(member, DEAD_AFTER))?;
+        Some(self.turnover([], Some(dead.number)))
+    }
+
+    /// The removal of a member that has been silent for too long, if the cluster can do without it.
+    #[must_use]
+    pub fn after_silence(&self) -> Option<Turnover> {
+        let has_enough = self.places() >= members_min(self.settings);
+        let is_due = |member: &&Member| {
+            if member.on_probation || self.topology.departing.contains_key(&member.number) {
+                return self.may_remove(member, self.patience());
+            }
+            has_enough && self.may_remove(member, Duration::from_millis(self.settings.remove_after_ms))
+        };
+        let removed = self.topology.members.values().find(is_due)?;
+        Some(self.turnover([], Some(removed.number)))
+    }
+
+    /// The removal of a member at whose address a process with an empty disk runs now. Its copies are gone anyway.
+    #[must_use]
+    pub fn after_restart(&self, predecessor: NodeNumber) -> Option<Turnover> {
+        let member = self.topology.members.get(&predecessor)?;
+        self.may_remove(member, Duration::ZERO).then(|| self.turnover([], Some(predecessor)))
+    }
+
+    fn turnover(
+        &self,
+        promoted: impl IntoIterator<Item = NodeNumber>,
+        removed: Option<NodeNumber>,
+    ) -> Turnover {
+        Turnover { base: self.topology.epoch, promoted: promoted.into_iter().collect(), removed }
+    }
+
+    /// How long to wait for a member that nobody needs back. Its web server may only replace a worker.
+    fn patience(&self) -> Duration {
+        let probation = Duration::from_millis(self.settings.probation_ms);
+        probation.max(DEAD_AFTER).min(Duration::from_millis(self.settings.remove_after_ms))
+    }
+
+    fn stays(&self, node: NodeNumber) -> bool {
+        !self.topology.departing.contains_key(&node)
+            && self.reports.get(&node).is_some_and(|report| !report.closing)
+    }
+
+    /// Counts the proven members that answer and stay.
+    fn places(&self) -> usize {
+        self.topology.proven_members().iter().filter(|member| self.stays(member.number)).count()
+    }
+
+    fn is_silent(&self, member: &Member) -> bool {
+        member.ephemeral
+            && !self.reports.contains_key(&member.number)
+            && !self.topology.is_removed(member.number)
+    }
+
+    /// Whether most voters have missed a member for this long, and the others have all of its data.
+    fn may_remove(&self, member: &Member, silence: Duration) -> bool {
+        let voters = &self.topology.voters;
+        let reports = voters.iter().filter_map(|voter| self.reports.get(voter));
+        let missed = reports.map(|report| report.missed.get(&member.number).copied().unwrap_or_default());
+        self.is_silent(member)
+            && missed.filter(|time| *time >= silence).count() >= majority(voters.len())
+            && MovePlanner::new(self.topology, self.reports).lost_without(member.number, true).is_empty()
+    }
+}

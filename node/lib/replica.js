@@ -1,0 +1,62 @@
+'use strict'
+// Lets the process of an ephemeral node hand over its data, however it ends. This is the only place where Ringkeep
+// changes the state of its process. See decision 0061.
+
+const { constants } = require('node:os')
+const { isMainThread } = require('node:worker_threads')
+const { native } = require('./operations.js')
+
+// pm2 and Fly.io stop a process with SIGINT.
+const SIGNALS = ['SIGTERM', 'SIGINT']
+/** The ephemeral nodes that are open. */
+const replicas = new Set()
+let isPrepared = false
+
+/** Called before an ephemeral node opens. Worker threads get no signals, and the addon closes their nodes. */
+function prepare() {
+  if (isPrepared || !isMainThread) return
+  isPrepared = true
+  process.on('exit', handOver)
+  // First, because a listener of `once` is removed before it runs.
+  for (const signal of SIGNALS) process.prependListener(signal, terminate)
+}
+
+function handOver() {
+  // The function of `logTo` cannot run any more, so a failure goes to standard error.
+  native.logEnd()
+  native.closeEphemeral()
+}
+
+async function terminate(signal) {
+  native.beginTermination()
+  // A handler of the application may only close its server, and expect the process to end.
+  for (const node of replicas) node.unref()
+  if (hasOwnHandler(signal)) return
+  await stopWorkers(signal)
+  process.exit(128 + constants.signals[signal])
+}
+
+// Marks the listeners of all copies of this package.
+const MARK = Symbol.for('ringkeep.terminate')
+terminate[MARK] = true
+
+function hasOwnHandler(signal) {
+  // The package signal-exit also listens, but acts only if nobody else does.
+  const emitters = [process.__signal_exit_emitter__, globalThis[Symbol.for('signal-exit emitter')]]
+  const passive = emitters.reduce((sum, emitter) => sum + (emitter?.count ?? 0), 0)
+  return process.listeners(signal).filter((listener) => !listener[MARK]).length > passive
+}
+
+/** Ends the workers of the module `cluster`. In a container, they would be killed with their primary. */
+function stopWorkers(signal) {
+  const cluster = require('node:cluster')
+  // Such listeners usually start a new worker.
+  cluster.removeAllListeners('exit').removeAllListeners('disconnect')
+  const stop = (worker) => new Promise((ended) => worker.removeAllListeners('exit').once('exit', ended).process.kill(signal))
+  return Promise.all(Object.values(cluster.workers ?? {}).filter((worker) => !worker.isDead()).map(stop))
+}
+
+// The primary of a cluster usually loads this package, but opens no store.
+if (['1', 'true', 'yes'].includes(process.env.RINGKEEP_EPHEMERAL)) require('node:cluster').once('fork', prepare)
+
+module.exports = { prepare, replicas }

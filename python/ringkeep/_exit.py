@@ -1,0 +1,21 @@
+"""Closes all stores when the process ends."""
+
+from __future__ import annotations
+
+import atexit
+import sys
+
+from . import _ringkeep
+
+#: Whether `end` has begun.
+is_ending = False
+
+
+@atexit.register
+def end() -> None:
+    """Closes the stores, and then the log, which reports a failed handover."""
+    global is_ending
+    is_ending = True
+    _ringkeep.close_all()
+    if log := sys.modules.get("ringkeep._log"):
+        log.log_to(None)

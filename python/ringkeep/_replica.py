@@ -1,0 +1,86 @@
+"""Prepares the process of an ephemeral node, so that it hands over its data at SIGTERM and logs its losses.
+
+This is the only place where Ringkeep changes the state of its process. See decision 0061.
+"""
+
+from __future__ import annotations
+
+import collections
+import logging
+import os
+import signal
+import sys
+import threading
+from types import FrameType
+
+from . import _exit, _log, _ringkeep
+
+#: The exit code with which a shell reports SIGTERM.
+_TERMINATED = 128 + signal.SIGTERM
+#: The seconds after SIGTERM in which the application may unwind. The handover needs the rest of the grace period.
+_UNWIND_TIME = 3.0
+
+
+def prepare() -> None:
+    """Called before an ephemeral node opens."""
+    _log.log_deployment()
+    handler = signal.getsignal(signal.SIGTERM)
+    if handler != signal.SIG_DFL:
+        _let_uvicorn_exit(handler)
+    elif not _install_handler():
+        logging.getLogger("ringkeep.deployment").warning(
+            "SIGTERM would end this replica without a handover: call from_env in the main thread when the process starts"
+        )
+    multiprocessing = sys.modules.get("multiprocessing")
+    if multiprocessing is not None and multiprocessing.parent_process() is not None:
+        # A forked worker skips `atexit`.
+        multiprocessing.util.Finalize(None, _exit.end, exitpriority=0)
+
+
+def _install_handler() -> bool:
+    try:
+        signal.signal(signal.SIGTERM, _terminate)
+    except ValueError:
+        return False
+    return True
+
+
+def _let_uvicorn_exit(handler: object) -> None:
+    """uvicorn ends by raising the signals that it has caught, which skips `atexit`. This makes it forget them."""
+    server = getattr(handler, "__self__", None)
+    if server is not None and hasattr(server, "_captured_signals"):
+        server._captured_signals = collections.deque(maxlen=0)
+
+
+def _terminate(_number: int, _frame: FrameType | None) -> None:
+    # A handler of the application may call the one that it has replaced.
+    if _exit.is_ending or signal.getsignal(signal.SIGTERM) is not _terminate:
+        return
+    _ringkeep.begin_termination()
+    if not threading.main_thread().is_alive():
+        # Python waits for the other threads, and allows no new one.
+        _end_now()
+    timer = threading.Timer(_UNWIND_TIME, _end_now)
+    timer.daemon = True
+    timer.start()
+    raise SystemExit(_TERMINATED)
+
+
+def _end_now() -> None:
+    """Ends a process that has caught `SystemExit`, or waits for its threads."""
+    if _exit.is_ending:
+        return
+    try:
+        _exit.end()
+        logging.shutdown()
+        sys.stdout.flush()
+    finally:
+        os._exit(_TERMINATED)
+
+
+def _reset_in_child() -> None:
+    if signal.getsignal(signal.SIGTERM) is _terminate:
+        signal.signal(signal.SIGTERM, signal.SIG_DFL)
+
+
+os.register_at_fork(after_in_child=_reset_in_child)

@@ -1,0 +1,206 @@
+"""Tests the process of a replica: its wait, its end, and its log, without any code for them in the application."""
+
+from __future__ import annotations
+
+import os
+import signal
+import subprocess
+import sys
+import time
+from collections.abc import Callable, Iterator
+from pathlib import Path
+
+import pytest
+import ringkeep
+from conftest import TIMEOUT, free_port
+
+OPEN = "import ringkeep, time\ndb = ringkeep.from_env('data')\n"
+SERVE = "def serve():\n  print('serving', flush=True)\n  time.sleep(600)\n"
+
+
+class Platform:
+    """Starts processes that join a member of this process. They share one directory and one log."""
+
+    def __init__(self, directory: Path, first: ringkeep.Node) -> None:
+        self.directory = directory
+        self.first = first
+        self.processes: list[subprocess.Popen[bytes]] = []
+
+    def start(self, *arguments: str, **settings: str) -> subprocess.Popen[bytes]:
+        usual = {"seeds": str(self.first.address), "listen": "127.0.0.1:0", "ephemeral": "true", "probation_ms": "0"}
+        patient = {"timeout_ms": "60000", "timeouts_close_ms": "60000"}
+        variables = {f"RINGKEEP_{name.upper()}": value for name, value in (usual | patient | settings).items()}
+        with (self.directory / "log").open("a") as log:
+            command = [sys.executable, *arguments]
+            process = subprocess.Popen(
+                command, cwd=self.directory, env=os.environ | variables, stdout=log, stderr=log, process_group=0
+            )
+        self.processes.append(process)
+        return process
+
+    def log(self) -> str:
+        return (self.directory / "log").read_text()
+
+    def until(self, probe: Callable[[], object]) -> None:
+        deadline = time.monotonic() + TIMEOUT
+        while not probe():
+            assert time.monotonic() < deadline, self.log()
+            time.sleep(0.05)
+
+    def until_logged(self, text: str, times: int = 1) -> None:
+        self.until(lambda: self.log().count(text) >= times)
+
+    def members(self) -> list[str]:
+        return [member.id for member in self.first.cluster.status().members]
+
+    def assert_hands_over(self, process: subprocess.Popen[bytes], exit_code: int) -> None:
+        assert len(self.members()) == 2
+        process.terminate()
+        assert process.wait(TIMEOUT) == exit_code, self.log()
+        self.until(lambda: self.members() == [self.first.id])
+        assert "WARNING ringkeep" not in self.log() and "ERROR" not in self.log()
+
+
+@pytest.fixture
+def platform(tmp_path: Path) -> Iterator[Platform]:
+    # It never removes a member.
+    settings = {"remove_after_ms": 3_600_000, "probation_ms": 3_600_000, "timeout_ms": 60_000}
+    with ringkeep.open(tmp_path / "first", listen="127.0.0.1:0", create=True, partitions=8, config=settings) as first:
+        first.put("key", "value")
+        platform = Platform(tmp_path, first)
+        yield platform
+        for process in platform.processes:
+            if process.poll() is None:
+                os.killpg(process.pid, signal.SIGKILL)
+                process.wait()
+
+
+@pytest.mark.parametrize(
+    "main",
+    [
+        "serve()",
+        "while True:\n  try: serve()\n  except BaseException: pass",
+        "import threading\nthreading.Timer(1, serve).start()",
+        "import asyncio\nasync def main():\n  print('serving', flush=True)\n  await asyncio.sleep(600)\nasyncio.run(main())",
+    ],
+    ids=["sleeps", "catches_everything", "has_a_thread", "asyncio"],
+)
+def test_sigterm_hands_over(platform: Platform, main: str) -> None:
+    process = platform.start("-c", OPEN + SERVE + main)
+    platform.until_logged("serving")
+    platform.assert_hands_over(process, 143)
+
+
+def test_a_handler_of_the_application_stays(platform: Platform) -> None:
+    handler = "import signal, sys\nsignal.signal(signal.SIGTERM, lambda *_: sys.exit(7))\n"
+    process = platform.start("-c", handler + OPEN + SERVE + "serve()")
+    platform.until_logged("serving")
+    platform.assert_hands_over(process, 7)
+
+
+AT_IMPORT = OPEN + "app = Starlette()"
+IN_LIFESPAN = """
+import contextlib, ringkeep.aio
+
+@contextlib.asynccontextmanager
+async def lifespan(app):
+    app.state.db = await ringkeep.aio.from_env("data")
+    yield
+
+app = Starlette(lifespan=lifespan)
+"""
+
+
+@pytest.mark.parametrize(
+    ("app", "workers", "exit_code"),
+    [(AT_IMPORT, 1, 143), (AT_IMPORT, 2, 0), (IN_LIFESPAN, 1, 0)],
+    ids=["at_import", "with_workers", "in_lifespan"],
+)
+def test_plain_uvicorn_hands_over(platform: Platform, app: str, workers: int, exit_code: int) -> None:
+    (platform.directory / "app.py").write_text("from starlette.applications import Starlette\n" + app)
+    options = [f"--port={free_port()}", f"--workers={workers}", "--timeout-worker-healthcheck=120"]
+    process = platform.start("-m", "uvicorn", "app:app", *options)
+    platform.until_logged("Application startup complete", workers)
+    platform.assert_hands_over(process, exit_code)
+
+
+def test_an_interrupted_wait_keeps_the_member_for_the_next_process(platform: Platform) -> None:
+    workers = [platform.start("-c", OPEN + "print('serving')", probation_ms="3600000") for _ in range(2)]
+    platform.until_logged("INFO ringkeep: this replica is not ready yet")
+    members = platform.members()
+    for worker in workers:
+        worker.send_signal(signal.SIGINT)
+    assert all(worker.wait(TIMEOUT) != 0 for worker in workers)
+    assert "serving\n" not in platform.log()
+
+    platform.start("-c", OPEN + SERVE + "serve()")
+    platform.until_logged("serving\n")
+    assert platform.members() == members
+
+
+def test_sigterm_ends_the_wait_and_the_membership(platform: Platform) -> None:
+    process = platform.start("-c", OPEN, probation_ms="3600000")
+    platform.until_logged("not ready yet")
+    platform.assert_hands_over(process, 143)
+
+
+def test_an_option_turns_the_wait_off(platform: Platform) -> None:
+    process = platform.start("-c", "import ringkeep; ringkeep.from_env(wait=False)", seeds="127.0.0.1:1")
+    assert process.wait(TIMEOUT) == 0
+
+
+def test_a_replica_with_another_secret_waits_and_says_why(platform: Platform) -> None:
+    with ringkeep.open(listen="127.0.0.1:0", create=True, secret="0123456789abcdef" * 2) as old:
+        process = platform.start("-c", OPEN, seeds=str(old.address), secret="fedcba9876543210" * 2)
+        platform.until_logged("WARNING ringkeep: this node does not belong to a cluster yet")
+        assert "secret" in platform.log() and process.poll() is None
+
+
+def test_losses_reach_the_log_without_log_to(platform: Platform) -> None:
+    process = platform.start("-c", "import logging; logging.basicConfig()\n" + OPEN + SERVE + "serve()")
+    platform.until_logged("serving")
+    platform.first.close()
+    platform.until_logged("ERROR:ringkeep.deployment:the majority is lost")
+    process.terminate()
+    platform.until_logged("ERROR:ringkeep.deployment:this node closes without having handed over 8 partitions")
+
+    platform.start("-c", OPEN, path="other", seeds="", create="true")
+    platform.until_logged("WARNING ringkeep: a new, empty cluster was created")
+
+
+def test_a_system_check_of_django_asks_for_the_line_in_wsgi_py(tmp_path: Path) -> None:
+    def check() -> str:
+        return subprocess.run([sys.executable, tmp_path / "manage.py", "check"], capture_output=True, text=True).stderr
+
+    subprocess.run([sys.executable, "-m", "django", "startproject", "shop", tmp_path], check=True)
+    with (tmp_path / "shop/settings.py").open("a") as settings:
+        print('CACHES = {"default": {"BACKEND": "ringkeep.django.RingkeepCache", "LOCATION": "data"}}', file=settings)
+    assert "ringkeep.W001" in check()
+    with (tmp_path / "shop/wsgi.py").open("a") as wsgi:
+        print('import ringkeep\ndb = ringkeep.from_env("data")', file=wsgi)
+    assert check() == ""
+
+
+def test_a_merged_backup_adds_its_jobs_to_a_queue_that_is_in_use(tmp_path: Path) -> None:
+    backup = tmp_path / "backup"
+    with ringkeep.open() as old:
+        queue = old.queue("mail", max_attempts=1)
+        for value in ("dead", "claimed", "waiting"):
+            queue.push(value)
+        queue.push("delayed", delay=3600)
+        claims = [queue.claim(lease=600), queue.claim(lease=600)]
+        assert claims[0] is not None
+        claims[0].release()
+        old.cluster.backup_file(backup).wait()
+    with ringkeep.open() as new:
+        queue = new.queue("mail")
+        queue.push("new")
+        for _ in range(2):
+            new.cluster.restore_file(backup, merge=True).wait()
+        values = []
+        while job := queue.claim():
+            with job:
+                values.append(job.value)
+        assert values == [b"claimed", b"waiting", b"new"]
+        assert [job.value for job in queue.dead()] == [b"dead"]
+        assert (queue.stats().waiting, queue.stats().dead) == (1, 1)

@@ -1,0 +1,3 @@
+# The image of the scenes: that of examples/deploy, with Node.js, the applications and the client.
+FROM app:1
+COPY . ./
