@@ -38,6 +38,8 @@ const SMALL_BYTES: usize = 64 << 10;
 const ASSURED_BYTES: usize = 1 << 20;
 /// Bytes of work after which other clients get a turn: about a millisecond of reading and copying.
 const TURN_BYTES: usize = 1 << 20;
+/// The input that a client may send in each turn, whatever its requests cost.
+const TURN_INPUT_BYTES: usize = 128 << 10;
 /// The work of decoding a frame, or of running a step or an operation, in bytes.
 pub const REQUEST_WORK: usize = 256;
 /// The work of finding or electing the leader of a shard, in bytes. One request can ask that for all shards.
@@ -132,6 +134,7 @@ impl Accounts {
             work: AtomicUsize::new(0),
             yielding: tokio::sync::Mutex::default(),
             receiving: tokio::sync::Mutex::default(),
+            received: AtomicUsize::new(0),
             waiting: tokio::sync::Mutex::default(),
             reading: Mutex::default(),
         })
@@ -173,6 +176,8 @@ pub struct Account {
     yielding: tokio::sync::Mutex<()>,
     /// The same queue for the tasks that read its connections.
     receiving: tokio::sync::Mutex<()>,
+    /// The bytes that these have read since their last turn.
+    received: AtomicUsize,
     /// The queue of operations whose results found no room.
     waiting: tokio::sync::Mutex<()>,
     /// Held during the one read of the disk that needs no room in the account.
@@ -324,10 +329,14 @@ impl Account {
         self.wait_in(&self.yielding).await;
     }
 
-    /// Like `turn`, before more input is read. Behind the client's own requests, a connection could take minutes
-    /// to reach the end of its stream, which ends those requests.
-    pub async fn turn_to_receive(&self) {
-        self.wait_in(&self.receiving).await;
+    /// Like `turn`, after this many bytes of input. Input has its own queue and its own share of each turn. Behind the
+    /// client's requests, a connection could take minutes to reach the end of its stream, which ends those requests.
+    pub async fn turn_to_receive(&self, bytes: usize) {
+        self.work(bytes);
+        if self.received.fetch_add(bytes, Relaxed) > TURN_INPUT_BYTES {
+            self.wait_in(&self.receiving).await;
+            self.received.store(0, Relaxed);
+        }
     }
 
     async fn wait_in(&self, queue: &tokio::sync::Mutex<()>) {

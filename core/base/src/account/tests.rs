@@ -170,6 +170,8 @@ async fn a_connection_reads_on_ahead_of_the_requests_that_wait_for_a_turn() {
     while done.load(Relaxed) < 3 {
         tokio::task::yield_now().await;
     }
-    account.turn_to_receive().await;
-    assert!(done.load(Relaxed) < 10, "{done:?}");
+    for _ in 0..128 {
+        account.turn_to_receive(8 << 10).await;
+    }
+    assert!(done.load(Relaxed) < 30, "{done:?}");
 }

@@ -196,12 +196,11 @@ impl<R: AsyncRead + Unpin> TcpReceiver<R> {
             buffers.make_room(missing);
             let before = buffers.current.len();
             let more = buffers.read(reader, remote).await?;
-            charge.account().work(buffers.current.len() - before);
             // Even a refusal takes memory until the client reads it.
             while more && charge.account().is_overdrawn() {
                 env.sleep(ROOM_INTERVAL).await;
             }
-            charge.account().turn_to_receive().await;
+            charge.account().turn_to_receive(buffers.current.len() - before).await;
             Ok(more)
         };
         let late = |what: &str| Error::new(ErrorKind::Timeout, format!("{remote} did not {what} in time"));
