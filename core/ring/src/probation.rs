@@ -7,7 +7,7 @@ use std::collections::BTreeSet;
 use super::next_epoch::NextEpoch;
 use super::placement::place;
 use super::turnover::Turnover;
-use super::{BucketSettings, Member, Replicas, Stage, Topology};
+use super::{BucketSettings, Departure, Member, Replicas, Stage, Topology};
 use ringkeep_base::{NodeNumber, PartitionId, Result};
 
 /// The number of copies with which a majority survives a failure.
@@ -23,8 +23,14 @@ impl Topology {
     /// Whether an ephemeral member hands over its data, for which it has only seconds.
     #[must_use]
     pub fn has_handover(&self) -> bool {
-        let mut departing = self.departing.keys().filter_map(|node| self.members.get(node));
-        departing.any(|member| member.ephemeral && !self.is_removed(member.number))
+        self.departing.keys().any(|node| self.is_handing_over(*node))
+    }
+
+    /// Whether a node is an ephemeral member that leaves.
+    #[must_use]
+    pub fn is_handing_over(&self, node: NodeNumber) -> bool {
+        let is_ephemeral = self.members.get(&node).is_some_and(|member| member.ephemeral);
+        is_ephemeral && self.departing.get(&node) == Some(&Departure::Leaving)
     }
 
     /// Whether a member is a newcomer.

@@ -320,6 +320,11 @@ impl Leading {
         })
     }
 
+    /// Whether a learner that answers is catching up.
+    pub(crate) fn is_teaching(&self) -> bool {
+        self.followers.iter().any(|one| self.is_learner(one.node) && !one.is_following() && !one.is_failing)
+    }
+
     /// Whether no majority includes this follower yet.
     pub(crate) fn is_learner(&self, node: NodeNumber) -> bool {
         !self.sets.iter().flatten().any(|owner| *owner == node)

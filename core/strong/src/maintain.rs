@@ -272,6 +272,13 @@ impl Maintenance {
                 // The shard stays due, because the target can change without a change of its owners.
                 return Err(behind());
             }
+            if topology.is_handing_over(self.deps.number) {
+                // Freeing the space would slow down the handover, after which the whole directory is erased.
+                if let Some(shard) = self.replicas.get(id) {
+                    shard.state.lock().leading = None;
+                }
+                return Ok(());
+            }
             return self.replicas.drop_shard(id);
         }
         if self.replicas.has_vote(id, topology) && !self.replicas.is_whole(id)? {

@@ -98,6 +98,9 @@ impl Moves {
     }
 
     async fn agree(&self, id: ShardId, topology: &Topology, bucket: &BucketSettings) -> Result<()> {
+        if self.is_copying(id, topology.changed_for(id.partition, bucket)) {
+            return Err(behind());
+        }
         let deadline = self.deps.env.deadline(self.limits.peer_timeout);
         let mut survey = self.elections.survey(id, topology, bucket, deadline).await?;
         planted!(MovesEarly => return Ok(()));
@@ -125,6 +128,13 @@ impl Moves {
             self.deps.env.sleep(COPY_TIME).await;
         }
         Err(behind())
+    }
+
+    /// Whether this node leads a shard and still sends pages to a learner. Asking the owners would only slow that down.
+    fn is_copying(&self, id: ShardId, epoch: Epoch) -> bool {
+        let Some(shard) = self.replicas.get(id) else { return false };
+        let state = shard.state.lock();
+        state.leading.as_ref().is_some_and(|leading| leading.term.epoch == epoch && leading.is_teaching())
     }
 
     /// Asks the owners that a move adds to a shard about their replicas. A former owner deletes its replica

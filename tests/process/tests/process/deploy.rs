@@ -265,7 +265,10 @@ fn killed_and_paused_replicas_lose_no_write() -> Result<(), Failure> {
         }),
     ];
     // With the default of `expect`, no member of three would be removed.
-    run(&[("RINGKEEP_REMOVE_AFTER_MS", "3000"), ("RINGKEEP_PROBATION_MS", "3000"), ("RINGKEEP_EXPECT", "2")], &steps)
+    run(
+        &[("RINGKEEP_REMOVE_AFTER_MS", "3000"), ("RINGKEEP_PROBATION_MS", "3000"), ("RINGKEEP_EXPECT", "2")],
+        &steps,
+    )
 }
 
 /// Only with `RINGKEEP_MEASURE=1`, because the result depends on the machine.
