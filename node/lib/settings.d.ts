@@ -163,7 +163,8 @@ export interface Settings {
   seeds?: string[] | undefined
   /**
    * How many nodes create a cluster together, if one name in `seeds` stands for all of them. Nodes that find a cluster
-   * join it without waiting for others.
+   * join it without waiting for others. Failures never shrink a cluster of ephemeral members below this number or
+   * three, whichever is smaller.
    */
   expect?: number | undefined
   /**
@@ -176,6 +177,16 @@ export interface Settings {
    * replicas sooner, but copies data after each long pause.
    */
   remove_after_ms?: number | undefined
+  /**
+   * How long a new ephemeral member runs before it owns data and votes. A release that crashes within this time does no
+   * harm. A longer time also delays the replacement of a dead member.
+   */
+  probation_ms?: number | undefined
+  /**
+   * Lets `from_env` wait until an ephemeral member is ready, which holds a deployment back until an old replica may
+   * stop. Without it, a probe must wait for `ready`.
+   */
+  wait?: boolean | undefined
   /**
    * Name of the cluster. Nodes and clients with another name are rejected, so that a wrong address does not mix two
    * clusters. Without it, none are.

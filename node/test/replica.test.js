@@ -13,7 +13,7 @@ const { open } = require('..')
 
 const PATIENCE_MS = 120_000
 const PRELUDE = `const { fromEnv, logTo } = require(${JSON.stringify(path.join(__dirname, '..'))})
-  const serve = () => fromEnv('data').then(() => console.log('serving'))\n`
+  const serve = () => fromEnv('data').then((db) => db.ready()).then(() => console.log('serving'))\n`
 
 /** Starts a member in this process, and a replica with this script in another. */
 async function start(t, script, variables = {}) {
@@ -85,9 +85,20 @@ describe('a replica', { concurrency: true }, () => {
   })
 
   test('from_env_logs_its_wait_and_sigterm_ends_it', async (t) => {
-    const replica = await start(t, 'serve()', { RINGKEEP_PROBATION_MS: '3600000' })
-    await replica.untilLogged('INFO ringkeep: this replica is not ready yet')
-    await replica.assertHandsOver('SIGTERM', 143)
+    const replica = await start(t, 'serve()', { RINGKEEP_SEEDS: '127.0.0.1:1' })
+    await replica.untilLogged('INFO ringkeep: this node does not belong to a cluster yet')
+    replica.child.kill()
+    assert.deepEqual(await replica.ended, [143, null])
+  })
+
+  test('a_handler_that_waits_for_a_stream_does_not_delay_the_handover', async (t) => {
+    const replica = await start(t, `process.on('SIGTERM', () => setInterval(() => {}, 1000)); serve()`)
+    await replica.untilLogged('serving')
+    replica.child.kill()
+    while ((await replica.first.cluster.status()).members.length > 1) {
+      assert.equal(replica.child.exitCode ?? replica.child.signalCode, null)
+      await sleep(50)
+    }
   })
 
   test('the_wait_can_be_aborted_or_turned_off', async (t) => {

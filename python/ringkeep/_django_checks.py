@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import contextlib
 import functools
 import importlib.util
 import inspect
@@ -16,33 +17,36 @@ from django.core import checks  # type: ignore[import-untyped]
 
 
 def check_start(**_options: Any) -> list[Any]:
-    """Warns if a cache is a node, and neither `wsgi.py` nor `asgi.py` opens it."""
+    """Warns if a cache is a node, and `wsgi.py` or `asgi.py` does not open it."""
     ours = [cache for cache in settings.CACHES.values() if cache["BACKEND"].startswith("ringkeep.")]
     locations = [os.fspath(cache.get("LOCATION", "")) for cache in ours]
     directories = [location for location in locations if "://" not in location]
-    sources = _entry_points()
-    if not directories or not sources or any(b"from_env(" in source for source in sources):
+    if not directories:
         return []
     text = "A replica joins its cluster only at its first use of the cache, so a deployment can destroy the data."
-    hint = f"Add the missing line to wsgi.py or asgi.py: db = ringkeep.from_env({directories[0]!r})"
-    return [checks.Warning(text, hint=hint, id="ringkeep.W001")]
+    line = f"db = ringkeep.from_env({directories[0]!r})"
+    lacking = [file for file in _entry_points() if not _opens_store(file)]
+    return [checks.Warning(text, hint=f"Add the missing line to {file.name}: {line}", id="ringkeep.W001") for file in lacking]
 
 
-def _entry_points() -> list[bytes]:
-    """Returns the sources of the modules that a server may load, without their comment lines."""
+def _entry_points() -> list[Path]:
+    """Returns the files of the applications that the settings name, or else those beside the settings."""
     applications = [getattr(settings, name, None) for name in ("WSGI_APPLICATION", "ASGI_APPLICATION")]
     modules = [application.rpartition(".")[0] for application in applications if application]
-    files = set()
-    for module in filter(None, [*modules, getattr(settings, "SETTINGS_MODULE", None)]):
-        try:
+    if not modules and settings.SETTINGS_MODULE:
+        package = settings.SETTINGS_MODULE.split(".")[:-1]
+        modules = [".".join([*package, name]) for name in ("wsgi", "asgi")]
+    files = []
+    for module in modules:
+        with contextlib.suppress(ImportError, ValueError):
             spec = importlib.util.find_spec(module)
-        except (ImportError, ValueError):
-            continue
-        if spec is not None and spec.origin is not None:
-            origin = Path(spec.origin)
-            files |= {origin, origin.with_name("wsgi.py"), origin.with_name("asgi.py")}
-    texts = [file.read_bytes().splitlines() for file in files if file.is_file()]
-    return [b"".join(line for line in lines if not line.lstrip().startswith(b"#")) for lines in texts]
+            if spec is not None and spec.origin is not None:
+                files.append(Path(spec.origin))
+    return [file for file in files if file.is_file()]
+
+
+def _opens_store(file: Path) -> bool:
+    return any(b"from_env(" in line.partition(b"#")[0] for line in file.read_bytes().splitlines())
 
 
 @functools.cache

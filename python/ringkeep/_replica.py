@@ -6,11 +6,13 @@ This is the only place where Ringkeep changes the state of its process. See deci
 from __future__ import annotations
 
 import collections
+import functools
 import logging
 import os
 import signal
 import sys
 import threading
+import time
 from types import FrameType
 
 from . import _exit, _log, _ringkeep
@@ -19,11 +21,15 @@ from . import _exit, _log, _ringkeep
 _TERMINATED = 128 + signal.SIGTERM
 #: The seconds after SIGTERM in which the application may unwind. The handover needs the rest of the grace period.
 _UNWIND_TIME = 3.0
+#: The seconds between two looks at a web server.
+_WATCH_INTERVAL = 0.5
 
 
 def prepare() -> None:
     """Called before an ephemeral node opens."""
     _log.log_deployment()
+    if "uvicorn" in sys.modules or "gunicorn" in sys.modules:
+        _start_watching(os.getpid())
     handler = signal.getsignal(signal.SIGTERM)
     if handler != signal.SIG_DFL:
         _let_uvicorn_exit(handler)
@@ -52,9 +58,23 @@ def _let_uvicorn_exit(handler: object) -> None:
         server._captured_signals = collections.deque(maxlen=0)
 
 
+@functools.cache
+def _start_watching(_process: int) -> None:
+    threading.Thread(target=_watch_server, name="ringkeep-sigterm", daemon=True).start()
+
+
+def _watch_server() -> None:
+    """Begins the handover once uvicorn or gunicorn has got SIGTERM. They wait for open streams until they are killed."""
+    while True:
+        server = getattr(signal.getsignal(signal.SIGTERM), "__self__", None)
+        if getattr(server, "should_exit", False) or not getattr(server, "alive", True):
+            _ringkeep.begin_termination()
+            return
+        time.sleep(_WATCH_INTERVAL)
+
+
 def _terminate(_number: int, _frame: FrameType | None) -> None:
-    # A handler of the application may call the one that it has replaced.
-    if _exit.is_ending or signal.getsignal(signal.SIGTERM) is not _terminate:
+    if _exit.is_ending:
         return
     _ringkeep.begin_termination()
     if not threading.main_thread().is_alive():
@@ -67,11 +87,15 @@ def _terminate(_number: int, _frame: FrameType | None) -> None:
 
 
 def _end_now() -> None:
-    """Ends a process that has caught `SystemExit`, or waits for its threads."""
-    if _exit.is_ending:
-        return
+    """Ends a process that has caught `SystemExit`, or waits for its threads or children."""
     try:
-        _exit.end()
+        if _exit.is_ending:
+            while not _exit.has_ended:
+                time.sleep(_WATCH_INTERVAL)
+            # For the remaining functions of `atexit`.
+            time.sleep(_UNWIND_TIME)
+        else:
+            _exit.end()
         logging.shutdown()
         sys.stdout.flush()
     finally:

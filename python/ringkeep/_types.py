@@ -247,11 +247,16 @@ class Settings(TypedDict, total=False):
     and in every language. Sizes are in bytes, and times in milliseconds.
 
     - `expect`: How many nodes create a cluster together, if one name in `seeds` stands for all of them. Nodes
-      that find a cluster join it without waiting for others.
+      that find a cluster join it without waiting for others. Failures never shrink a cluster of ephemeral
+      members below this number or three, whichever is smaller.
     - `ephemeral`: This node may be replaced at any time by one with another address and an empty disk. It hands
       over its data when it closes, is removed when it stays away, and joins again by itself.
     - `remove_after_ms`: How long a majority of the voters must miss an ephemeral member before it is removed. A
       shorter time restores the replicas sooner, but copies data after each long pause.
+    - `probation_ms`: How long a new ephemeral member runs before it owns data and votes. A release that crashes
+      within this time does no harm. A longer time also delays the replacement of a dead member.
+    - `wait`: Lets `from_env` wait until an ephemeral member is ready, which holds a deployment back until an
+      old replica may stop. Without it, a probe must wait for `ready`.
     - `n`: Replicas of the default bucket. With three, a majority survives the loss of one. More replicas
       survive more failures, and need more disk space and traffic.
     - `kind`: Kind of the default bucket: `strong` or `eventual`. Only used when the cluster is created. Strong
@@ -277,6 +282,8 @@ class Settings(TypedDict, total=False):
     expect: int
     ephemeral: bool
     remove_after_ms: int
+    probation_ms: int
+    wait: bool
     n: int
     kind: BucketKind
     secret: str

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import os
 import signal
+import socket
 import subprocess
 import sys
 import time
@@ -24,14 +25,21 @@ class Platform:
     def __init__(self, directory: Path, first: ringkeep.Node) -> None:
         self.directory = directory
         self.first = first
+        self.others: list[ringkeep.Node] = []
         self.processes: list[subprocess.Popen[bytes]] = []
 
-    def start(self, *arguments: str, **settings: str) -> subprocess.Popen[bytes]:
+    def add_member(self) -> None:
+        """Adds a second member. A third one is ready only after its probation."""
+        seeds = [str(self.first.address)]
+        self.others.append(ringkeep.open(self.directory / "second", listen="127.0.0.1:0", seeds=seeds))
+        self.others[-1].ready(TIMEOUT)
+
+    def start(self, *arguments: str, wrapper: tuple[str, ...] = (), **settings: str) -> subprocess.Popen[bytes]:
         usual = {"seeds": str(self.first.address), "listen": "127.0.0.1:0", "ephemeral": "true", "probation_ms": "0"}
         patient = {"timeout_ms": "60000", "timeouts_close_ms": "60000"}
         variables = {f"RINGKEEP_{name.upper()}": value for name, value in (usual | patient | settings).items()}
         with (self.directory / "log").open("a") as log:
-            command = [sys.executable, *arguments]
+            command = [*wrapper, sys.executable, *arguments]
             process = subprocess.Popen(
                 command, cwd=self.directory, env=os.environ | variables, stdout=log, stderr=log, process_group=0
             )
@@ -54,10 +62,10 @@ class Platform:
         return [member.id for member in self.first.cluster.status().members]
 
     def assert_hands_over(self, process: subprocess.Popen[bytes], exit_code: int) -> None:
-        assert len(self.members()) == 2
+        assert len(self.members()) == len(self.others) + 2
         process.terminate()
         assert process.wait(TIMEOUT) == exit_code, self.log()
-        self.until(lambda: self.members() == [self.first.id])
+        self.until(lambda: len(self.members()) == len(self.others) + 1)
         assert "WARNING ringkeep" not in self.log() and "ERROR" not in self.log()
 
 
@@ -73,6 +81,8 @@ def platform(tmp_path: Path) -> Iterator[Platform]:
             if process.poll() is None:
                 os.killpg(process.pid, signal.SIGKILL)
                 process.wait()
+        for node in platform.others:
+            node.close()
 
 
 @pytest.mark.parametrize(
@@ -124,7 +134,62 @@ def test_plain_uvicorn_hands_over(platform: Platform, app: str, workers: int, ex
     platform.assert_hands_over(process, exit_code)
 
 
+STREAMS = """
+import asyncio
+
+async def asgi(scope, receive, send):
+    print("streaming", flush=True)
+    await asyncio.sleep(600)
+
+def wsgi(environ, start_response):
+    print("streaming", flush=True)
+    time.sleep(600)
+"""
+
+
+@pytest.mark.parametrize(
+    "server",
+    ["uvicorn app:asgi --lifespan=off --port={}", "gunicorn app:wsgi -t0 --graceful-timeout=600 --no-control-socket -b127.0.0.1:{}"],
+    ids=["uvicorn", "gunicorn"],
+)
+def test_a_server_that_waits_for_a_stream_hands_over_meanwhile(platform: Platform, server: str) -> None:
+    (platform.directory / "app.py").write_text(OPEN + STREAMS)
+    port = free_port()
+    process = platform.start("-m", *server.format(port).split())
+    platform.until_logged(f"http://127.0.0.1:{port}")
+    with socket.create_connection(("127.0.0.1", port)) as stream:
+        stream.sendall(b"GET / HTTP/1.1\r\nhost: app\r\n\r\n")
+        platform.until_logged("streaming")
+        process.terminate()
+        platform.until(lambda: len(platform.members()) == 1)
+        assert process.poll() is None
+
+
+CONTAINER = ("unshare", "--pid", "--fork", "--mount-proc", "--kill-child")
+needs_container = pytest.mark.skipif(
+    subprocess.run(" ".join([*CONTAINER, "true"]), shell=True, capture_output=True).returncode != 0,
+    reason="the tests of process 1 need root",
+)
+
+
+@needs_container
+def test_process_1_hands_over_although_its_child_shares_the_node(platform: Platform) -> None:
+    child = f"subprocess.Popen([sys.executable, '-c', {OPEN + SERVE + 'serve()'!r}], stdout=subprocess.PIPE)"
+    script = f"{OPEN}import os, subprocess, sys\n{child}.stdout.readline()\nos.kill(1, 15)\ntime.sleep(600)"
+    assert platform.start("-c", script, wrapper=CONTAINER).wait(TIMEOUT) == 143, platform.log()
+    platform.until(lambda: len(platform.members()) == 1)
+
+
+@needs_container
+def test_a_replica_behind_a_shell_waits_for_a_grace_period(platform: Platform) -> None:
+    platform.start("-c", OPEN, wrapper=(*CONTAINER, "sh", "-c", '"$@"; exit', "-"), timeouts_close_ms="600000")
+    platform.until_logged("WARNING ringkeep: process 1 is a shell that ignores SIGTERM")
+    time.sleep(1)
+    assert not (platform.directory / "data").exists()
+
+
 def test_an_interrupted_wait_keeps_the_member_for_the_next_process(platform: Platform) -> None:
+    platform.add_member()
     workers = [platform.start("-c", OPEN + "print('serving')", probation_ms="3600000") for _ in range(2)]
     platform.until_logged("INFO ringkeep: this replica is not ready yet")
     members = platform.members()
@@ -139,6 +204,7 @@ def test_an_interrupted_wait_keeps_the_member_for_the_next_process(platform: Pla
 
 
 def test_sigterm_ends_the_wait_and_the_membership(platform: Platform) -> None:
+    platform.add_member()
     process = platform.start("-c", OPEN, probation_ms="3600000")
     platform.until_logged("not ready yet")
     platform.assert_hands_over(process, 143)
@@ -157,7 +223,7 @@ def test_a_replica_with_another_secret_waits_and_says_why(platform: Platform) ->
 
 
 def test_losses_reach_the_log_without_log_to(platform: Platform) -> None:
-    process = platform.start("-c", "import logging; logging.basicConfig()\n" + OPEN + SERVE + "serve()")
+    process = platform.start("-c", "import logging; logging.basicConfig()\n" + OPEN + SERVE + "db.ready(120); serve()")
     platform.until_logged("serving")
     platform.first.close()
     platform.until_logged("ERROR:ringkeep.deployment:the majority is lost")
@@ -204,3 +270,20 @@ def test_a_merged_backup_adds_its_jobs_to_a_queue_that_is_in_use(tmp_path: Path)
         assert values == [b"claimed", b"waiting", b"new"]
         assert [job.value for job in queue.dead()] == [b"dead"]
         assert (queue.stats().waiting, queue.stats().dead) == (1, 1)
+
+
+def test_a_merge_keeps_the_writes_that_an_eventual_bucket_gets_meanwhile(tmp_path: Path) -> None:
+    keys = [f"{number:04}" for number in range(2000)]
+    with ringkeep.open(kind="eventual") as old:
+        old.put_many(dict.fromkeys(keys, "old"))
+        old.cluster.backup_file(tmp_path / "backup").wait()
+    with ringkeep.open(kind="eventual", timeout_ms=60_000) as new:
+        job = new.cluster.restore_file(tmp_path / "backup", merge=True)
+        # Each write aims at the key that the merge reaches next.
+        for before, key in zip(keys[::2], keys[1::2]):
+            deadline = time.monotonic() + TIMEOUT
+            while before not in new:
+                assert time.monotonic() < deadline
+            new.put(key, "new")
+        job.wait()
+        assert set(new.get_many(keys[1::2]).values()) == {b"new"}

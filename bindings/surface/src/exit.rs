@@ -7,22 +7,76 @@ use std::sync::mpsc::channel;
 use std::time::Duration;
 
 use parking_lot::Mutex;
+use ringkeep::{AdminOperation, Attached};
 use ringkeep_base::Result;
 use ringkeep_store::Store;
 
 use crate::generations::Generations;
 use crate::scope::Scope;
+use crate::store::Opened;
 
 /// How long the exit waits beyond `timeouts.close_ms`. A close never ends if a signal handler has called `exit` on
 /// one of the threads that it needs.
 const CLOSE_MARGIN: Duration = Duration::from_secs(10);
+/// How long an application may take to close its store after SIGTERM, before the node leaves by itself.
+const DRAIN_TIME: Duration = Duration::from_secs(1);
+/// Pause between such attempts to leave.
+const LEAVE_INTERVAL: Duration = Duration::from_millis(500);
 
 #[derive(Clone)]
 struct Remembered {
     scope: Arc<Scope>,
     store: Store,
+    attached: Option<Attached>,
     /// Whether `from_env` has not returned it yet.
     is_starting: bool,
+}
+
+impl Remembered {
+    fn close_timeout(&self) -> Duration {
+        Duration::from_millis(self.store.backend().settings().timeouts.close_ms)
+    }
+
+    /// Whether another process keeps the node in the cluster.
+    fn is_shared(&self) -> bool {
+        self.attached.as_ref().is_some_and(|attached| !attached.withdraw())
+    }
+
+    /// Lets the node leave, whichever process runs it. It then forwards the application's requests.
+    async fn leave(&self) -> Result<()> {
+        let node_id = self.attached.as_ref().and_then(Attached::node_id);
+        let job = self.store.start_job(AdminOperation::Leave { node_id }).await?;
+        job.wait(Some(self.close_timeout())).await
+    }
+
+    /// Hands over while the application is still draining. It may wait for a stream until the platform kills it.
+    async fn leave_unless_closed(self) {
+        self.store.env().sleep(DRAIN_TIME).await;
+        if self.is_starting {
+            // This ends the wait of `from_env`.
+            return self.close().await;
+        }
+        while !self.scope.is_closed() {
+            if (is_process_1() || !self.is_shared()) && self.leave().await.is_ok() {
+                return;
+            }
+            self.store.env().sleep(LEAVE_INTERVAL).await;
+        }
+    }
+
+    async fn close(self) {
+        // No caller is left to receive an error.
+        if is_process_1() && self.is_shared() {
+            let _left = self.leave().await;
+        }
+        let _closed = self.store.close(None).await;
+        forget(&self.scope);
+    }
+}
+
+/// Whether the end of this process kills all others of its container.
+fn is_process_1() -> bool {
+    std::process::id() == 1
 }
 
 type Nodes = Mutex<Vec<Remembered>>;
@@ -31,18 +85,25 @@ static NODES: Generations<Nodes> = Generations::new();
 static IS_TERMINATING: AtomicBool = AtomicBool::new(false);
 
 /// Remembers a store until [`forget`], if it is ephemeral.
-pub(crate) fn remember(scope: &Arc<Scope>, store: &Store, is_starting: bool) {
+pub(crate) fn remember(scope: &Arc<Scope>, opened: &Opened, is_starting: bool) {
+    let store = opened.store();
+    let attached = if let Opened::Attached(attached, _) = opened { Some(attached.clone()) } else { None };
     forget(scope);
     if store.backend().settings().ephemeral
         && let Ok(nodes) = NODES.get_or_make(|| Ok(Nodes::default()), drop)
     {
-        nodes.lock().push(Remembered { scope: Arc::clone(scope), store: store.clone(), is_starting });
+        nodes.lock().push(Remembered {
+            scope: Arc::clone(scope),
+            store: store.clone(),
+            attached,
+            is_starting,
+        });
     }
 }
 
 /// Waits as `from_env` does. A node whose wait is interrupted stops, but stays a member: gunicorn aborts a worker after
 /// 30 seconds, and the next one continues its copy.
-pub(crate) async fn wait_until_ready(scope: &Arc<Scope>, store: &Store) -> Result<()> {
+pub(crate) async fn wait_until_ready(scope: &Arc<Scope>, opened: &Opened) -> Result<()> {
     /// Stops the store unless it was taken out.
     struct Waiting<'a> {
         scope: &'a Arc<Scope>,
@@ -58,16 +119,23 @@ pub(crate) async fn wait_until_ready(scope: &Arc<Scope>, store: &Store) -> Resul
         }
     }
 
-    remember(scope, store, true);
+    remember(scope, opened, true);
+    let store = opened.store();
     let mut waiting = Waiting { scope, store: Some(store) };
     store.ready_once().await?;
     waiting.store.take();
     Ok(())
 }
 
-/// Notes that the platform ends this process. Nodes that are still starting then leave, too.
+/// Notes that the platform ends this process. Its nodes leave soon, also those that are still starting.
 pub fn begin_termination() {
-    IS_TERMINATING.store(true, Ordering::Release);
+    if IS_TERMINATING.swap(true, Ordering::AcqRel) {
+        return;
+    }
+    let Some(nodes) = NODES.get() else { return };
+    for node in nodes.lock().iter() {
+        node.scope.handle().spawn(node.clone().leave_unless_closed());
+    }
 }
 
 /// Forgets a store that has closed.
@@ -82,25 +150,22 @@ pub(crate) fn forget(scope: &Arc<Scope>) {
 pub fn close_ephemeral() {
     let Some(nodes) = NODES.get() else { return };
     let (closing, closed) = channel::<()>();
-    let mut longest = 0;
+    let mut longest = Duration::ZERO;
     // They stay in the list, so that a second caller waits for them, too.
     let nodes = nodes.lock().clone();
-    for Remembered { scope, store, is_starting } in nodes {
-        if is_starting && !IS_TERMINATING.load(Ordering::Acquire) {
+    for node in nodes {
+        if node.is_starting && !IS_TERMINATING.load(Ordering::Acquire) {
             continue;
         }
-        longest = longest.max(store.backend().settings().timeouts.close_ms);
-        scope.begin_close();
+        longest = longest.max(node.close_timeout());
+        node.scope.begin_close();
         let closing = closing.clone();
-        let own_scope = Arc::clone(&scope);
-        scope.handle().spawn(async move {
-            // No caller is left to receive the error.
-            let _ignored = store.close(None).await;
-            forget(&own_scope);
+        node.scope.handle().clone().spawn(async move {
+            node.close().await;
             drop(closing);
         });
     }
     drop(closing);
     // Ends when the last sender is dropped.
-    let _ended = closed.recv_timeout(Duration::from_millis(longest) + CLOSE_MARGIN);
+    let _ended = closed.recv_timeout(longest + CLOSE_MARGIN);
 }

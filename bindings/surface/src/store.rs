@@ -50,7 +50,7 @@ pub(crate) enum Opened {
 }
 
 impl Opened {
-    fn store(&self) -> &Store {
+    pub(crate) fn store(&self) -> &Store {
         match self {
             Self::Node(node, _) => node,
             Self::Attached(attached, _) => attached,
@@ -154,13 +154,14 @@ impl StoreHandle {
         let store_scope = Arc::clone(&scope);
         Op::new(&scope, Kind::Lifecycle, async move {
             let env = Env::system(store_scope.handle().clone())?;
+            ringkeep_node::outwait_deaf_replica(&settings, &env).await;
             let opened = if settings.attach {
                 attach(settings, env).await?
             } else {
                 let (node, ports) = ringkeep_gateway::open(settings, env).await?;
                 Opened::Node(node, ports)
             };
-            exit::wait_until_ready(&store_scope, opened.store()).await?;
+            exit::wait_until_ready(&store_scope, &opened).await?;
             Ok(Self::over(store_scope, opened))
         })
     }
@@ -203,7 +204,7 @@ impl StoreHandle {
     }
 
     fn over(scope: Arc<Scope>, opened: Opened) -> Self {
-        exit::remember(&scope, opened.store(), false);
+        exit::remember(&scope, &opened, false);
         Self(Arc::new(Inner { scope, opened: Some(opened), queue: Mutex::new(None), cluster: None }))
     }
 

@@ -176,6 +176,28 @@ impl Pool {
         Some(self.slots.lock().get(address)?.connection()?.hello().clone())
     }
 
+    /// Checks that the open connections to these addresses lead to one cluster.
+    ///
+    /// # Errors
+    /// `QuorumUnavailable` with the clusters and their addresses.
+    pub fn check_one_cluster(&self, addresses: &[String]) -> Result<()> {
+        let mut clusters = BTreeMap::<_, Vec<&str>>::new();
+        for address in addresses {
+            if let Some(cluster) = self.hello(address).and_then(|hello| hello.cluster) {
+                clusters.entry(cluster).or_default().push(address);
+            }
+        }
+        if clusters.len() <= 1 {
+            return Ok(());
+        }
+        let names: Vec<_> = clusters.iter().map(|(id, at)| format!("{id} at {}", at.join(", "))).collect();
+        let text = format!(
+            "the addresses lead to different clusters: {}. Correct them, and give each cluster its own secret",
+            names.join(" and ")
+        );
+        Err(Error::new(ErrorKind::QuorumUnavailable, text))
+    }
+
     /// Waits until connections have ended and returns their addresses. Each end is reported once.
     pub async fn lost(&self) -> BTreeSet<String> {
         loop {

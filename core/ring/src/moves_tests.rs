@@ -55,6 +55,7 @@ fn reports(topology: &Topology, who: impl Fn(NodeNumber) -> bool) -> Reports {
         busy: true,
         missed: BTreeMap::new(),
         closing: false,
+        stored_bytes: 0,
     };
     topology.members.keys().filter(|node| who(**node)).map(|node| (*node, report())).collect()
 }

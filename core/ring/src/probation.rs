@@ -47,6 +47,12 @@ impl Topology {
         members
     }
 
+    /// Whether exactly two members are proven. A third then helps if it lives, and does no harm if it dies.
+    #[must_use]
+    pub fn lacks_third_member(&self) -> bool {
+        self.proven_members().len() == COPIES_MIN - 1
+    }
+
     /// Whether a proven member departs, or a partition has fewer owners than the proven members could give it.
     pub(super) fn is_short_of_copies(&self) -> bool {
         if self.departing.keys().any(|node| !self.is_on_probation(*node)) {

@@ -1,6 +1,7 @@
 //! Decides when a newcomer is promoted, and when a silent ephemeral member is removed. No decision loses data.
 //! `tests/models/src/turnover.rs` tries them in every order, and decision 0061 has the reasons.
 
+use std::cmp::Reverse;
 use std::collections::BTreeSet;
 use std::time::Duration;
 
@@ -51,8 +52,8 @@ impl<'a> TurnoverPlanner<'a> {
         let proven = self.topology.proven_members();
         let silent: Vec<_> = proven.iter().filter(|member| self.is_silent(member)).collect();
         if silent.is_empty() {
-            let is_needed = proven.len() < COPIES_MIN;
-            return (was_ready || is_needed).then(|| self.turnover([newcomer], None));
+            return (was_ready || self.topology.lacks_third_member())
+                .then(|| self.turnover([newcomer], None));
         }
         let replaced = silent.into_iter().find(|member| self.may_remove(member, self.patience()))?;
         Some(self.turnover([newcomer], Some(replaced.number)))
@@ -64,19 +65,27 @@ impl<'a> TurnoverPlanner<'a> {
         let copies =
             self.topology.buckets.values().map(|bucket| bucket.n.total()).fold(COPIES_MIN, usize::max);
         let places = self.places();
-        let members = self.topology.members.keys().copied();
-        let newcomers = members.filter(|node| self.topology.is_on_probation(*node) && self.stays(*node));
-        let needed: Vec<_> = newcomers.take(copies.saturating_sub(places)).collect();
-        if !needed.is_empty() {
-            return Some(self.turnover(needed, None));
+        let mut silent = self.topology.proven_members();
+        silent.retain(|member| self.is_silent(member));
+        let mut newcomers = self.newcomers();
+        // A silent member keeps its place until it is removed. A further one would take copies from those that answer.
+        let vacant = copies.saturating_sub(places + silent.len());
+        if vacant > 0 && !newcomers.is_empty() {
+            newcomers.truncate(vacant);
+            return Some(self.turnover(newcomers, None));
         }
-        if places != 1 {
-            return None;
-        }
-        // Beside a dead member, the only one that stays would have no majority.
-        let dead =
-            self.topology.proven_members().into_iter().find(|member| self.may_remove(member, DEAD_AFTER))?;
-        Some(self.turnover([], Some(dead.number)))
+        let dead = silent.into_iter().find(|member| self.may_remove(member, DEAD_AFTER))?;
+        let successor = newcomers.first().copied().filter(|_| places < copies);
+        // Beside a dead member, a single one that stays would have no majority.
+        (successor.is_some() || places == 1).then(|| self.turnover(successor, Some(dead.number)))
+    }
+
+    /// The newcomers that answer and stay. Those that have copied most come first.
+    fn newcomers(&self) -> Vec<NodeNumber> {
+        let mut newcomers: Vec<_> = self.reports.iter().collect();
+        newcomers.retain(|(node, _)| self.topology.is_on_probation(**node) && self.stays(**node));
+        newcomers.sort_by_key(|(_, report)| Reverse(report.stored_bytes));
+        newcomers.into_iter().map(|(node, _)| *node).collect()
     }
 
     /// The removal of a member that has been silent for too long, if the cluster can do without it.

@@ -33,6 +33,9 @@ impl StoreSettings {
     /// The same as for [`Node::open`], [`Attached::open`] and [`Client::connect`]. `InvalidArgument` if the name in
     /// the seeds does not list an ephemeral node for a minute.
     pub async fn open(self, env: Env) -> Result<Store> {
+        if let Self::Node(settings) = &self {
+            ringkeep_node::outwait_deaf_replica(settings, &env).await;
+        }
         let store = match self {
             Self::Node(settings) if settings.attach => Attached::open(*settings, env).await?.store().clone(),
             Self::Node(settings) => Node::open(*settings, env).await?.store().clone(),

@@ -190,7 +190,7 @@ impl Store {
         match &operation {
             AdminOperation::BackupFile { path } => return self.backup_file(path),
             AdminOperation::RestoreFile { path, merge: false } => return self.restore_file(path),
-            AdminOperation::RestoreFile { path, merge: true } => return self.merge_file(&path),
+            AdminOperation::RestoreFile { path, merge: true } => return self.merge_file(path),
             _ => {}
         }
         let store = Arc::clone(&self.0);

@@ -94,7 +94,7 @@ impl State {
     }
 
     fn is_restored(&self) -> bool {
-        let misses_proven = self.dead.iter().any(|dead| !self.untried.contains(dead));
+        let misses_proven = self.dead.iter().any(|dead| !self.topology.is_on_probation(*dead));
         self.live_owners_min() >= COPIES_MIN && self.closing.is_none() && !misses_proven
     }
 
@@ -147,10 +147,12 @@ impl Model for Deployment {
         if state.topology.next_node <= self.founders + NEWCOMERS {
             actions.push(Action::Join);
         }
+        // The death of such a member would be a second failure at the same time.
+        let has_untried_owner = state.untried.iter().any(|node| !state.topology.is_on_probation(*node));
         for node in state.live() {
-            if state.untried.contains(&node) || state.closing == Some(node) {
+            if state.untried.contains(&node) || state.closing == Some(node) && !has_untried_owner {
                 actions.push(Action::Die(node));
-            } else if state.failures > 0 && state.is_restored() {
+            } else if state.failures > 0 && state.is_restored() && !has_untried_owner {
                 actions.extend([Action::Die(node), Action::Close(node)]);
             }
         }
@@ -186,7 +188,8 @@ impl Model for Deployment {
             Action::Leave => {
                 let id = last.topology.members[&last.closing?].id.clone();
                 match turnovers.before_leave() {
-                    Some(turnover) => state.turn_over(turnover)?,
+                    // These newcomers may still die.
+                    Some(turnover) => state.apply(&TopologyChange::Turnover(turnover))?,
                     None => state.apply(&TopologyChange::Leave(id))?,
                 }
             }

@@ -110,6 +110,13 @@ impl Attached {
         }
     }
 
+    /// Notes that this process is about to end. Returns whether all others that share an ephemeral node are, too.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn withdraw(&self) -> bool {
+        self.core.presence.lock().as_ref().is_some_and(Presence::is_last)
+    }
+
     /// The store.
     #[must_use]
     pub fn store(&self) -> &Store {

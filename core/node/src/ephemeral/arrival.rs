@@ -4,7 +4,7 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
-use bytes::{Buf, Bytes};
+use bytes::Bytes;
 use parking_lot::Mutex;
 use tokio::time::Instant;
 
@@ -20,15 +20,15 @@ use ringkeep_storage::{Batch, Engine};
 
 /// Exists once this member has been ready.
 const READY: &str = "node/ready";
-/// The milliseconds of probation that a process has served before it closed in order, as a recycled worker does.
-const SERVED: &str = "node/served";
 /// Pause between two checks, each of which asks all members.
 const CHECK_INTERVAL: Duration = Duration::from_millis(250);
 /// How often a node logs what it waits for.
 const NOTICE_INTERVAL: Duration = Duration::from_secs(5);
+/// An obstacle that is logged more often than this deserves a warning.
+const USUAL_REPEATS: u32 = 4;
 /// How long a member that was ready before tries to find out whether it has been removed since.
 const CONFIRMATION_TIME: Duration = Duration::from_secs(5);
-/// The speed of a handover that is assumed until this node has measured a copy, in bytes per second.
+/// The speed of a handover that is assumed unless this node has measured a slower copy, in bytes per second.
 const BYTES_PER_SECOND: u64 = 20_000_000;
 /// The speed of a smaller copy says little, because elections take most of its time.
 const MEASURED_BYTES_MIN: u64 = 100_000_000;
@@ -43,8 +43,8 @@ pub(crate) struct Arrival {
     departures: Arc<Departures>,
     gate: Arc<ShutdownGate>,
     was_ready: AtomicBool,
-    /// The probation that was served at some moment.
-    served: Mutex<(Duration, Instant)>,
+    /// When this process began to run the node, or when the node got ready, because its application starts only then.
+    probation_since: Mutex<Instant>,
     progress: Mutex<Progress>,
     /// Lets one caller at a time ask all members.
     checking: tokio::sync::Mutex<()>,
@@ -79,6 +79,26 @@ impl Progress {
     }
 }
 
+/// Logs what this node waits for.
+#[derive(Default)]
+struct Notices {
+    last: String,
+    repeats: u32,
+}
+
+impl Notices {
+    fn log(&mut self, obstacle: &str) {
+        let text = format!("this replica is not ready yet: {obstacle}");
+        self.repeats = if text == self.last { self.repeats + 1 } else { 0 };
+        if self.repeats < USUAL_REPEATS {
+            notice::info(&text);
+        } else if self.repeats.is_power_of_two() {
+            notice::warn(&text);
+        }
+        self.last = text;
+    }
+}
+
 fn unready(text: impl Into<String>) -> Error {
     Error::new(ErrorKind::QuorumUnavailable, text.into())
 }
@@ -91,9 +111,6 @@ impl Arrival {
         departures: &Arc<Departures>,
         gate: &Arc<ShutdownGate>,
     ) -> Arc<Self> {
-        // If it cannot be read, the probation begins again.
-        let mut stored = context.engine.get(&meta_key(SERVED)).ok().flatten().unwrap_or_default();
-        let served = Duration::from_millis(stored.try_get_u64().unwrap_or(0));
         Arc::new(Self {
             env: context.env.clone(),
             settings: Arc::clone(&context.settings),
@@ -104,7 +121,7 @@ impl Arrival {
             gate: Arc::clone(gate),
             // A node without a port has nobody to wait for.
             was_ready: AtomicBool::new(context.settings.listen.is_none()),
-            served: Mutex::new((served, context.env.now())),
+            probation_since: Mutex::new(context.env.now()),
             progress: Mutex::default(),
             checking: tokio::sync::Mutex::default(),
         })
@@ -112,32 +129,33 @@ impl Arrival {
 
     /// Runs until this node has been ready and its probation is over.
     pub(crate) async fn run(self: Arc<Self>) {
-        // After a crash, the probation begins again.
-        self.store(SERVED, Bytes::new());
         if self.engine.get(&meta_key(READY)).is_ok_and(|found| found.is_some()) {
             let _confirmed = self.env.deadline(CONFIRMATION_TIME).limit(self.confirm_membership()).await;
             self.was_ready.store(!self.gate.is_closed(), Ordering::Release);
         }
         let probation = Duration::from_millis(self.settings.probation_ms);
         let mut next_notice = self.env.deadline(NOTICE_INTERVAL);
+        let mut notices = Notices::default();
         while !self.gate.is_closed() && !self.topology.standing.has_left() {
             if self.topology.number().is_some()
                 && !self.was_ready()
                 && let Err(obstacle) = self.check_redundancy().await
                 && next_notice.passed()
+                && !self.was_ready()
             {
-                notice::info(&format!("this replica is not ready yet: {}", obstacle.message()));
+                notices.log(obstacle.message());
                 next_notice = self.env.deadline(NOTICE_INTERVAL);
             }
+            // In this order, because getting ready starts the probation again.
+            let was_ready = self.was_ready();
+            let served = self.env.now().saturating_duration_since(*self.probation_since.lock());
             match self.newcomer() {
-                Some(me) if self.served() >= probation => {
+                Some(me) if served >= probation => {
                     // If this fails, the next round tries again.
-                    let _promoted = self
-                        .departures
-                        .turn_over(|planner| planner.after_probation(me, self.was_ready()))
-                        .await;
+                    let _promoted =
+                        self.departures.turn_over(|planner| planner.after_probation(me, was_ready)).await;
                 }
-                None if self.was_ready() => return,
+                None if was_ready => return,
                 _ => {}
             }
             self.env.sleep(CHECK_INTERVAL).await;
@@ -161,24 +179,15 @@ impl Arrival {
         self.topology.number().filter(|me| topology.is_on_probation(*me))
     }
 
-    fn served(&self) -> Duration {
-        let (served, at) = *self.served.lock();
-        served.saturating_add(self.env.now() - at)
-    }
-
-    /// Lets the next process of this directory continue the probation.
-    pub(crate) fn store_probation(&self) {
-        if self.newcomer().is_some() {
-            let served_ms = u64::try_from(self.served().as_millis()).unwrap_or(u64::MAX);
-            self.store(SERVED, Bytes::copy_from_slice(&served_ms.to_be_bytes()));
+    fn note_ready(&self) {
+        let mut since = self.probation_since.lock();
+        if !self.was_ready.swap(true, Ordering::AcqRel) {
+            *since = self.env.now();
+            let mut batch = Batch::new();
+            batch.put(meta_key(READY), Bytes::from_static(b"1"));
+            // Without the entry, the next process only waits longer.
+            let _stored = self.engine.apply(batch);
         }
-    }
-
-    fn store(&self, name: &str, value: Bytes) {
-        let mut batch = Batch::new();
-        batch.put(meta_key(name), value);
-        // Without the entry, the next process only waits longer.
-        let _stored = self.engine.apply(batch);
     }
 
     /// Whether this directory has been ready since it has joined.
@@ -200,7 +209,8 @@ impl Arrival {
 
     /// An estimate of the time that this node needs to hand over its data.
     pub(crate) fn handover_time(&self) -> Duration {
-        let bytes_per_second = self.progress.lock().bytes_per_second.unwrap_or(BYTES_PER_SECOND);
+        let measured = self.progress.lock().bytes_per_second;
+        let bytes_per_second = measured.map_or(BYTES_PER_SECOND, |speed| speed.min(BYTES_PER_SECOND));
         let copy_ms = self.engine.stats().stored_bytes().saturating_mul(1_000) / bytes_per_second.max(1);
         super::departures::CLOSING_WINDOW + Duration::from_millis(copy_ms)
     }
@@ -216,21 +226,24 @@ impl Arrival {
         let me = me.ok_or_else(|| unready("this node is no longer a member"))?;
         self.check_copies(me, &topology, &reports)?;
         check_members(me, &topology, &reports)?;
-        if !self.was_ready.swap(true, Ordering::AcqRel) {
-            self.store(READY, Bytes::from_static(b"1"));
-            // The application starts only now.
-            *self.served.lock() = (Duration::ZERO, self.env.now());
+        let awaits_probation =
+            topology.proven_members().len() < topology.staying_members().len().min(COPIES_MIN);
+        // A single member would stop with a second owner that crashes. So that one's application runs first.
+        if !awaits_probation || !topology.lacks_third_member() {
+            self.note_ready();
+        }
+        if awaits_probation {
+            return Err(unready("the cluster needs a new member that is still on probation (probation_ms)"));
         }
         Ok(())
     }
 
     fn check_copies(&self, me: NodeNumber, topology: &Topology, reports: &Reports) -> Result<()> {
         let missed = self.topology.missed();
-        let proven = topology.proven_members();
-        for member in &proven {
+        for member in topology.proven_members() {
             if missed.contains_key(&member.number) || !reports.contains_key(&member.number) {
                 return Err(unready(format!(
-                    "{} (n{}) does not answer, and has not been replaced yet",
+                    "{} (n{}) does not answer, and has not been replaced yet: see \"ringkeep status\"",
                     member.id, member.number
                 )));
             }
@@ -241,9 +254,6 @@ impl Arrival {
             return Err(unready(self.progress.lock().describe(pending, bytes, self.env.now())));
         }
         self.progress.lock().peak = None;
-        if proven.len() < topology.staying_members().len().min(COPIES_MIN) {
-            return Err(unready("the cluster needs a new member that is still on probation (probation_ms)"));
-        }
         if topology.with_seats_taken(&|_| true).is_some() {
             return Err(unready("the cluster has not chosen all of its voters yet"));
         }

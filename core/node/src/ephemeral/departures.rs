@@ -21,7 +21,7 @@ use ringkeep_ring::turnover::{Turnover, TurnoverPlanner};
 pub(super) const CLOSING_WINDOW: Duration = Duration::from_secs(1);
 /// How often a closing node asks whether another member stays.
 const CLOSING_INTERVAL: Duration = Duration::from_millis(50);
-/// How long a closing node waits if no member that might stay answers. One may only change its process.
+/// How long a closing node waits if all members that might stay have ended. One may only change its process.
 const SILENCE_MAX: Duration = Duration::from_secs(1);
 /// How often a voter looks for members to remove, and a leaving member checks its successors.
 const WATCH_INTERVAL: Duration = Duration::from_millis(500);
@@ -100,7 +100,10 @@ impl Departures {
             match silence {
                 _ if others.is_empty() && (window.passed() || topology.members.len() == 1) => return Ok(()),
                 _ if !window.passed() => {}
-                Some(silence) if silence.passed() || others.is_subset(&closing) => return Ok(()),
+                Some(_) if others.is_subset(&closing) => return Ok(()),
+                Some(silence) if silence.passed() && self.have_ended(&others - &closing).await => {
+                    return Ok(());
+                }
                 Some(_) => {}
                 None => {
                     self.topology.standing.begin_leave();
@@ -125,6 +128,17 @@ impl Departures {
             let is_under_way = topology.departing.contains_key(&me);
             self.env.sleep(if is_under_way { WATCH_INTERVAL } else { CLOSING_INTERVAL }).await;
         }
+    }
+
+    /// Whether nothing listens at the addresses of these members. Mere silence may be a short fault of the network.
+    async fn have_ended(&self, nodes: BTreeSet<NodeNumber>) -> bool {
+        for address in nodes.into_iter().filter_map(|node| self.peers.address(node)) {
+            let dialed = self.peers.pool().connection(&address, self.env.deadline(SILENCE_MAX)).await;
+            if !dialed.is_err_and(|error| error.is_refused()) {
+                return false;
+            }
+        }
+        true
     }
 
     /// Removes ephemeral members that stay away, while this node is a voter. Runs until the node closes.

@@ -10,7 +10,9 @@ mod backend;
 mod departures;
 mod incarnations;
 pub(crate) mod notice;
+mod shell;
 
 pub(crate) use arrival::Arrival;
 pub(crate) use departures::Departures;
 pub(crate) use incarnations::{Incarnation, Incarnations};
+pub use shell::outwait_deaf_replica;

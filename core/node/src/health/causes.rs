@@ -59,6 +59,8 @@ pub(super) fn absence_notes(
         (false, false) => "run \"ringkeep recover\", then \"ringkeep remove ID\" for each",
     };
     let consequence = match topology.partitions - partitions_available {
+        // Their partitions return to the owners by themselves.
+        _ if absent.iter().all(|member| topology.is_on_probation(number(member))) => None,
         0 if has_voters => None,
         0 => Some(format!(
             "only {voters} of {} voters answer, so nobody can join or leave",

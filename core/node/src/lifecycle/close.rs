@@ -27,7 +27,6 @@ impl NodeCore {
     pub(crate) async fn shut_down(self: Arc<Self>, timeout: Duration, leaves: LeaveUntil) -> Result<()> {
         // A fenced node is closed already, but not shut down.
         if !self.gate.ending.swap(true, Ordering::AcqRel) {
-            self.arrival.store_probation();
             let core = Arc::clone(&self);
             let mut end = Box::pin(async move { core.shutdown.end(timeout, leaves).await });
             match poll_once(end.as_mut()).await {
@@ -111,6 +110,9 @@ impl Shutdown {
             Ok(Ok(true)) => return,
             Ok(Ok(false)) => "no other member answers and stays. Let replicas stop one at a time".to_owned(),
             Ok(Err(error)) => error.message().to_owned(),
+            Err(_) if !self.topology.missed().is_empty() => {
+                "other members do not answer. Check them with \"ringkeep status\"".to_owned()
+            }
             Err(_) => format!(
                 "{time:.1?} were not enough. Raise timeouts.close_ms and the grace period of the platform"
             ),

@@ -237,7 +237,10 @@ impl Joining {
     /// Makes one attempt. Fails with a text as `found` does.
     async fn join_or_found(&self, lookup: &Lookup, round: u32, outbid: &mut Ballot) -> Result<(), String> {
         let seeds = self.dial_seeds(lookup).await;
-        self.check_one_cluster(&seeds)?;
+        if let Err(error) = self.peers.pool().check_one_cluster(&seeds) {
+            self.is_misconfigured.store(true, Ordering::Relaxed);
+            return Err(error.message().to_owned());
+        }
         for seed in &seeds {
             match self.join_by(seed).await {
                 Ok(()) => return Ok(()),
@@ -247,7 +250,13 @@ impl Joining {
         if self.topology.current().is_some() {
             return Ok(());
         }
-        self.found(lookup, round, outbid).await
+        let founded = self.found(lookup, round, outbid).await;
+        if self.settings.ephemeral && self.refusing.lock().values().any(|since| since.passed()) {
+            return founded.map_err(|missing| {
+                format!("{missing}. If the other replicas do not use Ringkeep yet, deploy once with RINGKEEP_WAIT=false")
+            });
+        }
+        founded
     }
 
     /// The addresses of the seeds, except this node's.
@@ -386,26 +395,6 @@ impl Joining {
         if !turned_away.contains_key(seed) || error.kind() != ErrorKind::Timeout {
             turned_away.insert(seed.to_owned(), error.message().to_owned());
         }
-    }
-
-    /// Fails with a text if the seeds belong to several clusters. This node cannot know which is its own.
-    fn check_one_cluster(&self, seeds: &[String]) -> Result<(), String> {
-        let mut clusters = BTreeMap::<_, Vec<&str>>::new();
-        for seed in seeds {
-            if let Some(cluster) = self.peers.pool().hello(seed).and_then(|hello| hello.cluster) {
-                clusters.entry(cluster).or_default().push(seed);
-            }
-        }
-        if clusters.len() <= 1 {
-            return Ok(());
-        }
-        self.is_misconfigured.store(true, Ordering::Relaxed);
-        let names: Vec<_> =
-            clusters.iter().map(|(id, seeds)| format!("{id} at {}", seeds.join(", "))).collect();
-        Err(format!(
-            "its seeds lead to different clusters: {}. Correct the seeds, and give each cluster its own secret",
-            names.join(" and ")
-        ))
     }
 
     async fn join_by(&self, seed: &str) -> Result<()> {

@@ -147,6 +147,16 @@ async fn a_node_whose_seeds_lead_to_two_clusters_waits_and_names_both() {
         |node: &Node| new.backend().unready().contains(&node.topology().unwrap().cluster.to_string());
     until(new.env(), "both clusters are named", || is_named(&staging) && is_named(&production)).await;
     assert!(new.topology().is_none());
+
+    // A client does not wait long for its further addresses, so a busy machine may need several attempts.
+    let uri = format!("ringkeep://{},{}", staging.address().unwrap(), production.address().unwrap());
+    let deadline = new.env().deadline(TIMEOUT);
+    while !Client::connect(&uri, env())
+        .await
+        .is_err_and(|error| error.message().contains("different clusters"))
+    {
+        assert!(!deadline.passed());
+    }
 }
 
 #[tokio::test(flavor = "multi_thread")]

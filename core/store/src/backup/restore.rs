@@ -294,8 +294,9 @@ async fn put(
     let write =
         WriteOptions { consistency: read.consistency, sloppy: read.sloppy, ..WriteOptions::default() };
     let held = match resolver {
-        Resolver::Lww if !merges => Vec::new(),
-        _ => bucket.read(key.clone()).options(read).await?.siblings,
+        Resolver::Lww if merges => return merge_last_write(bucket, key, values, write).await,
+        Resolver::Lww => Vec::new(),
+        Resolver::Siblings => bucket.read(key.clone()).options(read).await?.siblings,
     };
     let is_newer = |held: &Value| values.iter().all(|value| value.bytes != held.bytes);
     if merges && held.iter().any(is_newer) {
@@ -308,6 +309,26 @@ async fn put(
         }
     }
     Ok(())
+}
+
+/// Writes a value to a bucket with `lww`, unless the key has one. An eventual bucket has no conditions. But a write of the
+/// application in between stays as a sibling, and is then written again so that it wins.
+async fn merge_last_write(bucket: &Bucket, key: &Bytes, values: &[Value], write: WriteOptions) -> Result<()> {
+    let Some(mut written) = values.last().cloned() else { return Ok(()) };
+    let mut is_first = true;
+    loop {
+        let entry = bucket.read(key.clone()).options(majority(Kind::Eventual)).await?;
+        let hidden = entry.siblings.iter().rfind(|sibling| sibling.bytes != written.bytes);
+        written = match (entry.value()?, hidden) {
+            (None, _) if is_first => written,
+            (Some(shown), Some(hidden)) if shown.bytes == written.bytes && !is_first => hidden.clone(),
+            _ => return Ok(()),
+        };
+        let context = Some(entry.context().clone());
+        let options = WriteOptions { ttl: Some(ttl_of(&written)), context, ..write.clone() };
+        bucket.put(key.clone(), written.bytes.clone()).options(options).await?;
+        is_first = false;
+    }
 }
 
 fn ttl_of(value: &Value) -> Ttl {

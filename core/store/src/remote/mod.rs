@@ -44,7 +44,7 @@ impl Client {
     ///
     /// # Errors
     /// `InvalidArgument` for an invalid connection string, and for `consistency` or `sloppy` if the default
-    /// bucket is strong. `QuorumUnavailable` with a reason per address.
+    /// bucket is strong. `QuorumUnavailable` with a reason per address, or if they lead to different clusters.
     #[must_use]
     pub fn connect(uri: &str, env: Env) -> BoxFuture<'static, Result<Self>> {
         let options = ConnectOptions::parse(uri);
@@ -69,7 +69,9 @@ impl Client {
         tls.check_client(options.token.is_some())?;
         let settings = Settings::default();
         let transport = TcpTransport::new(&env, Limits::of(&settings)).secured_by(&tls)?;
-        Self::connect_with(options, settings, env, Arc::new(transport)).await
+        let client = Self::connect_with(options, settings, env, Arc::new(transport)).await?;
+        client.source.check_one_cluster().await?;
+        Ok(client)
     }
 
     /// Connects over the given transport.

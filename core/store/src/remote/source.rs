@@ -4,6 +4,8 @@ use std::collections::{BTreeSet, VecDeque};
 use std::sync::{Arc, Weak};
 use std::time::Duration;
 
+use futures_util::future::join_all;
+
 use crate::{MemberInfo, MemberStatus, Readiness, Status};
 use ringkeep_base::env::{BoxFuture, Deadline, Env};
 use ringkeep_base::error::{Error, ErrorKind, Result};
@@ -19,6 +21,9 @@ use ringkeep_wire::control::proto::{FetchTopology, JobReply, Peer, StartJob, Sta
 use ringkeep_wire::control::{self, Kind};
 use ringkeep_wire::{Hello, Request, Response};
 
+/// How long a new client waits for its further seeds, to compare their clusters, and how many it asks.
+const COMPARISON_TIME: Duration = Duration::from_millis(250);
+const COMPARED_MAX: usize = 16;
 /// Pause between rounds over all addresses.
 const ROUND_PAUSE: Duration = Duration::from_millis(50);
 /// Initial timeout per address, so that one hung member does not delay the client for long.
@@ -321,6 +326,17 @@ impl FetchedTopology {
                 ours.cluster
             ))),
         }
+    }
+
+    /// Fails if the seeds lead to several clusters. Another environment may have taken over one of their addresses.
+    pub(super) async fn check_one_cluster(&self) -> Result<()> {
+        let pool = self.peers.pool();
+        let deadline = self.env.deadline(COMPARISON_TIME);
+        let expanded = deadline.limit(join_all(self.seeds.iter().map(|seed| pool.expand(seed)))).await;
+        let mut addresses = expanded.unwrap_or_default().concat();
+        addresses.truncate(COMPARED_MAX);
+        join_all(addresses.iter().map(|address| pool.connection(address, deadline))).await;
+        pool.check_one_cluster(&addresses)
     }
 
     /// Returns why the relay is not ready. Empty if it is.

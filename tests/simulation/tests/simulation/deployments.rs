@@ -29,7 +29,7 @@ fn any_of(app: &Deployment, replicas: &[u32]) -> u32 {
     replicas[usize::try_from(app.env.random_below(replicas.len() as u64)).unwrap()]
 }
 
-fn cut_off(app: &Deployment, some: &[u32]) {
+pub(crate) fn cut_off(app: &Deployment, some: &[u32]) {
     for other in app.running().into_iter().filter(|other| !some.contains(other)) {
         some.iter().for_each(|one| app.network.cut_both(&format!("m{one}"), &format!("m{other}")));
     }

@@ -6,7 +6,7 @@ use ringkeep::ErrorKind;
 use ringkeep_simulation::deployment::Deployment;
 use ringkeep_simulation::platform::Platform;
 
-use crate::deployments::with_replicas;
+use crate::deployments::{cut_off, with_replicas};
 use crate::seeds::{on_all_threads, seeds};
 
 const SECOND: Duration = Duration::from_secs(1);
@@ -96,6 +96,22 @@ fn newcomers_that_crash_together_take_nothing_with_them() {
 }
 
 #[test]
+fn a_single_replica_outlives_newcomers_that_crash() {
+    with_replicas(
+        1,
+        |settings| settings.expect = 1,
+        async |app| {
+            let newcomers = [app.add().await, app.add().await];
+            for newcomer in newcomers {
+                app.node(newcomer).ready_once().await.unwrap();
+            }
+            newcomers.into_iter().for_each(|newcomer| app.kill(newcomer));
+            app.check(0).await;
+        },
+    );
+}
+
+#[test]
 fn a_process_that_restarts_with_an_empty_disk_is_not_one_more_member() {
     with_three(async |app| {
         for seconds in [3, 3, 15, 3] {
@@ -154,6 +170,24 @@ fn a_member_hands_over_beside_a_dead_one_and_the_last_is_not_healthy() {
         assert_eq!(status.health, "degraded");
         assert!(status.notes[0].contains("only 1 of 3 members"), "{status:?}");
     });
+}
+
+#[test]
+fn a_handover_outlasts_a_short_fault_of_the_network() {
+    with_replicas(
+        5,
+        |_| {},
+        async |app| {
+            cut_off(app, &[3, 4]);
+            let heal = async {
+                app.env.sleep(SECOND * 8).await;
+                app.network.heal_all();
+            };
+            futures_util::future::join(app.stop(&[3, 4]), heal).await;
+            app.check(0).await;
+            assert_eq!(members(app), 3);
+        },
+    );
 }
 
 #[test]
