@@ -12,13 +12,13 @@ import sys
 from pathlib import Path
 from typing import Any
 
-from django.conf import settings  # type: ignore[import-untyped]
+from django import conf  # type: ignore[import-untyped]
 from django.core import checks  # type: ignore[import-untyped]
 
 
 def check_start(**_options: Any) -> list[Any]:
     """Warns if a cache is a node, and `wsgi.py` or `asgi.py` does not open it."""
-    ours = [cache for cache in settings.CACHES.values() if cache["BACKEND"].startswith("ringkeep.")]
+    ours = [cache for cache in conf.settings.CACHES.values() if cache["BACKEND"].startswith("ringkeep.")]
     locations = [os.fspath(cache.get("LOCATION", "")) for cache in ours]
     directories = [location for location in locations if "://" not in location]
     if not directories:
@@ -31,6 +31,7 @@ def check_start(**_options: Any) -> list[Any]:
 
 def _entry_points() -> list[Path]:
     """Returns the files of the applications that the settings name, or else those beside the settings."""
+    settings = conf.settings
     applications = [getattr(settings, name, None) for name in ("WSGI_APPLICATION", "ASGI_APPLICATION")]
     modules = [application.rpartition(".")[0] for application in applications if application]
     if not modules and settings.SETTINGS_MODULE:

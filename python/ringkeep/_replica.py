@@ -6,7 +6,8 @@ This is the only place where Ringkeep changes the state of its process. See deci
 from __future__ import annotations
 
 import collections
-import functools
+import contextlib
+import glob
 import logging
 import os
 import signal
@@ -23,13 +24,14 @@ _TERMINATED = 128 + signal.SIGTERM
 _UNWIND_TIME = 3.0
 #: The seconds between two looks at a web server.
 _WATCH_INTERVAL = 0.5
+_WATCHER = "ringkeep-sigterm"
 
 
 def prepare() -> None:
     """Called before an ephemeral node opens."""
     _log.log_deployment()
     if "uvicorn" in sys.modules or "gunicorn" in sys.modules:
-        _start_watching(os.getpid())
+        _start_watching()
     handler = signal.getsignal(signal.SIGTERM)
     if handler != signal.SIG_DFL:
         _let_uvicorn_exit(handler)
@@ -58,19 +60,37 @@ def _let_uvicorn_exit(handler: object) -> None:
         server._captured_signals = collections.deque(maxlen=0)
 
 
-@functools.cache
-def _start_watching(_process: int) -> None:
-    threading.Thread(target=_watch_server, name="ringkeep-sigterm", daemon=True).start()
+def _start_watching() -> None:
+    if all(thread.name != _WATCHER for thread in threading.enumerate()):
+        listeners = _sockets(os.getppid()) & _sockets(os.getpid()) if "gunicorn" in sys.modules else set()
+        threading.Thread(target=_watch_server, args=[listeners], name=_WATCHER, daemon=True).start()
 
 
-def _watch_server() -> None:
+def _watch_server(listeners: set[str]) -> None:
     """Begins the handover once uvicorn or gunicorn has got SIGTERM. They wait for open streams until they are killed."""
-    while True:
-        server = getattr(signal.getsignal(signal.SIGTERM), "__self__", None)
-        if getattr(server, "should_exit", False) or not getattr(server, "alive", True):
-            _ringkeep.begin_termination()
-            return
+    while not _is_stopping() or _is_replaced(listeners):
         time.sleep(_WATCH_INTERVAL)
+    _ringkeep.begin_termination()
+
+
+def _is_stopping() -> bool:
+    server = getattr(signal.getsignal(signal.SIGTERM), "__self__", None)
+    return getattr(server, "should_exit", False) or not getattr(server, "alive", True)
+
+
+def _is_replaced(listeners: set[str]) -> bool:
+    """Whether gunicorn goes on with another worker, as after a reload. It closes its listeners when it stops."""
+    return bool(listeners) and listeners <= _sockets(os.getppid())
+
+
+def _sockets(process: int) -> set[str]:
+    """Returns the sockets of a process, apart from its standard streams. Empty if the system does not tell."""
+    files = set()
+    for link in glob.glob(f"/proc/{process}/fd/*"):
+        if int(os.path.basename(link)) > 2:
+            with contextlib.suppress(OSError):
+                files.add(os.readlink(link))
+    return {file for file in files if file.startswith("socket:")}
 
 
 def _terminate(_number: int, _frame: FrameType | None) -> None:
@@ -80,9 +100,11 @@ def _terminate(_number: int, _frame: FrameType | None) -> None:
     if not threading.main_thread().is_alive():
         # Python waits for the other threads, and allows no new one.
         _end_now()
-    timer = threading.Timer(_UNWIND_TIME, _end_now)
-    timer.daemon = True
-    timer.start()
+    # If a handler of the application has called this one, it may have begun a longer drain.
+    if signal.getsignal(signal.SIGTERM) is _terminate:
+        timer = threading.Timer(_UNWIND_TIME, _end_now)
+        timer.daemon = True
+        timer.start()
     raise SystemExit(_TERMINATED)
 
 

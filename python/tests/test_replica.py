@@ -165,6 +165,62 @@ def test_a_server_that_waits_for_a_stream_hands_over_meanwhile(platform: Platfor
         assert process.poll() is None
 
 
+def test_a_reload_of_gunicorn_keeps_the_member(platform: Platform) -> None:
+    (platform.directory / "app.py").write_text("import time\ntime.sleep(4)\n" + OPEN + "print('opened')" + STREAMS)
+    port = free_port()
+    process = platform.start("-um", "gunicorn", "app:wsgi", "-t0", "--no-control-socket", f"-b127.0.0.1:{port}")
+    platform.until_logged("opened")
+    members = platform.members()
+    with socket.create_connection(("127.0.0.1", port)) as stream:
+        stream.sendall(b"GET / HTTP/1.1\r\nhost: app\r\n\r\n")
+        platform.until_logged("streaming")
+        process.send_signal(signal.SIGHUP)
+        platform.until_logged("opened", 2)
+        assert platform.members() == members
+
+
+DRAINS = OPEN + SERVE + """
+import signal
+def drain(*arguments):
+    try:
+        previous(*arguments)
+    except SystemExit:
+        pass
+previous = signal.signal(signal.SIGTERM, drain)
+serve()
+"""
+
+
+def test_a_new_process_lets_a_node_that_has_left_join_again(platform: Platform) -> None:
+    old = platform.start("-c", DRAINS)
+    platform.until_logged("serving")
+    old.terminate()
+    platform.until(lambda: len(platform.members()) == 1)
+    platform.start("-c", OPEN + SERVE + "serve()")
+    platform.until_logged("serving", 2)
+    assert len(platform.members()) == 2 and old.poll() is None
+
+
+def test_a_draining_process_that_takes_the_node_over_leaves_again(platform: Platform) -> None:
+    workers = []
+    for count in (1, 2):
+        workers.append(platform.start("-c", DRAINS))
+        platform.until_logged("serving", count)
+    for worker in workers:
+        worker.terminate()
+    platform.until(lambda: len(platform.members()) == 1)
+    epoch = platform.first.cluster.status().epoch
+    workers[0].kill()
+    platform.until(lambda: platform.first.cluster.status().epoch > epoch and len(platform.members()) == 1)
+
+
+def test_a_failed_handover_is_logged_while_the_application_drains(platform: Platform) -> None:
+    process = platform.start("-c", DRAINS, seeds="", create="true")
+    platform.until_logged("serving")
+    process.terminate()
+    platform.until_logged("ERROR ringkeep: this node closes without having handed over")
+
+
 CONTAINER = ("unshare", "--pid", "--fork", "--mount-proc", "--kill-child")
 needs_container = pytest.mark.skipif(
     subprocess.run(" ".join([*CONTAINER, "true"]), shell=True, capture_output=True).returncode != 0,
@@ -181,10 +237,10 @@ def test_process_1_hands_over_although_its_child_shares_the_node(platform: Platf
 
 
 @needs_container
-def test_a_replica_behind_a_shell_waits_for_a_grace_period(platform: Platform) -> None:
-    platform.start("-c", OPEN, wrapper=(*CONTAINER, "sh", "-c", '"$@"; exit', "-"), timeouts_close_ms="600000")
-    platform.until_logged("WARNING ringkeep: process 1 is a shell that ignores SIGTERM")
-    time.sleep(1)
+def test_a_replica_behind_a_shell_is_refused(platform: Platform) -> None:
+    process = platform.start("-c", OPEN, wrapper=(*CONTAINER, "sh", "-c", '"$@"; exit', "-"), seeds="app.invalid")
+    assert process.wait(TIMEOUT) == 1
+    assert "process 1 is a shell that ignores SIGTERM" in platform.log()
     assert not (platform.directory / "data").exists()
 
 

@@ -22,6 +22,8 @@ const CLOSE_MARGIN: Duration = Duration::from_secs(10);
 const DRAIN_TIME: Duration = Duration::from_secs(1);
 /// Pause between such attempts to leave.
 const LEAVE_INTERVAL: Duration = Duration::from_millis(500);
+/// Pause after a success. A process that takes the node over joins again, and must leave during its probation.
+const REJOIN_INTERVAL: Duration = Duration::from_secs(3);
 
 #[derive(Clone)]
 struct Remembered {
@@ -57,16 +59,18 @@ impl Remembered {
             return self.close().await;
         }
         while !self.scope.is_closed() {
-            if (is_process_1() || !self.is_shared()) && self.leave().await.is_ok() {
-                return;
-            }
-            self.store.env().sleep(LEAVE_INTERVAL).await;
+            let has_left = (is_process_1() || !self.is_shared()) && self.leave().await.is_ok();
+            self.store.env().sleep(if has_left { REJOIN_INTERVAL } else { LEAVE_INTERVAL }).await;
         }
     }
 
     async fn close(self) {
         // No caller is left to receive an error.
-        if is_process_1() && self.is_shared() {
+        if is_process_1()
+            && self.is_shared()
+            && let Some(attached) = &self.attached
+        {
+            attached.forbid_takeover();
             let _left = self.leave().await;
         }
         let _closed = self.store.close(None).await;

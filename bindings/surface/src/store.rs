@@ -154,7 +154,7 @@ impl StoreHandle {
         let store_scope = Arc::clone(&scope);
         Op::new(&scope, Kind::Lifecycle, async move {
             let env = Env::system(store_scope.handle().clone())?;
-            ringkeep_node::outwait_deaf_replica(&settings, &env).await;
+            ringkeep_node::check_reached_by_sigterm(&settings)?;
             let opened = if settings.attach {
                 attach(settings, env).await?
             } else {

@@ -20,7 +20,7 @@ mod requests;
 mod topology;
 
 pub use administration::{BackedUp, OnProgress, Restored, verify_backup};
-pub use ephemeral::outwait_deaf_replica;
+pub use ephemeral::check_reached_by_sigterm;
 pub use gateways::Gateway;
 pub use health::{Operation, OperationLatency, PeerLoad};
 

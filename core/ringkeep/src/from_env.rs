@@ -31,10 +31,10 @@ impl StoreSettings {
     ///
     /// # Errors
     /// The same as for [`Node::open`], [`Attached::open`] and [`Client::connect`]. `InvalidArgument` if the name in
-    /// the seeds does not list an ephemeral node for a minute.
+    /// the seeds does not list an ephemeral node for a minute, or if a shell swallows its SIGTERM.
     pub async fn open(self, env: Env) -> Result<Store> {
         if let Self::Node(settings) = &self {
-            ringkeep_node::outwait_deaf_replica(settings, &env).await;
+            ringkeep_node::check_reached_by_sigterm(settings)?;
         }
         let store = match self {
             Self::Node(settings) if settings.attach => Attached::open(*settings, env).await?.store().clone(),

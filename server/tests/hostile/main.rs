@@ -82,6 +82,18 @@ async fn large_values(bucket: &Bucket) -> usize {
     }
 }
 
+/// Gives a key its `number`th value. On a slow machine, a large one can make its coordinator seem dead.
+async fn put_patiently(bucket: &ringkeep::Bucket, key: &'static str, bytes: usize, number: usize) {
+    let deadline = bucket.env().deadline(TIMEOUT);
+    while let Err(error) = bucket.put(key, vec![b'7'; bytes]).await {
+        assert!(error.retryable() && !deadline.passed(), "{error}");
+        let entry = bucket.read(key).consistency(ringkeep::Consistency::All).await.unwrap();
+        if entry.siblings().len() >= number {
+            return;
+        }
+    }
+}
+
 impl Target {
     async fn start(size: usize) -> Self {
         let (directory, env) =
@@ -98,14 +110,16 @@ impl Target {
         let honest = Client::connect_by(options, env.clone()).await.unwrap();
         let eventual = BucketSettings::eventual("eventual", Replicas::Count(3));
         honest.create_bucket(BucketSettings { resolver: Resolver::Siblings, ..eventual }).await.unwrap();
-        for key in SIBLING_KEYS.iter().chain(&SIBLING_KEYS) {
+        for key in SIBLING_KEYS {
             // Without a context, the second write becomes a sibling. Together they are the largest record.
-            honest.bucket("eventual").put(*key, vec![b'7'; (8 << 20) - (64 << 10)]).await.unwrap();
+            for number in [1, 2] {
+                put_patiently(&honest.bucket("eventual"), key, (8 << 20) - (64 << 10), number).await;
+            }
         }
         for bucket in [honest.default_bucket(), honest.bucket("eventual")] {
             for (keys, bytes) in [(&LARGE_KEYS[..], 8 << 20), (&MEDIUM_KEYS[..], 60_000)] {
                 for key in keys {
-                    bucket.put(*key, vec![b'7'; bytes]).await.unwrap();
+                    put_patiently(&bucket, key, bytes, 1).await;
                 }
             }
             let long = (0..300).map(|number| (format!("{{a}}{number:04000}"), "v"));

@@ -49,7 +49,7 @@ impl Administration {
             let look = |topology: &Topology| tell(&progress, topology, number, whole, "handed over");
             if !is_ephemeral {
                 admin.moves.left(&look).await?;
-            } else if !admin.departures.leave(&look).await? {
+            } else if !admin.departures.leave_early(&look).await? {
                 progress.set(1.0, "no other member stays, so this node keeps its data");
                 admin.env.spawn(Arc::clone(&admin).stay_closing());
                 return Ok(());

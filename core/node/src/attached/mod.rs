@@ -117,6 +117,12 @@ impl Attached {
         self.core.presence.lock().as_ref().is_some_and(Presence::is_last)
     }
 
+    /// Keeps the other processes from taking the node over until this one has ended. They would join the cluster again.
+    #[doc(hidden)]
+    pub fn forbid_takeover(&self) {
+        presence::announce_end(self.core.directory());
+    }
+
     /// The store.
     #[must_use]
     pub fn store(&self) -> &Store {
@@ -183,13 +189,17 @@ impl AttachedCore {
         }))
     }
 
+    fn directory(&self) -> &Path {
+        Path::new(&self.socket).parent().unwrap_or(Path::new(""))
+    }
+
     /// Like `begin`. If the node is ephemeral, this process also counts as one of those that keep it in the cluster.
     async fn enter(self: &Arc<Self>) -> Result<()> {
         if !self.settings.ephemeral {
             return self.begin().await;
         }
         // Before `begin` if possible, so that the node does not leave in between. A new directory must stay empty.
-        let directory = Path::new(&self.socket).parent().unwrap_or(Path::new(""));
+        let directory = self.directory();
         if Path::new(&self.socket).exists() {
             self.become_present(directory).await?;
         }
@@ -298,6 +308,9 @@ impl AttachedCore {
     async fn take_over(&self) -> Result<()> {
         let _turn = self.turn.lock().await;
         self.check_open()?;
+        if presence::is_ending(self.directory()) {
+            return Err(Error::new(ErrorKind::Locked, "process 1 of this container is ending"));
+        }
         let env = Env::system(self.env.handle().clone())?;
         let node = (self.open)(self.settings.clone(), env).await?;
         let served = match self.check_open() {

@@ -8,6 +8,21 @@ use std::path::Path;
 use ringkeep_base::error::{Error, Result};
 
 const FILE: &str = "attach.lock";
+/// Locked by a process whose end will kill the others.
+const END_FILE: &str = "attach.end";
+
+/// Makes [`is_ending`] true for as long as this process lives.
+pub(super) fn announce_end(directory: &Path) {
+    if let Ok(file) = File::create(directory.join(END_FILE))
+        && file.try_lock().is_ok()
+    {
+        std::mem::forget(file);
+    }
+}
+
+pub(super) fn is_ending(directory: &Path) -> bool {
+    File::open(directory.join(END_FILE)).is_ok_and(|file| file.try_lock_shared().is_err())
+}
 
 /// This process's lock. Dropping it releases the lock.
 #[derive(Debug)]

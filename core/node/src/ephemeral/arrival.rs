@@ -195,11 +195,21 @@ impl Arrival {
         self.was_ready.load(Ordering::Acquire)
     }
 
-    /// Checks what `from_env` waits for.
+    /// Checks what `from_env` waits for. A new process needs a member, so a node that has left joins again.
     ///
     /// # Errors
     /// `QuorumUnavailable` while it has to wait, `InvalidArgument` if that is of no use.
     pub(crate) fn check_was_ready(&self) -> Result<()> {
+        let standing = &self.topology.standing;
+        if standing.has_left() && !self.gate.is_closed() {
+            self.gate.supersede();
+        }
+        let is_departing = self.topology.current().is_some_and(|topology| {
+            self.topology.number().is_some_and(|me| topology.departing.contains_key(&me))
+        });
+        if standing.is_closing() || standing.has_left() || is_departing {
+            return Err(unready("this node is leaving the cluster, and joins it again afterwards"));
+        }
         if self.was_ready() {
             return Ok(());
         }

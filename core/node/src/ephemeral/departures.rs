@@ -79,6 +79,57 @@ impl Departures {
         }
     }
 
+    /// Like `leave`, while the application still runs. It logs a failure, because a kill may come before any close.
+    ///
+    /// # Errors
+    /// The same as for `leave`.
+    pub(crate) async fn leave_early(&self, look: &(dyn Fn(&Topology) + Send + Sync)) -> Result<bool> {
+        let is_repeated = self.topology.standing.is_closing();
+        let mut leaving = Box::pin(self.leave(look));
+        if is_repeated {
+            return leaving.await;
+        }
+        let time = Duration::from_millis(self.settings.timeouts.close_ms);
+        let Ok(left) = self.env.deadline(time).limit(&mut leaving).await else {
+            self.log_overdue(time);
+            return leaving.await;
+        };
+        self.log_outcome(&left);
+        left
+    }
+
+    pub(crate) fn log_outcome(&self, left: &Result<bool>) {
+        match left {
+            Ok(true) => {}
+            Ok(false) => {
+                self.log_failure("no other member answers and stays. Let replicas stop one at a time");
+            }
+            Err(error) => self.log_failure(error.message()),
+        }
+    }
+
+    pub(crate) fn log_overdue(&self, time: Duration) {
+        if self.topology.missed().is_empty() {
+            self.log_failure(&format!(
+                "{time:.1?} were not enough. Raise timeouts.close_ms and the grace period of the platform"
+            ));
+        } else {
+            self.log_failure("other members do not answer. Check them with \"ringkeep status\"");
+        }
+    }
+
+    fn log_failure(&self, reason: &str) {
+        let (Some(topology), Some(me)) = (self.topology.current(), self.topology.number()) else { return };
+        let owned =
+            topology.partition_ids().filter(|partition| topology.holders(*partition).contains(&me)).count();
+        if owned > 0 && self.settings.listen.is_some() {
+            notice::error(&format!(
+                "this node closes without having handed over {owned} partitions: {reason}. Their data is lost if most \
+                of their owners lose their directories"
+            ));
+        }
+    }
+
     /// Proposes to leave, as often as necessary. Returns once there is nobody to take the data.
     async fn leave_while_another_stays(&self, me: NodeNumber) -> Result<()> {
         let window = self.env.deadline(CLOSING_WINDOW);

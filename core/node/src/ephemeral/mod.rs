@@ -15,4 +15,4 @@ mod shell;
 pub(crate) use arrival::Arrival;
 pub(crate) use departures::Departures;
 pub(crate) use incarnations::{Incarnation, Incarnations};
-pub use shell::outwait_deaf_replica;
+pub use shell::check_reached_by_sigterm;

@@ -1,45 +1,67 @@
-//! Replicas that a shell has started as process 1 of a container. The shell ignores SIGTERM, so an old replica seems
-//! healthy until it is killed. A deployment would meanwhile go on, and kill the next ones seconds later.
+//! Refuses replicas that a shell has started as process 1 of a container. The shell ignores SIGTERM, so old replicas
+//! seem healthy until they are killed, and a deployment kills several at once.
 
-use std::time::Duration;
+use std::net::SocketAddr;
+use std::path::PathBuf;
 
-use super::notice;
-use ringkeep_base::{Env, Settings};
+use ringkeep_base::{Error, Result, Settings};
 
 const SHELLS: [&str; 4] = ["sh", "ash", "bash", "dash"];
 const SIGTERM_MASK: u64 = 1 << (15 - 1);
-/// The unit of times in `/proc`.
-const TICK_MS: u64 = 10;
-/// The grace period of a platform ends within this time after `timeouts.close_ms`.
-const GRACE_MARGIN: Duration = Duration::from_secs(10);
+/// The numbers of two fields in proc_pid_stat(5).
+const PARENT: usize = 4;
+const CAUGHT_SIGNALS: usize = 34;
 
-/// Delays `from_env` in such a container, until the replica that was told to stop at its start has been killed.
+/// Checks that the platform's SIGTERM can reach this replica.
+///
+/// # Errors
+/// `InvalidArgument` if a shell swallows it, unless `wait` is off or all seeds are on this machine.
 #[doc(hidden)]
-pub async fn outwait_deaf_replica(settings: &Settings, env: &Env) {
-    if !settings.ephemeral || !settings.wait || settings.seeds.is_empty() {
-        return;
+pub fn check_reached_by_sigterm(settings: &Settings) -> Result<()> {
+    let is_deployed =
+        settings.ephemeral && settings.wait && !settings.seeds.iter().all(|seed| is_local(seed));
+    if is_deployed && is_shell(1) && ignores_sigterm(1) && is_command_of_container() {
+        let text = "process 1 is a shell that ignores SIGTERM, so a deployment would kill replicas without a \
+            handover: write \"exec\" before the command that starts the application";
+        return Err(Error::invalid(text).during("open"));
     }
-    let stat = std::fs::read_to_string("/proc/1/stat").unwrap_or_default();
-    let command = std::fs::read_to_string("/proc/1/cmdline").unwrap_or_default();
-    let program = command.split('\0').next().and_then(|path| path.rsplit('/').next());
-    let is_shell = program.is_some_and(|program| SHELLS.contains(&program));
-    let Some(started) = start_if_deaf(&stat).filter(|_| is_shell) else { return };
-    let grace = Duration::from_millis(settings.timeouts.close_ms) + GRACE_MARGIN;
-    let left = grace.saturating_sub(env.uptime().saturating_sub(started));
-    if !left.is_zero() {
-        notice::warn(&format!(
-            "process 1 is a shell that ignores SIGTERM, so replicas are killed without a handover: start the \
-            application with exec. This one waits {left:.0?}, so that only one is killed at a time"
-        ));
-        env.sleep(left).await;
-    }
+    Ok(())
 }
 
-/// The uptime at which a process has started, if it has no handler for SIGTERM. See proc_pid_stat(5).
-fn start_if_deaf(stat: &str) -> Option<Duration> {
+fn is_local(seed: &str) -> bool {
+    seed.starts_with("localhost")
+        || seed.parse::<SocketAddr>().is_ok_and(|address| address.ip().is_loopback())
+}
+
+fn ignores_sigterm(process: u64) -> bool {
+    stat_field(process, CAUGHT_SIGNALS).is_some_and(|caught| caught & SIGTERM_MASK == 0)
+}
+
+/// Whether only shells and this program lie between process 1 and this process. Any other program may be the
+/// platform itself, as in a test.
+fn is_command_of_container() -> bool {
+    let mut process = u64::from(std::process::id());
+    let own_program = program(process);
+    while process != 1 && (is_shell(process) || program(process) == own_program) {
+        let Some(parent) = stat_field(process, PARENT) else { break };
+        process = parent;
+    }
+    process == 1
+}
+
+fn program(process: u64) -> Option<PathBuf> {
+    std::fs::read_link(format!("/proc/{process}/exe")).ok()
+}
+
+fn is_shell(process: u64) -> bool {
+    let command = std::fs::read_to_string(format!("/proc/{process}/cmdline")).unwrap_or_default();
+    let name = command.split('\0').next().and_then(|path| path.rsplit('/').next());
+    name.is_some_and(|name| SHELLS.contains(&name))
+}
+
+fn stat_field(process: u64, number: usize) -> Option<u64> {
+    let stat = std::fs::read_to_string(format!("/proc/{process}/stat")).ok()?;
+    // The second field is a name in brackets, which may contain anything.
     let (_, rest) = stat.rsplit_once(')')?;
-    let field = |number: usize| rest.split_whitespace().nth(number - 3)?.parse::<u64>().ok();
-    let started = Duration::from_millis(field(22)?.saturating_mul(TICK_MS));
-    let caught = field(34)?;
-    (caught & SIGTERM_MASK == 0).then_some(started)
+    rest.split_whitespace().nth(number - 3)?.parse().ok()
 }

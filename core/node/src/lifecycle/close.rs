@@ -9,11 +9,10 @@ use parking_lot::Mutex;
 
 use super::{NodeContext, ShutdownGate, engines};
 use crate::NodeCore;
-use crate::ephemeral::{Departures, notice};
+use crate::ephemeral::Departures;
 use crate::topology::NodeTopology;
 use ringkeep_base::env::{BoxFuture, poll_once};
 use ringkeep_base::error::Result;
-use ringkeep_peers::TopologySource;
 use ringkeep_wire::Serving;
 
 /// How long a closing node waits for peers to read its responses.
@@ -106,25 +105,9 @@ impl Shutdown {
     }
 
     async fn leave_within(&self, time: Duration) {
-        let reason = match self.context.env.deadline(time).limit(self.departures.leave(&|_| {})).await {
-            Ok(Ok(true)) => return,
-            Ok(Ok(false)) => "no other member answers and stays. Let replicas stop one at a time".to_owned(),
-            Ok(Err(error)) => error.message().to_owned(),
-            Err(_) if !self.topology.missed().is_empty() => {
-                "other members do not answer. Check them with \"ringkeep status\"".to_owned()
-            }
-            Err(_) => format!(
-                "{time:.1?} were not enough. Raise timeouts.close_ms and the grace period of the platform"
-            ),
-        };
-        let (Some(topology), Some(me)) = (self.topology.current(), self.topology.number()) else { return };
-        let owned =
-            topology.partition_ids().filter(|partition| topology.holders(*partition).contains(&me)).count();
-        if owned > 0 && self.context.settings.listen.is_some() {
-            notice::error(&format!(
-                "this node closes without having handed over {owned} partitions: {reason}. Their data is lost if most \
-                of their owners lose their directories"
-            ));
+        match self.context.env.deadline(time).limit(self.departures.leave(&|_| {})).await {
+            Ok(left) => self.departures.log_outcome(&left),
+            Err(_) => self.departures.log_overdue(time),
         }
     }
 
