@@ -180,6 +180,18 @@ class Queue {
     if (call(rk_claim, detail::ms(lease), detail::ms(wait), max_attempts_, &raw) == RK_NOT_FOUND) return std::nullopt;
     return Claim(raw);
   }
+  // A worker's loop: calls work for each job, which is done when that returns. An exception gives the job back, and
+  // ends the loop. Otherwise it outlasts outages, and ends when another thread closes the store.
+  void jobs(const std::function<void(Claim &)> &work, Time lease = std::nullopt) {
+    while (std::optional<Claim> job = next(lease)) {
+      work(*job);
+      try {
+        job->done();
+      } catch (const Error &) {
+        // At worst, the job is delivered again.
+      }
+    }
+  }
   rk_job_counts stats() const {
     rk_job_counts counts{};
     call(rk_count_jobs, &counts);
@@ -207,6 +219,13 @@ class Queue {
   bool discard(std::string_view id) { return call(rk_discard_job, detail::bytes(id)) == RK_OK; }
 
  private:
+  std::optional<Claim> next(Time lease) {
+    try {
+      return claim(lease, std::chrono::hours(24 * 365 * 100));
+    } catch (const Closed &) {
+      return std::nullopt;
+    }
+  }
   friend class Bucket;
   Queue(std::shared_ptr<rk_bucket> bucket, std::string_view name, std::int64_t max_attempts)
       : bucket_(std::move(bucket)), name_(name), max_attempts_(max_attempts) {}
@@ -314,6 +333,16 @@ class Bucket {
     detail::check([&](rk_error *error) {
       return rk_publish(bucket_.get(), detail::bytes(channel), detail::bytes(value), &opts, error);
     });
+  }
+  // Deletes a queue with all of its jobs, also the claimed and the dead ones. After a failure, jobs that were already
+  // deleted stay deleted. Returns their number.
+  std::uint64_t delete_queue(std::string_view queue, const Options &options = {}) {
+    rk_opts opts = options.raw();
+    std::uint64_t out{};
+    detail::check([&](rk_error *error) {
+      return rk_delete_queue(bucket_.get(), detail::bytes(queue), &opts, &out, error);
+    });
+    return out;
   }
   // Counts the keys that have a value. Returns their number.
   std::uint64_t count(const Range &range = {}, const Options &options = {}) const {

@@ -10,6 +10,8 @@ class SessionStore extends Store {
   #bucket
   #prefix
   #ttl
+  /** The ids under which sessions were found or saved. If such a key is gone, its session has ended. */
+  #stored = new WeakMap()
 
   constructor(store, o = {}) {
     super()
@@ -24,12 +26,33 @@ class SessionStore extends Store {
     return cookie?.expires ? Math.max(1, new Date(cookie.expires) - Date.now()) : this.#ttl
   }
 
+  createSession(request, fields) {
+    const session = super.createSession(request, fields)
+    this.#stored.set(session, session.id)
+    return session
+  }
+
   get(id, callback) {
-    answer(callback, async () => (await this.#bucket.get(this.#prefix + id)) ?? null)
+    answer(callback, async () => {
+      const { siblings: [session], expires: [expires] } = await this.#bucket.read(this.#prefix + id)
+      if (session === undefined) return null
+      // `touch` moves only the expiry of the key.
+      if (session.cookie?.expires && expires) session.cookie.expires = new Date(expires).toISOString()
+      this.#stored.set(session, id)
+      return session
+    })
   }
 
   set(id, session, callback) {
-    answer(callback, async () => void (await this.#bucket.put(this.#prefix + id, session, { ttl: this.#left(session) })))
+    answer(callback, async () => {
+      const ifPresent = this.#stored.get(session) === id
+      try {
+        await this.#bucket.put(this.#prefix + id, session, { ttl: this.#left(session), ifPresent })
+      } catch (error) {
+        if (error.code !== 'RINGKEEP_CONDITION_FAILED') throw error
+      }
+      this.#stored.set(session, id)
+    })
   }
 
   touch(id, session, callback) {

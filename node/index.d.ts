@@ -179,6 +179,11 @@ export class Bucket<V = Buffer> {
   ): Promise<{ allowed: boolean; remaining: number; retryAfter: number }>
   /** Sends a message to all who subscribe to the channel now. Each gets it at most once. Nothing is stored. */
   publish(channel: Bytes, value: Input<V>, o?: Pick<ChangeOptions, 'timeout' | 'signal'>): Promise<void>
+  /**
+   * Deletes a queue with all of its jobs, also the claimed and the dead ones. After a failure, jobs that were already
+   * deleted stay deleted. Returns their number.
+   */
+  deleteQueue(queue: Bytes, o?: Pick<ChangeOptions, 'timeout' | 'signal'>): Promise<number>
   /** Counts the keys that have a value. Returns their number. */
   count(o?: ScanOptions): Promise<number>
   /**

@@ -12,7 +12,10 @@ import type { Store } from './index.js'
  * Keyv that was created last, and `clear` uses that one.
  */
 export class KeyvStore extends EventEmitter {
-  /** Uses a bucket of this node or client. The caller remains responsible for closing the store. */
+  /**
+   * Uses a bucket of this node or client, by default `cache`. If that does not exist, it is created with a `maxBytes`
+   * of 256 MiB. The caller remains responsible for closing the store.
+   */
   constructor(store: Store, bucket?: string)
   opts: any
   namespace?: string | undefined

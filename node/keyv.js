@@ -3,22 +3,44 @@
 
 const { EventEmitter } = require('node:events')
 
+const MAX_BYTES = 256 * 1024 * 1024
+
 class KeyvStore extends EventEmitter {
+  #store
   #bucket
+  #opening
   // Keyv provides its iterator only for dialects that it knows.
   opts = { dialect: 'redis' }
   namespace
 
-  constructor(store, name = 'default') {
+  constructor(store, name = 'cache') {
     super()
     // Every Keyv with this store adds an error listener, so there is no limit.
     this.setMaxListeners(0)
+    this.#store = store
     this.#bucket = store.bucket(name, { codec: 'utf8' })
+  }
+
+  #open() {
+    return (this.#opening ??= this.#createUnlessPresent())
+  }
+
+  async #createUnlessPresent() {
+    try {
+      await this.#bucket.count({ prefix: '{ringkeep}' }).catch((error) => {
+        if (error.code !== 'RINGKEEP_NO_SUCH_BUCKET') throw error
+        return this.#store.cluster.createBucket(this.#bucket.name, { maxBytes: MAX_BYTES })
+      })
+    } catch (error) {
+      this.#opening = undefined
+      throw error
+    }
+    return this.#bucket
   }
 
   async get(key) {
     try {
-      return await this.#bucket.get(key)
+      return await (await this.#open()).get(key)
     } catch (error) {
       // Keyv treats a failed get as a missing key, so this event is the only sign of the error.
       this.emit('error', error)
@@ -26,24 +48,24 @@ class KeyvStore extends EventEmitter {
     }
   }
 
-  getMany(keys) {
-    return this.#bucket.getMany(keys)
+  async getMany(keys) {
+    return (await this.#open()).getMany(keys)
   }
 
   async set(key, value, ttl) {
-    await this.#bucket.put(key, value, { ttl })
+    await (await this.#open()).put(key, value, { ttl })
   }
 
   async has(key) {
-    return (await this.#bucket.read(key)).siblings.length > 0
+    return (await (await this.#open()).read(key)).siblings.length > 0
   }
 
   async delete(key) {
-    const { siblings, context, version } = await this.#bucket.read(key)
+    const { siblings, context, version } = await (await this.#open()).read(key)
     if (siblings.length === 0) return false
     try {
       // Only eventual buckets take a context, and only strong ones a condition.
-      await this.#bucket.delete(key, version === undefined ? { context } : { ifPresent: true })
+      await (await this.#open()).delete(key, version === undefined ? { context } : { ifPresent: true })
     } catch (error) {
       // Another caller was faster.
       if (error.code === 'RINGKEEP_CONDITION_FAILED') return false
@@ -54,11 +76,11 @@ class KeyvStore extends EventEmitter {
 
   async clear() {
     // Keyv does not pass the namespace here. This is the one of the last Keyv created with this store.
-    await this.#bucket.clear({ prefix: prefixOf(this.namespace) })
+    await (await this.#open()).clear({ prefix: prefixOf(this.namespace) })
   }
 
   async *iterator(namespace) {
-    for await (const [key, value] of this.#bucket.scan({ prefix: prefixOf(namespace) })) yield [String(key), value]
+    for await (const [key, value] of (await this.#open()).scan({ prefix: prefixOf(namespace) })) yield [String(key), value]
   }
 }
 

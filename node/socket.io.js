@@ -2,7 +2,7 @@
 // An adapter for Socket.IO, on top of publish and subscribe. `socket.io.d.ts` documents it.
 
 const { setTimeout: sleep } = require('node:timers/promises')
-const { ClusterAdapterWithHeartbeat } = require('socket.io-adapter')
+const { Adapter, ClusterAdapterWithHeartbeat, MessageType } = require('socket.io-adapter')
 const { checkNames } = require('./lib/options.js')
 
 /** Packets that may wait for their turn. More are refused. */
@@ -23,10 +23,40 @@ class RingkeepAdapter extends ClusterAdapterWithHeartbeat {
     this.#bucket = store.bucket(bucket, { codec: 'utf8' })
     this.#channel = prefix + namespace.name
     this.#onError = onError
+    // Socket.IO up to 4.8.1 never calls `init`.
+    queueMicrotask(() => this.#listen())
+  }
+
+  init() {}
+
+  // The base class would serve the sockets of this server only after the cluster has answered.
+
+  broadcast(packet, opts) {
+    this.#tell(MessageType.BROADCAST, opts, { packet })
+    Adapter.prototype.broadcast.call(this, packet, opts)
+  }
+
+  addSockets(opts, rooms) {
+    this.#tell(MessageType.SOCKETS_JOIN, opts, { rooms })
+    Adapter.prototype.addSockets.call(this, opts, rooms)
+  }
+
+  delSockets(opts, rooms) {
+    this.#tell(MessageType.SOCKETS_LEAVE, opts, { rooms })
+    Adapter.prototype.delSockets.call(this, opts, rooms)
+  }
+
+  disconnectSockets(opts, close) {
+    this.#tell(MessageType.DISCONNECT_SOCKETS, opts, { close })
+    Adapter.prototype.disconnectSockets.call(this, opts, close)
+  }
+
+  #tell(type, { rooms, except = [], flags }, data) {
+    if (!flags?.local) this.publish({ type, data: { ...data, opts: { rooms: [...rooms], except: [...except], flags } } })
   }
 
   /** Receives the packets of the other servers, until the adapter or the store closes. */
-  async init() {
+  async #listen() {
     const { signal } = this.#closed
     while (!signal.aborted) {
       try {

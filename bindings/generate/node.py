@@ -131,7 +131,7 @@ def settings_interface(group: Group) -> str:
 def bucket_interfaces() -> str:
     settings = [(camel(name), each["about"], each.get("node")) for name, each in BUCKET_SETTINGS.items()]
     changing = [setting for setting in settings if setting[0] not in ("kind", "colocated")]
-    given = [(about, f"{name}?: {kind or 'number | null'} | undefined") for name, about, kind in changing]
+    given = [(about, f"{name}?: {(kind or 'number | null').removesuffix(' | undefined')} | undefined") for name, about, kind in changing]
     shown = [(about, f"{name}: {kind or 'number | undefined'}") for name, about, kind in settings]
     return "\n\n".join([
         interface("BucketSettings", "The settings of a bucket that can change. `null` removes a time.", given),

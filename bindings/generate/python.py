@@ -157,7 +157,7 @@ def bucket_classes() -> str:
     names = lines(
         "# The settings that are times. The core has them in milliseconds, with the suffix `_ms`.",
         listed("_TIMES = [", times, "]"),
-        "# The settings that a bucket always has.",
+        "# The settings that cannot be removed.",
         listed("_REQUIRED = [", required, "]"),
     )
     return "\n\n\n".join([

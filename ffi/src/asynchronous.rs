@@ -3,7 +3,7 @@
 use std::ffi::{c_int, c_void};
 use std::sync::Arc;
 
-use parking_lot::Mutex;
+use ringkeep_surface::sync::Mutex;
 use ringkeep_surface::{Error, Op, Operation, Queue, Reply, Result, StoreHandle, Ticket, Wake, errors};
 
 use crate::bucket::{get_operation, hand_over, rk_bucket, shown};

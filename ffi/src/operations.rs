@@ -387,6 +387,48 @@ unsafe fn publish_operation(
     } })
 }
 
+/// Deletes a queue with all of its jobs, also the claimed and the dead ones. After a failure, jobs that
+/// were already deleted stay deleted. *out gets their number. out may be NULL. Options: timeout_ms.
+#[unsafe(no_mangle)]
+pub unsafe extern "C" fn rk_delete_queue(
+    b: *mut rk_bucket,
+    queue: rk_bytes,
+    o: *const rk_opts,
+    out: *mut u64,
+    err: *mut rk_error,
+) -> rk_status {
+    // SAFETY: the caller passes NULL or valid pointers.
+    unsafe { write("delete_queue", b, out, err, || delete_queue_operation(queue, o, false)) }
+}
+
+/// Like rk_delete_queue, but returns at once: see rk_get_async. The value of the entry is the result, as
+/// decimal text.
+#[unsafe(no_mangle)]
+pub unsafe extern "C" fn rk_delete_queue_async(
+    b: *mut rk_bucket,
+    queue: rk_bytes,
+    o: *const rk_opts,
+    q: *mut rk_queue,
+    cb: rk_done,
+    user: *mut c_void,
+    op: *mut *mut rk_op,
+) -> rk_status {
+    // SAFETY: the caller passes NULL or valid pointers.
+    unsafe { start(b, q, cb, user, op, || delete_queue_operation(queue, o, true), Completed::of) }
+}
+
+unsafe fn delete_queue_operation(
+    queue: rk_bytes,
+    o: *const rk_opts,
+    event_loop: bool,
+) -> Result<Operation> {
+    // SAFETY: the caller passes NULL or valid pointers.
+    Ok(unsafe { Operation::DeleteQueue {
+        queue: input::bytes(queue, "the queue")?,
+        options: input::unconditional_options(o, event_loop)?,
+    } })
+}
+
 /// Counts the keys that have a value. *out gets their number. range NULL: all keys.
 #[unsafe(no_mangle)]
 pub unsafe extern "C" fn rk_count(

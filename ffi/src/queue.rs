@@ -100,7 +100,8 @@ unsafe fn push_operation(
 
 /// Claims the oldest job of a queue. RK_NOT_FOUND: there is none after wait_ms; *out is NULL. lease_ms: how long
 /// the job stays claimed after this process has died; -1: 30 s. max_attempts: after this many attempts the job is
-/// dead; -1: 5.
+/// dead; -1: 5. The wait outlasts outages, and ends with RK_CLOSED when another thread closes the store. rk_close
+/// waits for the claims that are neither done, released nor freed.
 #[unsafe(no_mangle)]
 pub unsafe extern "C" fn rk_claim(
     b: *mut rk_bucket,

@@ -1,7 +1,7 @@
 //! Scans of ranges of keys.
 
 use bytes::Bytes;
-use parking_lot::Mutex;
+use ringkeep_surface::sync::Mutex;
 use ringkeep_surface::{ScanHandle, ScanItem, errors};
 
 use crate::bucket::{rk_bucket, shown};

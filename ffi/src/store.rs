@@ -5,7 +5,7 @@ use std::os::fd::{FromRawFd, OwnedFd};
 use std::sync::{Arc, Weak};
 use std::time::Duration;
 
-use parking_lot::Mutex;
+use ringkeep_surface::sync::Mutex;
 use ringkeep_surface::{
     ConnectOptions, Error, ErrorKind, Op, Queue, Result, StoreHandle, Variables, errors, fork, options,
 };

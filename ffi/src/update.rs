@@ -5,7 +5,7 @@ use std::ffi::c_void;
 
 use bytes::Bytes;
 use ringkeep_surface::{
-    Condition, Entry, Error, ErrorKind, LockHandle, Operation, Receipt, Reply, Result, WriteOptions, errors,
+    Entry, Error, ErrorKind, LockHandle, Operation, Receipt, Reply, Result, WriteOptions, errors,
 };
 
 use crate::bucket::rk_bucket;
@@ -120,7 +120,8 @@ pub unsafe extern "C" fn rk_update(
 
 /// Reads a value in a strong bucket. If there is none, one process calls its fn and stores the result, while the
 /// others wait for it, for up to wait_ms; -1: 60 s. If fn returns another status than RK_OK, nothing is stored, and
-/// the next one tries. *out gets the value. out may be NULL. Options of the write: ttl_ms, timeout_ms.
+/// the next one tries. Nothing is stored either if the key is written or deleted meanwhile.
+/// *out gets the value. out may be NULL. Options of the write: ttl_ms, timeout_ms.
 #[unsafe(no_mangle)]
 pub unsafe extern "C" fn rk_get_or_set(
     b: *mut rk_bucket,
@@ -141,7 +142,7 @@ pub unsafe extern "C" fn rk_get_or_set(
         if options.retry.is_some() {
             return Err(Error::invalid("this operation needs no retry: unset it, and call again"));
         }
-        let get = Operation::GetOrLock { key: key.clone(), wait: input::duration("wait_ms", wait_ms)? };
+        let get = Operation::GetOrLock { key, wait: input::duration("wait_ms", wait_ms)? };
         let lock: LockHandle = match wait(bucket.handle.run(get))? {
             Reply::Value(value) => {
                 out.give(rk_entry::of(value, None));
@@ -153,12 +154,8 @@ pub unsafe extern "C" fn rk_get_or_set(
         let decision = unsafe { change(r#fn, user, &rk_entry::of(None, None)) };
         let status = decision.and_then(|decision| match decision {
             Decision::Store(value) => {
-                // A value that was put meanwhile is newer.
-                let options = WriteOptions { condition: Some(Condition::Absent), ..options };
-                match bucket.run::<Receipt>(Operation::Put { key, value: value.clone(), options }) {
-                    Err(error) if error.kind() != ErrorKind::ConditionFailed => return Err(error),
-                    _ => out.give(rk_entry::of(Some(value), None)),
-                }
+                wait(lock.fill(value.clone(), options))?;
+                out.give(rk_entry::of(Some(value), None));
                 Ok(errors::OK)
             }
             Decision::Delete => Ok(errors::NOT_FOUND),

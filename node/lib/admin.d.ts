@@ -67,6 +67,10 @@ export interface BucketSettings {
   ttl?: number | null | undefined
   /** Whether Redis clients may run Lua scripts in a strong bucket. */
   scripts?: boolean | undefined
+  /**
+   * Makes a strong bucket a cache, which evicts the least recently used values beyond this size. It cannot be removed.
+   */
+  maxBytes?: number | undefined
   /** Whether each owner of a strong bucket answers reads itself. Writes then wait for all owners that read. */
   localReads?: boolean | undefined
 }
@@ -93,6 +97,10 @@ export interface BucketInfo {
   colocated: boolean
   /** Whether Redis clients may run Lua scripts in a strong bucket. */
   scripts: boolean
+  /**
+   * Makes a strong bucket a cache, which evicts the least recently used values beyond this size. It cannot be removed.
+   */
+  maxBytes: number | undefined
   /** Whether each owner of a strong bucket answers reads itself. Writes then wait for all owners that read. */
   localReads: boolean
 }

@@ -148,6 +148,18 @@ class Bucket {
     })
   }
 
+  deleteQueue(queue, o) {
+    return attempt(() => {
+      const start = (id) => native.bucketDeleteQueue(
+        this.#native,
+        id,
+        checkBytes('the queue', queue),
+        options.changeOptions(o, ['timeout', 'signal'])
+      )
+      return run(start, signalOf(o), this.#view.codec)
+    })
+  }
+
   count(o) {
     return attempt(() => {
       const start = (id) => native.bucketCount(this.#native, id, ...options.scanOptions(o))
@@ -230,8 +242,11 @@ class Bucket {
   async lock(key, o = {}, fn) {
     if (fn !== undefined) checkFunction('lock takes a function of the lock', fn)
     const start = (id) => native.bucketLock(this.#native, id, checkKey(key), options.lockOptions(o))
-    const lock = await run(start, signalOf(o), undefined, (_, id) => new Lock(loop.takeLock(id)))
-    return fn === undefined ? lock : holding(lock, fn, () => lock.release())
+    const taken = await run(start, signalOf(o), undefined, (_, id) => loop.takeLock(id))
+    const lock = new Lock(taken)
+    if (fn === undefined) return lock
+    taken.beginBlock()
+    return holding(lock, fn, () => lock.release())
   }
 
   async getOrSet(key, compute, o = {}) {
@@ -247,11 +262,7 @@ class Bucket {
       // No needless `await`, as in `merge`.
       const encoded = codec.encode(finished(isPromise(result) ? await result : result))
       const stored = codec.stored(encoded)
-      const given = options.writeOptions({ ttl, ifAbsent: true })
-      await run((id) => native.bucketPut(this.#native, id, checked, encoded, given), signal, codec).catch((error) => {
-        // A value that was put meanwhile is newer.
-        if (error.code !== 'RINGKEEP_CONDITION_FAILED') throw error
-      })
+      await run((id) => lock.fill(id, encoded, ttl), signal)
       return stored
     } finally {
       // If this fails, the release is repeated in the background.

@@ -56,6 +56,7 @@ const BUCKET = {
   ttl: ['ttl_ms', 'a number of milliseconds or null', removable, Number],
   colocated: ['colocated', 'a boolean', flag],
   scripts: ['scripts', 'a boolean', flag],
+  maxBytes: ['max_bytes', 'a whole number of bytes', owners],
   localReads: ['local_reads', 'a boolean', flag],
   // End of the generated settings.
 }

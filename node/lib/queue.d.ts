@@ -47,6 +47,12 @@ export interface Queue<V = Buffer> {
    */
   claim(o?: ClaimOptions): Promise<Claim<V> | undefined>
   claim<T>(o: ClaimOptions | undefined, fn: (job: Claim<V>) => T | Promise<T>): Promise<T | undefined>
+  /**
+   * The jobs for a worker's `for await`. A job is done when the loop goes on, unless it was released. An error or a
+   * `break` gives it back. The loop outlasts outages. It ends when the store closes or the signal aborts, or if there is
+   * no job for `wait`, which has no limit by default.
+   */
+  jobs(o?: ClaimOptions): AsyncIterableIterator<Claim<V>>
   stats(o?: Abortable): Promise<QueueStats>
   /** Lists the jobs that have used up their attempts. */
   dead(o?: Abortable): AsyncIterableIterator<DeadJob<V>>
@@ -70,6 +76,6 @@ export interface Claim<V = Buffer> extends AsyncDisposable {
   check(): void
   /** Removes the job from its queue. Rejects with a ConditionFailedError if the lease was lost. */
   done(): Promise<void>
-  /** Gives the job back, to be claimed again after `delay`. After its last attempt, it is dead. */
+  /** Gives the job back, to be claimed again after `delay`. After its last attempt, it is dead. If the signal of its claim has aborted, the attempt does not count. */
   release(o?: { delay?: number | undefined }): Promise<void>
 }

@@ -7,6 +7,9 @@ const { loop, native, now, run, signalOf } = require('./operations.js')
 const options = require('./options.js')
 const { asyncDispose, holding } = require('./strong.js')
 
+/** A wait without an end. */
+const FOREVER = 100 * 365 * 86_400_000
+
 class Queue {
   #bucket
   #name
@@ -42,8 +45,26 @@ class Queue {
     const given = [options.milliseconds('lease', o.lease), options.milliseconds('wait', o.wait), this.#maxAttempts]
     const claimed = await this.#run(native.bucketClaim, given, o, (_, id) => loop.takeClaim(id))
     if (claimed === null) return undefined
-    const job = new Claim(claimed, this.#codec)
+    const job = new Claim(claimed, this.#codec, signalOf(o))
     return fn === undefined ? job : holding(job, fn, () => job.done())
+  }
+
+  async *jobs(o = {}) {
+    options.checkNames(o, ['lease', 'wait', 'signal'])
+    for (;;) {
+      const job = await this.claim({ ...o, wait: o.wait ?? FOREVER }).catch((error) => {
+        if (error?.code !== 'RINGKEEP_CLOSED' && !o.signal?.aborted) throw error
+      })
+      if (job === undefined) return
+      let goesOn = false
+      try {
+        yield job
+        goesOn = true
+      } finally {
+        // At worst, the job is delivered again.
+        await (goesOn ? job.done() : job.release()).catch(() => {})
+      }
+    }
   }
 
   async stats(o = {}) {
@@ -82,8 +103,10 @@ class Queue {
 
 class Claim {
   #native
+  #signal
 
-  constructor(claimed, codec) {
+  constructor(claimed, codec, signal) {
+    this.#signal = signal
     this.#native = claimed
     let value
     // Decoded on first use, so that a value which does not fit the codec fails its job and not the claim.
@@ -106,7 +129,8 @@ class Claim {
   async release(o = {}) {
     options.checkNames(o, ['delay'])
     const delay = options.milliseconds('delay', o.delay) ?? 0
-    await run((id) => this.#native.release(id, delay))
+    const isStopped = delay === 0 && this.#signal?.aborted && this.#signal.reason?.name !== 'TimeoutError'
+    await run((id) => (isStopped ? this.#native.stop(id) : this.#native.release(id, delay)))
   }
 
   [asyncDispose]() {

@@ -270,3 +270,31 @@ describe('every wait', () => {
     assert.equal((await all).filter(({ reason }) => reason instanceof ClosedError).length, 9999)
   })
 })
+
+test('a_loop_finishes_each_job_and_close_waits_for_the_last', async (t) => {
+  const { db, json } = await opened(t)
+  const mail = json.queue('mail')
+  for (const value of [1, 2, 3]) await mail.push(value)
+  const waiting = []
+  let closing
+  for await (const job of mail.jobs()) {
+    if (job.value === 2) closing = db.close({ timeout: wait })
+    const stats = await mail.stats()
+    waiting.push([stats.waiting, stats.claimed])
+  }
+  await closing
+  assert.deepEqual(waiting, [[2, 1], [1, 1]])
+})
+
+test('a_job_that_is_given_back_after_its_signal_has_aborted_keeps_its_attempts', async (t) => {
+  const mail = (await opened(t)).json.queue('mail', { maxAttempts: 1 })
+  await mail.push(1)
+  const stop = new AbortController()
+  for await (const _ of mail.jobs({ signal: stop.signal })) {
+    stop.abort()
+    break
+  }
+  assert.equal((await mail.stats()).waiting, 1)
+  for await (const _ of mail.jobs()) break
+  assert.equal((await mail.stats()).dead, 1)
+})

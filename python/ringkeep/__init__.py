@@ -188,7 +188,7 @@ def from_env(path: PathLike | None = None, *, wait: bool = True) -> Node | Clien
     InvalidArgument.
 
     `path` is the data directory of a node, unless `RINGKEEP_PATH` names another one. All processes that give the
-    same one share a node, so call this in each worker of a server, after the fork.
+    same one share a node. A forked child attaches at its first call.
 
     With `RINGKEEP_EPHEMERAL`, it returns once the replica is ready, so that an old one may stop, unless `wait` is
     false. It raises InvalidArgument if the name in the seeds does not list this process for a minute. If the

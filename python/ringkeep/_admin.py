@@ -145,6 +145,8 @@ class BucketSettings(TypedDict, total=False):
     - `colocated`: Whether a strong bucket is one shard, so that a transaction can use any keys. It cannot
       change later.
     - `scripts`: Whether Redis clients may run Lua scripts in a strong bucket.
+    - `max_bytes`: Makes a strong bucket a cache, which evicts the least recently used values beyond this size.
+      It cannot be removed.
     - `local_reads`: Whether each owner of a strong bucket answers reads itself. Writes then wait for all owners
       that read.
     """
@@ -158,6 +160,7 @@ class BucketSettings(TypedDict, total=False):
     ttl: float | timedelta | None
     colocated: bool
     scripts: bool
+    max_bytes: int | None
     local_reads: bool
 
 
@@ -175,13 +178,25 @@ class BucketInfo:
     ttl: float | None
     colocated: bool
     scripts: bool
+    max_bytes: int | None
     local_reads: bool
 
 
 # The settings that are times. The core has them in milliseconds, with the suffix `_ms`.
 _TIMES = ["ttl"]
-# The settings that a bucket always has.
-_REQUIRED = ["kind", "n", "r", "w", "sloppy", "resolver", "colocated", "scripts", "local_reads"]
+# The settings that cannot be removed.
+_REQUIRED = [
+    "kind",
+    "n",
+    "r",
+    "w",
+    "sloppy",
+    "resolver",
+    "colocated",
+    "scripts",
+    "max_bytes",
+    "local_reads",
+]
 # End of the generated settings.
 
 

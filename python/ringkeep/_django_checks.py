@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import contextlib
-import functools
 import importlib.util
 import inspect
 import logging
@@ -50,9 +49,10 @@ def _opens_store(file: Path) -> bool:
     return any(b"from_env(" in line.partition(b"#")[0] for line in file.read_bytes().splitlines())
 
 
-@functools.cache
 def check_start_once() -> None:
     """Registers the check. Django loads a cache backend only during its checks, or at its first use."""
+    if check_start in checks.registry.registry.registered_checks:
+        return
     checks.register(check_start, checks.Tags.caches)
     frame = inspect.currentframe()
     while frame is not None and frame.f_code is not checks.run_checks.__code__:

@@ -74,6 +74,7 @@ class Opening(Coroutine[Any, Any, S]):
 
     async def __aenter__(self) -> S:
         self._opened = await self
+        await self._opened.__aenter__()
         return self._opened
 
     async def __aexit__(

@@ -1,11 +1,14 @@
-"""Queues of jobs for the asyncio API, and the listing of dead jobs for both APIs."""
+"""Queues of jobs for the asyncio API, and the loops over jobs for both APIs."""
 
 # A native method that returns None by its stub may return a `Pending` here.
 # mypy: disable-error-code="func-returns-value"
 
 from __future__ import annotations
 
+import signal
+import sys
 from collections.abc import AsyncIterator, Iterator
+from contextlib import suppress
 from types import TracebackType
 from typing import Generic, Self, TypeVar
 
@@ -13,9 +16,29 @@ from . import _ringkeep
 from ._pending import settled
 from ._strong import mark_repeated
 from ._types import DeadJob, QueueStats, Seconds
-from .errors import Error
+from .errors import Closed, Error
 
 T = TypeVar("T")
+
+#: A wait without an end, in seconds.
+_FOREVER = 100 * 365 * 86400
+
+
+def is_stop(error: BaseException, /) -> bool:
+    """Whether an exception means that the worker was told to stop, and not that its job has failed."""
+    if isinstance(error, SystemExit):
+        return error.code in (None, 0, 128 + signal.SIGINT, 128 + signal.SIGTERM)
+    asyncio = sys.modules.get("asyncio")
+    return isinstance(error, KeyboardInterrupt) or asyncio is not None and isinstance(error, asyncio.CancelledError)
+
+
+def jobs(queue: _ringkeep.Queue[T], lease: Seconds, wait: Seconds | None, /) -> Iterator[_ringkeep.Claim[T]]:
+    """Claims one job after the other."""
+    with suppress(Closed):
+        while job := queue.claim(lease=lease, wait=_FOREVER if wait is None else wait):
+            job._join_loop()
+            with job:
+                yield job
 
 
 def dead_jobs(queue: _ringkeep.Queue[T], /) -> Iterator[DeadJob[T]]:
@@ -53,6 +76,18 @@ class Queue(Generic[T]):
         """
         native = await settled(self._native.claim(lease=lease, wait=wait))
         return None if native is None else Claim(native)
+
+    async def jobs(self, *, lease: Seconds = 30, wait: Seconds | None = None) -> AsyncIterator[Claim[T]]:
+        """Yields the jobs for a worker's loop, each to be used in `async with`. At the latest, a job is done when the
+        loop goes on.
+
+        The loop outlasts outages. It ends when the store closes, or if there is no job for `wait` seconds.
+        """
+        with suppress(Closed):
+            while job := await self.claim(lease=lease, wait=_FOREVER if wait is None else wait):
+                job._native._join_loop()
+                async with job:
+                    yield job
 
     async def stats(self) -> QueueStats:
         """Returns the numbers of waiting, claimed and dead jobs, and the age of the oldest one that is ready."""
@@ -122,9 +157,4 @@ class Claim(Generic[T]):
     async def __aexit__(
         self, kind: type[BaseException] | None, error: BaseException | None, trace: TracebackType | None
     ) -> None:
-        try:
-            await (self.done() if error is None else self.release())
-        except Error:
-            # If the body has failed, its own exception says more.
-            if error is None:
-                raise
+        await settled(self._native._end(error))

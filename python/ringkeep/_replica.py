@@ -75,6 +75,9 @@ def _watch_server(listeners: set[str]) -> None:
 
 def _is_stopping() -> bool:
     server = getattr(signal.getsignal(signal.SIGTERM), "__self__", None)
+    # With `--preload`, this is the main process of gunicorn.
+    if getattr(server, "WORKERS", None):
+        return bool(getattr(server, "LISTENERS", None) == [] and not server.cfg.reuse_port)  # type: ignore[union-attr]
     return getattr(server, "should_exit", False) or not getattr(server, "alive", True)
 
 

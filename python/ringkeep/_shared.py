@@ -6,10 +6,12 @@ import os
 import threading
 
 from . import connect, from_env
-from ._ringkeep import Store
+from ._ringkeep import Bucket, Store
+from .errors import InvalidArgument, NoSuchBucket
 
-#: By process id, because a child can use neither the stores of its parent nor a lock that was held at the fork.
+#: By process id, because a child can use neither a node in the memory of its parent nor a lock that was held at the fork.
 _processes: dict[int, tuple[threading.Lock, dict[str, Store]]] = {}
+_known_buckets: set[tuple[Store, str]] = set()
 
 
 def shared_store(location: str) -> Store:
@@ -19,3 +21,24 @@ def shared_store(location: str) -> Store:
         if location not in stores:
             stores[location] = connect(location) if "://" in location else from_env(location or None)
         return stores[location]
+
+
+def cache_bucket(store: Store, name: str, max_bytes: int) -> Bucket[bytes]:
+    """Returns a bucket. If it does not exist, it is created as one that evicts."""
+
+    def exists() -> bool:
+        try:
+            store.bucket(name).count(prefix="{ringkeep}")
+        except NoSuchBucket:
+            return False
+        return True
+
+    if (store, name) not in _known_buckets and not exists():
+        try:
+            store.cluster.create_bucket(name, max_bytes=max_bytes)
+        except InvalidArgument:
+            # Another process may have created it with other settings.
+            if not exists():
+                raise
+    _known_buckets.add((store, name))
+    return store.bucket(name)

@@ -140,6 +140,7 @@ class Lock:
         return await settled(self._native.release())
 
     async def __aenter__(self) -> Self:
+        self._native.__enter__()
         return self
 
     async def __aexit__(

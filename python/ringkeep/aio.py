@@ -194,6 +194,13 @@ class Bucket(Generic[T]):
         outcome = self._native.publish(channel, value, timeout=timeout)
         return await end(outcome) if isinstance(outcome, Pending) else outcome
 
+    async def delete_queue(self, queue: Key, /, *, timeout: Seconds | None = None) -> int:
+        """Deletes a queue with all of its jobs, also the claimed and the dead ones. After a failure, jobs that
+        were already deleted stay deleted. Returns their number.
+        """
+        outcome = self._native.delete_queue(queue, timeout=timeout)
+        return await end(outcome) if isinstance(outcome, Pending) else outcome
+
     async def count(self, *, prefix: Key = b"") -> int:
         """Counts the keys that have a value. Returns their number."""
         outcome = self._native.count(prefix=prefix)
@@ -311,7 +318,8 @@ class Bucket(Generic[T]):
         """Returns the value of a key. If it has none, stores and returns what `compute()` returns.
 
         `compute` may be async. One process calls it. The others wait for it up to `wait` seconds, and then raise
-        Timeout. If `compute` raises or its process dies, the next one computes. Only in strong buckets.
+        Timeout. If `compute` raises or its process dies, the next one computes. If the key is written or deleted
+        meanwhile, the result is not stored. Only in strong buckets.
         """
         key = frozen_key(key)
         found = await settled(self._native._get_or_lock(key, compute, ttl, wait))
@@ -321,7 +329,7 @@ class Bucket(Generic[T]):
             value = compute()
             if isawaitable(value):
                 value = await value
-            return await settled(self._native._set(key, finished(value), ttl))
+            return await settled(self._native._fill(found, finished(value), ttl))
         finally:
             # The lock only spares others the work, so its loss is no failure.
             with suppress(Error):
@@ -541,7 +549,7 @@ class Store(Bucket[bytes]):
         return await settled(self._store.ready(timeout))
 
     async def close(self, timeout: float | None = None) -> None:
-        """Closes the store. Waits at most `timeout` seconds for running operations. Idempotent."""
+        """Closes the store. Waits at most `timeout` seconds for running jobs and operations. Idempotent."""
         outcome = self._store.close(timeout)
         try:
             await settled(outcome)

@@ -100,9 +100,11 @@ def test_django_shares_a_node_between_threads_and_with_the_application(run: Run,
         db["order"] = "kept"
         cache = RingkeepCache(sys.argv[1], {})
         cache.set("k", 1)
-        assert list(db) == [b"django::1:k", b"order"]
+        cache.set("django.contrib.sessions.cache7", 1)
+        assert list(db.bucket("cache")) == [b"django::1:k"]
+        assert list(db) == [b"django::1:django.contrib.sessions.cache7", b"order"]
         cache.clear()
-        assert list(db) == [b"order"]
+        assert list(db) == [b"order"] and not list(db.bucket("cache"))
     """
     run(code, str(tmp_path / "data"))
 
@@ -120,11 +122,11 @@ def test_django_counts_every_increment_and_keeps_the_expiry(ring: Ring) -> None:
 
     for incr in [cache.incr, lambda *arguments: asyncio.run(cache.aincr(*arguments))]:
         cache.set("hits", 0, 600)
-        before = ring.db.read("django::1:hits").expires
+        before = ring.db.bucket("cache").read("django::1:hits").expires
         assert incr("hits", Racing()) == 11
-        assert ring.db.read("django::1:hits").expires == before
-    assert cache.touch("hits", None) and ring.db.read("django::1:hits").expires == (None,)
-    assert cache.touch("hits", 600) and ring.db.read("django::1:hits").expires != (None,)
+        assert ring.db.bucket("cache").read("django::1:hits").expires == before
+    assert cache.touch("hits", None) and ring.db.bucket("cache").read("django::1:hits").expires == (None,)
+    assert cache.touch("hits", 600) and ring.db.bucket("cache").read("django::1:hits").expires != (None,)
 
 
 def test_one_caller_of_django_computes_a_missing_value(ring: Ring) -> None:
@@ -136,7 +138,13 @@ def test_one_caller_of_django_computes_a_missing_value(ring: Ring) -> None:
 
     with ThreadPoolExecutor(4) as pool:
         assert list(pool.map(lambda _: RingkeepCache(ring.uri, {}).get_or_set("k", compute), range(4))) == [None] * 4
-    assert runs == [1] and ring.db.read("django::1:k").expires != (None,)
+    assert runs == [1] and ring.db.bucket("cache").read("django::1:k").expires != (None,)
+
+    async def ask_together() -> None:
+        await asyncio.gather(*(RingkeepCache(ring.uri, {}).aget_or_set("other", compute) for _ in range(4)))
+
+    asyncio.run(ask_together())
+    assert runs == [1, 1]
 
 
 def flask_server(**settings: Any) -> Callable[[], int]:

@@ -17,7 +17,7 @@ from conftest import TIMEOUT, Run, free_port
 OUTSIDE = 'listen="127.0.0.1:0", seeds=["127.0.0.1:9"]'
 
 
-def test_an_inherited_handle_raises_forked_and_a_child_opens_its_own(run: Run) -> None:
+def test_an_inherited_node_in_memory_raises_forked_and_a_child_opens_its_own(run: Run) -> None:
     run(
         """
         import os, asyncio, ringkeep
@@ -31,8 +31,8 @@ def test_an_inherited_handle_raises_forked_and_a_child_opens_its_own(run: Run) -
             status = 1
             try:
                 calls = [lambda: db.get("k"), lambda: db.put("k", "v"), lambda: bucket.get("k"), lambda: next(scan),
-                         lambda: db.bucket("b"), db.metrics, db.close, db.cluster.status,
-                         lambda: asyncio.run(mirror.get("k")), lambda: asyncio.run(mirror.close())]
+                         lambda: db.bucket("b"), db.metrics, db.cluster.status,
+                         lambda: asyncio.run(mirror.get("k"))]
                 for call in calls:
                     try:
                         call()

@@ -238,7 +238,7 @@ def test_process_1_hands_over_although_its_child_shares_the_node(platform: Platf
 
 @needs_container
 def test_a_replica_behind_a_shell_is_refused(platform: Platform) -> None:
-    process = platform.start("-c", OPEN, wrapper=(*CONTAINER, "sh", "-c", '"$@"; exit', "-"), seeds="app.invalid")
+    process = platform.start("-c", OPEN, wrapper=(*CONTAINER, "sh", "-c", '"$@"; exit', "-"), seeds="app.invalid:1")
     assert process.wait(TIMEOUT) == 1
     assert "process 1 is a shell that ignores SIGTERM" in platform.log()
     assert not (platform.directory / "data").exists()

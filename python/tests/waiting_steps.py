@@ -68,6 +68,9 @@ class WaitingSteps:
     def op_retry_job(self, step: Step) -> Any:
         return ("count", int(self.flavour.done(self.queue(step).retry(self.handles[step["claim"]].id))))
 
+    def op_delete_queue(self, step: Step) -> Any:
+        return ("count", self.flavour.done(self.bucket(step).delete_queue(step["queue"])))
+
     def op_discard_job(self, step: Step) -> Any:
         return ("count", int(self.flavour.done(self.queue(step).discard(self.handles[step["claim"]].id))))
 

@@ -31,6 +31,8 @@ SCRIPT = [
     "SET k 1 EX 100", "INCR k", "INCRBYFLOAT k 1.5", "APPEND k x", "SETRANGE k 1 y", "TTL k", "GET k", "DEL k n", "APPEND k ab", "APPEND k c", "APPEND k ''", "APPEND n ''",
     "EXISTS n", "APPEND k", "SETRANGE k 1 X", "GET k", "SETRANGE k 5 Z", "GET k", "SETRANGE k 0 ''", "SETRANGE k -1 x", "SETRANGE k x x", "SETRANGE k 536870911 xx",
     "DEL n", "SETRANGE n 5 ''", "EXISTS n", "SETRANGE n 2 x", "GET n", "SETRANGE n 2", "DEL k n",
+    "SADD s h g f e d c b a", "SORT s BY nosort STORE l", "LRANGE l 0 -1", "SORT s BY nosort DESC LIMIT 1 2 STORE l", "LRANGE l 0 -1", "DEL s l",
+    "EVAL 'return (pcall(unpack,{},1,7997))' 0", "EVAL 'return (pcall(unpack,{},1,7998))' 0",
     # Transactions
     "EXEC", "DISCARD", "UNWATCH", "MULTI", "MULTI", "SET k 1", "INCR k", "GET k", "EXEC", "GET k", "MULTI x", "EXEC x", "MULTI", "EXEC x", "EXEC", "DISCARD x",
     "MULTI", "NONSENSE x", "SET k 2", "EXEC", "MULTI", "SET k", "EXEC", "GET k", "MULTI", "SET k 2", "DISCARD", "GET k", "MULTI", "EXEC",

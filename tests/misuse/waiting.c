@@ -57,6 +57,8 @@ void nulls_in_queues_feeds_and_mirrors_are_refused(void) {
   REFUSED(rk_dead_jobs(NULL, KEY, count_dead, NULL, &err));
   REFUSED(rk_retry_job(NULL, KEY, KEY, &err));
   REFUSED(rk_discard_job(NULL, KEY, KEY, &err));
+  REFUSED(rk_delete_queue(NULL, KEY, NULL, NULL, &err));
+  GIVES(RK_INVALID_ARGUMENT, rk_delete_queue_async(NULL, KEY, NULL, NULL, NULL, NULL, NULL));
   REFUSED(rk_watch(NULL, KEY, -1, &f, &err));
   REFUSED(rk_watch_prefix(NULL, KEY, -1, &f, &err));
   REFUSED(rk_subscribe(NULL, KEY, &f, &err));

@@ -89,7 +89,14 @@ static bool queues(ringkeep::Store &db) {
   }
   auto dead = mail.dead();
   if (mail.claim() || dead.size() != 1 || dead[0].id != id || !mail.dead(0).empty() || !mail.retry(id) || mail.discard(id)) return false;
-  mail.claim(std::nullopt, WAIT).value().done();
+  mail.push("last");
+  try {
+    mail.jobs([](ringkeep::Claim &job) {
+      if (job.value() == "last") job.done(), throw std::logic_error("enough");
+    });
+    return false;
+  } catch (const std::logic_error &) {
+  }
   db.transaction([](ringkeep::Transaction &steps) { steps.push("{m}mail", "later", std::chrono::hours(1)); });
   return !mail.claim() && mail.stats().waiting == 1 && mail.stats().claimed == 0;
 }

@@ -53,6 +53,12 @@ impl Claim {
         self.thread.start(id, || Ok(self.claim.done()))
     }
 
+    /// Gives the job back without counting the attempt.
+    #[napi]
+    pub fn stop(&self, id: u32) -> i64 {
+        self.thread.start(id, || Ok(self.claim.stop()))
+    }
+
     /// Gives the job back.
     #[napi]
     pub fn release(&self, id: u32, delay_ms: f64) -> i64 {

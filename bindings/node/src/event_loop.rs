@@ -11,7 +11,7 @@ use std::time::Duration;
 use napi::bindgen_prelude::{Buffer, Env, External, Function};
 use napi::threadsafe_function::ThreadsafeFunctionCallMode;
 use napi_derive::napi;
-use parking_lot::Mutex;
+use ringkeep_surface::sync::Mutex;
 use ringkeep_surface::{
     ClusterHandle, Op, Queue, Reply, Result, Started, StoreHandle, Ticket, Variables, Wake, fork,
 };

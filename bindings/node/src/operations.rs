@@ -125,6 +125,19 @@ pub(crate) fn bucket_publish(
 }
 
 #[napi]
+pub(crate) fn bucket_delete_queue(
+    bucket: &External<Bucket>,
+    id: u32,
+    queue: Octets,
+    json: Option<String>,
+) -> i64 {
+    bucket.run(id, || Ok(Operation::DeleteQueue {
+        queue: queue.0,
+        options: arguments::write(json, None)?,
+    }))
+}
+
+#[napi]
 pub(crate) fn bucket_count(
     bucket: &External<Bucket>,
     id: u32,

@@ -3,7 +3,7 @@
 use std::rc::Rc;
 
 use napi_derive::napi;
-use ringkeep_surface::{LockHandle, TransactionHandle, options};
+use ringkeep_surface::{LockHandle, TransactionHandle, WriteOptions, options};
 
 use crate::arguments::{self, Octets};
 use crate::event_loop::ThreadState;
@@ -93,6 +93,23 @@ impl Lock {
     #[napi]
     pub fn check(&self) -> i64 {
         self.thread.reply(0, guard(|| self.lock.check()))
+    }
+
+    /// Notes that a function runs under the lock, so that `close` waits for it.
+    #[napi]
+    pub fn begin_block(&self) {
+        self.lock.begin_block();
+    }
+
+    /// Stores the value of `getOrSet`.
+    #[napi]
+    pub fn fill(&self, id: u32, value: Octets, ttl_ms: Option<f64>) -> i64 {
+        let fill = || {
+            Ok(self
+                .lock
+                .fill(value.0, WriteOptions { ttl: arguments::ttl(ttl_ms)?, ..WriteOptions::default() }))
+        };
+        self.thread.start(id, fill)
     }
 
     /// Gives the lock to the next one that waits. Does nothing if it was released before.

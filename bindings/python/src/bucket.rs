@@ -2,12 +2,14 @@
 //! take several keys, and the dict protocol. Methods whose names begin with `_` are parts that `ringkeep.aio`
 //! combines itself.
 
+use std::borrow::Cow;
+
 use pyo3::exceptions::{PyException, PyKeyError, PyTypeError};
 use pyo3::prelude::*;
 use pyo3::sync::PyOnceLock;
 use pyo3::types::PyTuple;
 use pyo3::{IntoPyObjectExt, PyTraverseError, PyVisit};
-use ringkeep_surface::{BucketHandle, Condition, ErrorKind, Operation, Reply, Result, WriteOptions};
+use ringkeep_surface::{BucketHandle, Operation, Reply, Result, WriteOptions};
 
 use crate::buffers::{Codec, bytes_of, frozen_key};
 use crate::call::{Caller, callback, finished, or_raise};
@@ -15,7 +17,7 @@ use crate::entry::Entry;
 use crate::errors::invalid;
 use crate::feed::Feed;
 use crate::many::{self, Keys, Puts};
-use crate::mirror::Mirror;
+use crate::mirror::{Mirror, MirrorSource};
 use crate::queue::Queue;
 use crate::scan::{Scan, Yields};
 use crate::strong::{Lock, Transaction};
@@ -31,6 +33,26 @@ pub(crate) struct Bucket {
 }
 
 impl Bucket {
+    /// Returns a handle that this process can use, also after a fork.
+    #[inline]
+    pub(crate) fn handle(&self, py: Python<'_>) -> PyResult<Cow<'_, BucketHandle>> {
+        let Some(store) = self.handle.inherited_store() else { return Ok(Cow::Borrowed(&self.handle)) };
+        let mut handle = crate::store::own(py, &store)?.bucket(Some(self.handle.name()));
+        if self.view.resolve.is_some() {
+            handle = handle.and_then(BucketHandle::with_siblings);
+        }
+        or_raise(py, handle).map(Cow::Owned)
+    }
+
+    /// The same bucket without its function `resolve`.
+    fn plain(&self) -> Self {
+        Self {
+            handle: self.handle.clone(),
+            view: View { codec: self.view.codec, resolve: None },
+            caller: self.caller.clone(),
+        }
+    }
+
     /// Runs an operation and converts its reply.
     pub(crate) fn run(&self, py: Python<'_>, operation: Operation) -> PyResult<Py<PyAny>> {
         self.run_then(py, operation, |py, view, reply| view.object(py, reply))
@@ -39,7 +61,8 @@ impl Bucket {
     /// Like `run`, for an operation that may read a lot of data.
     pub(crate) fn run_long(&self, py: Python<'_>, operation: Operation) -> PyResult<Py<PyAny>> {
         let view = self.view.share(py);
-        self.caller.run_long(py, self.handle.run(operation), |py: Python<'_>, reply| view.object(py, reply))
+        self.caller
+            .run_long(py, self.handle(py)?.run(operation), |py: Python<'_>, reply| view.object(py, reply))
     }
 
     /// Like `run`, with another conversion.
@@ -50,7 +73,7 @@ impl Bucket {
         finish: impl FnOnce(Python<'_>, View, Result<Reply>) -> PyResult<Py<PyAny>> + Send + 'static,
     ) -> PyResult<Py<PyAny>> {
         let view = self.view.share(py);
-        self.caller.run(py, self.handle.run(operation), |py: Python<'_>, reply| finish(py, view, reply))
+        self.caller.run(py, self.handle(py)?.run(operation), |py: Python<'_>, reply| finish(py, view, reply))
     }
 
     /// Runs an operation that replies with a handle, and wraps that in an object with this bucket's codec.
@@ -58,7 +81,7 @@ impl Bucket {
         &self,
         py: Python<'_>,
         operation: Operation,
-        wrap: fn(H, Codec, Caller) -> T,
+        wrap: impl FnOnce(H, Codec, Caller) -> T + Send + 'static,
     ) -> PyResult<Py<PyAny>>
     where
         H: TryFrom<Reply, Error = ringkeep_surface::Error> + 'static,
@@ -81,7 +104,7 @@ impl Bucket {
         retry: Option<&Object<'_>>,
     ) -> PyResult<Transaction> {
         let WriteOptions { timeout, retry, .. } = options::change(None, timeout, retry)?;
-        let handle = or_raise(py, self.handle.begin(operation, timeout, retry.as_deref()))?;
+        let handle = or_raise(py, self.handle(py)?.begin(operation, timeout, retry.as_deref()))?;
         Ok(Transaction::new(handle, self.view.codec, self.caller.clone()))
     }
 }
@@ -126,7 +149,7 @@ impl Bucket {
     #[pyo3(signature = (key, /, **options))]
     fn _read_to_merge(&self, key: &Object<'_>, options: Option<&Named<'_>>) -> PyResult<Py<PyAny>> {
         let (py, key, options) = (key.py(), bytes_of(key, "key")?, options::write(options, None)?);
-        let limit = Some(or_raise(py, self.handle.time_limit(options.timeout))?);
+        let limit = Some(or_raise(py, self.handle(py)?.time_limit(options.timeout))?);
         self.run_then(py, Operation::ReadToMerge { key, options }, move |py, view, reply| {
             Entry { entry: view.content(py, reply)?, view, limit }.into_py_any(py)
         })
@@ -256,7 +279,8 @@ impl Bucket {
     /// buckets.
     ///
     /// One process computes. The others wait for it up to `wait` seconds, and then raise Timeout. If `compute`
-    /// raises an exception or its process dies, the next one computes.
+    /// raises an exception or its process dies, the next one computes. If the key is written or deleted meanwhile,
+    /// the result is not stored.
     #[pyo3(
         signature = (key, compute, /, *, ttl=None, wait=None),
         text_signature = "($self, key, compute, /, *, ttl=None, wait=60)"
@@ -271,7 +295,7 @@ impl Bucket {
         let (py, key) = (key.py(), &frozen_key(key)?);
         let found = self._get_or_lock(key, compute, ttl, wait)?;
         let Ok(lock) = found.bind(py).cast::<Lock>() else { return Ok(found) };
-        let stored = compute.call0().and_then(|value| self._set(key, &finished(&value)?, ttl));
+        let stored = compute.call0().and_then(|value| self._fill(lock.get(), &finished(&value)?, ttl));
         // The lock only spares others the work, so its loss is no failure.
         match lock.get().release(py) {
             Err(interrupt) if !interrupt.is_instance_of::<PyException>(py) => Err(interrupt),
@@ -297,17 +321,14 @@ impl Bucket {
         self.start(key.py(), operation, |handle, _, caller| Lock { handle, caller })
     }
 
-    /// Second half of `get_or_set`: stores a value unless a newer one was put, and returns it as a read would.
-    #[pyo3(signature = (key, value, ttl, /))]
-    fn _set(&self, key: &Object<'_>, value: &Object<'_>, ttl: Option<&Object<'_>>) -> PyResult<Py<PyAny>> {
-        let (py, key, bytes) = (key.py(), bytes_of(key, "key")?, self.view.codec.encode(value)?);
+    /// Second half of `get_or_set`: stores a value unless its key has changed, and returns it as a read would.
+    #[pyo3(signature = (lock, value, ttl, /))]
+    fn _fill(&self, lock: &Lock, value: &Object<'_>, ttl: Option<&Object<'_>>) -> PyResult<Py<PyAny>> {
+        let py = value.py();
+        let bytes = self.view.codec.encode(value)?;
         let stored = self.view.codec.decode(py, &bytes)?;
-        let options =
-            WriteOptions { condition: Some(Condition::Absent), ..options::change(ttl, None, None)? };
-        self.run_then(py, Operation::Put { key, value: bytes, options }, |py, view, reply| match reply {
-            Err(error) if error.kind() == ErrorKind::ConditionFailed => Ok(stored),
-            reply => view.or_raise(py, reply).map(|_| stored),
-        })
+        let filling = lock.handle.fill(bytes, options::change(ttl, None, None)?);
+        self.caller.run(py, filling, |py: Python<'_>, filled| or_raise(py, filled).map(|()| stored))
     }
 
     /// Returns the queue of jobs with this name. It needs no creation. Only in strong buckets.
@@ -315,9 +336,8 @@ impl Bucket {
     /// A job that was claimed `max_attempts` times and not done moves to the dead jobs.
     #[pyo3(signature = (name, /, *, max_attempts=None), text_signature = "($self, name, /, *, max_attempts=5)")]
     fn queue(&self, name: &Object<'_>, max_attempts: Option<&Object<'_>>) -> PyResult<Queue> {
-        let view = View { codec: self.view.codec, resolve: None };
         Ok(Queue {
-            bucket: Self { handle: self.handle.clone(), view, caller: self.caller.clone() },
+            bucket: self.plain(),
             name: bytes_of(name, "name")?,
             max_attempts: max_attempts.map(|most| options::count("max_attempts", most)).transpose()?,
         })
@@ -367,13 +387,14 @@ impl Bucket {
         max_bytes: Option<&Object<'_>>,
         timeout: Option<&Object<'_>>,
     ) -> PyResult<Py<PyAny>> {
-        let operation = Operation::Mirror {
+        let source = MirrorSource {
+            bucket: self.plain(),
             prefix: prefix.map(|prefix| bytes_of(prefix, "prefix")).transpose()?.unwrap_or_default(),
             max_age: options::time("max_age", max_age)?,
             max_bytes: max_bytes.map(|most| options::count("max_bytes", most)).transpose()?,
             timeout: options::timeout(timeout)?,
         };
-        self.start(py, operation, Mirror::new)
+        self.start(py, source.operation(), |handle, _, _| Mirror::new(handle, source))
     }
 
     /// Returns a dict of the keys that have a value. Raises PartialFailure with the keys that failed.
@@ -427,12 +448,12 @@ impl Bucket {
         limit: Option<&Object<'_>>,
         options: Option<&Named<'_>>,
     ) -> PyResult<Scan> {
-        Ok(Scan::new(
+        Scan::new(
             py,
             self,
             options::range(&self.caller, [prefix, start, end], limit, options)?,
             Yields::Items,
-        ))
+        )
     }
 
     /// Shows which nodes store a key, what each replica holds and what reads would return now.
@@ -464,7 +485,7 @@ impl Bucket {
     }
 
     fn __iter__(&self, py: Python<'_>) -> PyResult<Scan> {
-        Ok(Scan::new(py, self, options::range(&self.caller, [None; 3], None, None)?, Yields::Keys))
+        Scan::new(py, self, options::range(&self.caller, [None; 3], None, None)?, Yields::Keys)
     }
 
     fn __bool__(&self) -> bool {

@@ -126,7 +126,7 @@ pub(crate) fn wait<T: Send + 'static>(py: Python<'_>, op: Op<T>) -> PyResult<T> 
 }
 
 /// Lets other threads and greenlets run until the operation ends. Fails if an exception ends the wait.
-fn block<T: Send + 'static>(py: Python<'_>, op: Op<T>) -> PyResult<Result<T>> {
+pub(crate) fn block<T: Send + 'static>(py: Python<'_>, op: Op<T>) -> PyResult<Result<T>> {
     exit::check().map_err(|error| raise(py, &error))?;
     if let Some(waiter) = gevent::waiter(py)? {
         return gevent::wait(&waiter, op);

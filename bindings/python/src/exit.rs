@@ -5,8 +5,8 @@ use std::collections::BTreeMap;
 use std::sync::atomic::{AtomicBool, AtomicU64, AtomicUsize, Ordering};
 use std::time::Duration;
 
-use parking_lot::Mutex;
 use pyo3::prelude::*;
+use ringkeep_surface::sync::Mutex;
 use ringkeep_surface::{Error, ErrorKind, Result, StoreHandle};
 
 /// How long running operations may take at exit. Ephemeral nodes have their configured time.

@@ -3,11 +3,11 @@
 
 use std::sync::Arc;
 
-use parking_lot::Mutex;
 use pyo3::intern;
 use pyo3::prelude::*;
 use pyo3::sync::PyOnceLock;
 use pyo3::types::PyDict;
+use ringkeep_surface::sync::Mutex;
 use ringkeep_surface::{Error, ErrorKind, Op, Queue, Result, Wake};
 
 use crate::errors::raise;

@@ -5,10 +5,10 @@ use std::ops::Range;
 use std::sync::Arc;
 
 use bytes::Bytes;
-use parking_lot::Mutex;
 use pyo3::intern;
 use pyo3::prelude::*;
 use pyo3::types::{PyBytes, PyDict, PyIterator, PyString};
+use ringkeep_surface::sync::Mutex;
 use ringkeep_surface::{BucketHandle, Error, Op, Operation, Reply, Result, TimeLimit, WriteOptions};
 
 use crate::bucket::Bucket;
@@ -63,10 +63,10 @@ struct Outcome {
 impl Puts {
     pub(crate) fn new(py: Python<'_>, bucket: &Bucket, options: WriteOptions) -> PyResult<Self> {
         Ok(Self {
-            bucket: bucket.handle.clone(),
+            bucket: bucket.handle(py)?.into_owned(),
             codec: bucket.view.codec,
             caller: bucket.caller.clone(),
-            limit: or_raise(py, bucket.handle.time_limit(options.timeout))?,
+            limit: or_raise(py, bucket.handle(py)?.time_limit(options.timeout))?,
             options,
             batch: Batch::default(),
             outcome: Arc::default(),

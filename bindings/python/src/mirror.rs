@@ -2,17 +2,21 @@
 
 #![expect(clippy::disallowed_types, reason = "reads must be as fast as a dict's, and no order is visible")]
 
+use std::borrow::Cow;
 use std::collections::HashMap;
+use std::sync::atomic::{AtomicBool, Ordering};
+use std::time::Duration;
 
 use bytes::Bytes;
-use parking_lot::Mutex;
 use pyo3::exceptions::PyKeyError;
 use pyo3::prelude::*;
 use pyo3::types::{PyBytes, PyDict, PyIterator, PyList};
-use ringkeep_surface::{MirrorHandle, Result};
+use ringkeep_surface::sync::Mutex;
+use ringkeep_surface::{Error, ErrorKind, MirrorHandle, Operation};
 
-use crate::buffers::{Codec, with_bytes};
-use crate::call::{Caller, or_raise};
+use crate::bucket::Bucket;
+use crate::buffers::with_bytes;
+use crate::call::{or_raise, wait};
 use crate::{Object, options};
 
 /// A read-only mapping in memory that stays current. Reads never wait.
@@ -22,10 +26,27 @@ use crate::{Object, options};
 #[pyclass(frozen, generic, mapping, module = "ringkeep")]
 pub(crate) struct Mirror {
     handle: MirrorHandle,
-    codec: Codec,
-    caller: Caller,
+    source: MirrorSource,
+    heir: Mutex<Option<MirrorHandle>>,
+    is_closed: AtomicBool,
     // Never locked while Python code runs, which may switch to another reader.
     decoded: Mutex<HashMap<Vec<u8>, Decoded>>,
+}
+
+/// The arguments with which a mirror was opened.
+pub(crate) struct MirrorSource {
+    pub(crate) bucket: Bucket,
+    pub(crate) prefix: Bytes,
+    pub(crate) max_age: Option<Duration>,
+    pub(crate) max_bytes: Option<u64>,
+    pub(crate) timeout: Option<Duration>,
+}
+
+impl MirrorSource {
+    pub(crate) fn operation(&self) -> Operation {
+        let Self { max_age, max_bytes, timeout, .. } = *self;
+        Operation::Mirror { prefix: self.prefix.clone(), max_age, max_bytes, timeout }
+    }
 }
 
 struct Decoded {
@@ -36,26 +57,55 @@ struct Decoded {
 }
 
 impl Mirror {
-    pub(crate) fn new(handle: MirrorHandle, codec: Codec, caller: Caller) -> Self {
-        Self { handle, codec, caller, decoded: Mutex::default() }
+    pub(crate) fn new(handle: MirrorHandle, source: MirrorSource) -> Self {
+        Self {
+            handle,
+            source,
+            heir: Mutex::default(),
+            is_closed: AtomicBool::new(false),
+            decoded: Mutex::default(),
+        }
     }
 
-    fn generation(&self) -> Result<u64> {
-        self.handle.open()?.generation()
+    /// Returns a handle that this process can use. A forked child loads the mirror again at its first read.
+    fn handle(&self, py: Python<'_>) -> PyResult<Cow<'_, MirrorHandle>> {
+        if !self.handle.is_inherited() {
+            return Ok(Cow::Borrowed(&self.handle));
+        }
+        if let Some(heir) = self.heir.lock().clone().filter(|heir| !heir.is_inherited()) {
+            return Ok(Cow::Owned(heir));
+        }
+        if self.is_closed.load(Ordering::Relaxed) {
+            return or_raise(py, Err(Error::new(ErrorKind::Closed, "the mirror is closed: open a new one")));
+        }
+        let loaded = wait(py, self.source.bucket.handle(py)?.run(self.source.operation()))?;
+        let heir: MirrorHandle = or_raise(py, loaded.try_into())?;
+        *self.heir.lock() = Some(heir.clone());
+        self.forget_objects();
+        Ok(Cow::Owned(heir))
     }
 
-    fn bytes(&self, key: &[u8]) -> Result<Option<Bytes>> {
-        self.handle.open()?.get(key)
+    fn forget_objects(&self) {
+        let decoded = std::mem::take(&mut *self.decoded.lock());
+        drop(decoded);
+    }
+
+    fn generation(&self, py: Python<'_>) -> PyResult<u64> {
+        or_raise(py, or_raise(py, self.handle(py)?.open())?.generation())
+    }
+
+    fn bytes(&self, py: Python<'_>, key: &[u8]) -> PyResult<Option<Bytes>> {
+        or_raise(py, or_raise(py, self.handle(py)?.open())?.get(key))
     }
 
     fn value(&self, key: &Object<'_>) -> PyResult<Option<Py<PyAny>>> {
         let py = key.py();
         with_bytes(key, "key", |key| {
-            let generation = or_raise(py, self.generation())?;
+            let generation = self.generation(py)?;
             if let Some(known) = self.decoded.lock().get(key).filter(|known| known.generation == generation) {
                 return Ok(Some(known.object.clone_ref(py)));
             }
-            or_raise(py, self.bytes(key))?.map(|bytes| self.object(py, key, bytes, generation)).transpose()
+            self.bytes(py, key)?.map(|bytes| self.object(py, key, bytes, generation)).transpose()
         })?
     }
 
@@ -65,14 +115,16 @@ impl Mirror {
             known.generation = generation;
             return Ok(known.object.clone_ref(py));
         }
-        let (object, keys) = (self.codec.decode(py, &bytes)?, self.__len__(py)?);
+        let (object, keys) = (self.source.bucket.view.codec.decode(py, &bytes)?, self.__len__(py)?);
+        let handle = self.handle(py)?;
+        let mirror = or_raise(py, handle.open())?;
         let mut decoded = self.decoded.lock();
         let replaced =
             decoded.insert(key.to_vec(), Decoded { generation, bytes, object: object.clone_ref(py) });
         // Forgets deleted keys once they are the majority.
         let mut deleted = Vec::new();
         if decoded.len() > 2 * keys {
-            deleted.extend(decoded.extract_if(|key, _| !matches!(self.bytes(key), Ok(Some(_)))));
+            deleted.extend(decoded.extract_if(|key, _| !matches!(mirror.get(key), Ok(Some(_)))));
         }
         drop(decoded);
         drop((replaced, deleted));
@@ -91,19 +143,19 @@ impl Mirror {
     /// The seconds since the mirror was last known to be complete.
     #[getter]
     fn age(&self, py: Python<'_>) -> PyResult<f64> {
-        Ok(or_raise(py, self.handle.open())?.age().as_secs_f64())
+        Ok(or_raise(py, self.handle(py)?.open())?.age().as_secs_f64())
     }
 
     /// Waits until the mirror has every write that was confirmed before this call.
     #[pyo3(signature = (timeout=None))]
     fn sync(&self, py: Python<'_>, timeout: Option<&Object<'_>>) -> PyResult<Py<PyAny>> {
-        self.caller.run_plain(py, self.handle.sync(options::timeout(timeout)?))
+        self.source.bucket.caller.run_plain(py, self.handle(py)?.sync(options::timeout(timeout)?))
     }
 
     /// Returns the present contents as a dict, in key order.
     fn copy<'py>(&self, py: Python<'py>) -> PyResult<Bound<'py, PyDict>> {
-        let (generation, copy) = (or_raise(py, self.generation())?, PyDict::new(py));
-        for (key, bytes) in or_raise(py, or_raise(py, self.handle.open())?.items())? {
+        let (generation, copy) = (self.generation(py)?, PyDict::new(py));
+        for (key, bytes) in or_raise(py, or_raise(py, self.handle(py)?.open())?.items())? {
             copy.set_item(PyBytes::new(py, &key), self.object(py, &key, bytes, generation)?)?;
         }
         Ok(copy)
@@ -126,9 +178,9 @@ impl Mirror {
 
     /// Ends the mirror. Reads then raise Closed. Idempotent.
     fn close(&self) {
-        self.handle.close();
-        let decoded = std::mem::take(&mut *self.decoded.lock());
-        drop(decoded);
+        self.is_closed.store(true, Ordering::Relaxed);
+        self.heir.lock().as_ref().unwrap_or(&self.handle).close();
+        self.forget_objects();
     }
 
     fn __getitem__(&self, key: &Object<'_>) -> PyResult<Py<PyAny>> {
@@ -136,15 +188,15 @@ impl Mirror {
     }
 
     fn __contains__(&self, key: &Object<'_>) -> PyResult<bool> {
-        Ok(or_raise(key.py(), with_bytes(key, "key", |key| self.bytes(key))?)?.is_some())
+        Ok(with_bytes(key, "key", |bytes| self.bytes(key.py(), bytes))??.is_some())
     }
 
     fn __len__(&self, py: Python<'_>) -> PyResult<usize> {
-        or_raise(py, or_raise(py, self.handle.open())?.len())
+        or_raise(py, or_raise(py, self.handle(py)?.open())?.len())
     }
 
     fn __iter__<'py>(&self, py: Python<'py>) -> PyResult<Bound<'py, PyIterator>> {
-        let keys = or_raise(py, or_raise(py, self.handle.open())?.keys())?;
+        let keys = or_raise(py, or_raise(py, self.handle(py)?.open())?.keys())?;
         PyList::new(py, keys.iter().map(|key| PyBytes::new(py, key)))?.try_iter()
     }
 

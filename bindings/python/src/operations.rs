@@ -165,6 +165,22 @@ impl Bucket {
         self.run(py, operation)
     }
 
+    /// Deletes a queue with all of its jobs, also the claimed and the dead ones. After a failure, jobs that
+    /// were already deleted stay deleted. Returns their number.
+    #[pyo3(signature = (queue, /, *, timeout=None))]
+    pub(crate) fn delete_queue(
+        &self,
+        py: Python<'_>,
+        queue: &Object<'_>,
+        timeout: Option<&Object<'_>>,
+    ) -> PyResult<Py<PyAny>> {
+        let operation = Operation::DeleteQueue {
+            queue: bytes_of(queue, "queue")?,
+            options: options::change(None, timeout, None)?,
+        };
+        self.run(py, operation)
+    }
+
     /// Counts the keys that have a value. Returns their number.
     #[pyo3(signature = (*, prefix=None), text_signature = "($self, *, prefix=b'')")]
     pub(crate) fn count(&self, py: Python<'_>, prefix: Option<&Object<'_>>) -> PyResult<Py<PyAny>> {

@@ -1,5 +1,7 @@
 //! Queues of jobs, and the claim of one job.
 
+use std::sync::atomic::{AtomicBool, Ordering};
+
 use bytes::Bytes;
 use pyo3::IntoPyObjectExt;
 use pyo3::prelude::*;
@@ -8,7 +10,7 @@ use ringkeep_surface::{ClaimHandle, Operation, Reply, Result};
 
 use crate::bucket::Bucket;
 use crate::buffers::Codec;
-use crate::call::{Caller, cleaned_up, or_raise};
+use crate::call::{Caller, cleaned_up, or_raise, plain};
 use crate::{Object, options};
 
 /// Jobs that workers claim, the oldest first. Each job is delivered at least once.
@@ -63,7 +65,20 @@ impl Queue {
             codec,
             caller,
             value: PyOnceLock::new(),
+            is_in_loop: AtomicBool::new(false),
         })
+    }
+
+    /// Yields the jobs for a worker's loop, each to be used in `with`. At the latest, a job is done when the loop goes on.
+    ///
+    /// The loop outlasts outages. It ends when the store closes, or if there is no job for `wait` seconds.
+    #[pyo3(signature = (*, lease=None, wait=None), text_signature = "($self, *, lease=30, wait=None)")]
+    fn jobs<'py>(
+        slf: &Bound<'py, Self>,
+        lease: Option<&Object<'py>>,
+        wait: Option<&Object<'py>>,
+    ) -> PyResult<Object<'py>> {
+        slf.py().import("ringkeep._queue")?.call_method1("jobs", (slf, lease, wait))
     }
 
     /// Returns the numbers of waiting, claimed and dead jobs, and the age of the oldest one that is ready.
@@ -132,6 +147,7 @@ pub(crate) struct Claim {
     caller: Caller,
     /// Decoded on first use, so that a value that does not fit the codec fails inside `with`.
     value: PyOnceLock<Py<PyAny>>,
+    is_in_loop: AtomicBool,
 }
 
 #[pymethods]
@@ -171,13 +187,38 @@ impl Claim {
         self.caller.run_plain(py, self.handle.release(options::time("delay", delay)?.unwrap_or_default()))
     }
 
+    /// Notes that the end of `with` must not raise, because that would end the worker's loop.
+    fn _join_loop(&self) {
+        self.is_in_loop.store(true, Ordering::Relaxed);
+    }
+
+    /// Ends the claim as its block has ended: with this exception, or with None.
+    #[pyo3(signature = (error, /))]
+    fn _end(&self, error: &Object<'_>) -> PyResult<Py<PyAny>> {
+        let py = error.py();
+        let ending = if error.is_none() {
+            self.handle.done()
+        } else if py.import("ringkeep._queue")?.call_method1("is_stop", (error,))?.is_truthy()? {
+            self.handle.stop()
+        } else {
+            self.handle.release(std::time::Duration::ZERO)
+        };
+        // If the block has failed, its own exception says more.
+        let raises = error.is_none() && !self.is_in_loop.load(Ordering::Relaxed);
+        self.caller.run(
+            py,
+            ending,
+            move |py: Python<'_>, ended: Result<()>| if raises { plain(py, ended) } else { Ok(py.None()) },
+        )
+    }
+
     fn __enter__(slf: Py<Self>) -> Py<Self> {
         slf
     }
 
     #[pyo3(signature = (kind, error, trace, /))]
     fn __exit__(&self, kind: &Object<'_>, error: &Object<'_>, trace: &Object<'_>) -> PyResult<()> {
-        let (py, failed, _unused) = (kind.py(), !kind.is_none(), (error, trace));
-        cleaned_up(py, if failed { self.release(py, None) } else { self.done(py) }, failed)
+        let _unused = trace;
+        cleaned_up(kind.py(), self._end(error), !kind.is_none())
     }
 }

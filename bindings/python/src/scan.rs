@@ -1,9 +1,9 @@
 //! Scans. Items that are already buffered are returned without releasing the GIL.
 
-use parking_lot::Mutex;
 use pyo3::prelude::*;
 use pyo3::types::PyBytes;
 use pyo3::{IntoPyObjectExt, PyTraverseError, PyVisit};
+use ringkeep_surface::sync::Mutex;
 use ringkeep_surface::{Op, ScanHandle, ScanItem, ScanOptions};
 
 use crate::bucket::Bucket;
@@ -28,9 +28,14 @@ pub(crate) struct Scan {
 }
 
 impl Scan {
-    pub(crate) fn new(py: Python<'_>, bucket: &Bucket, options: ScanOptions, yields: Yields) -> Self {
-        let handle = Mutex::new(Some(bucket.handle.scan(options)));
-        Self { view: bucket.view.share(py), caller: bucket.caller.clone(), handle, yields }
+    pub(crate) fn new(
+        py: Python<'_>,
+        bucket: &Bucket,
+        options: ScanOptions,
+        yields: Yields,
+    ) -> PyResult<Self> {
+        let handle = Mutex::new(Some(bucket.handle(py)?.scan(options)));
+        Ok(Self { view: bucket.view.share(py), caller: bucket.caller.clone(), handle, yields })
     }
 }
 

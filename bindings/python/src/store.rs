@@ -1,17 +1,18 @@
 //! Stores: nodes and clients.
 
+use std::borrow::Cow;
 use std::collections::BTreeMap;
 use std::ffi::OsString;
 
-use parking_lot::Mutex;
 use pyo3::IntoPyObjectExt;
 use pyo3::prelude::*;
 use pyo3::sync::PyOnceLock;
+use ringkeep_surface::sync::Mutex;
 use ringkeep_surface::{Op, StoreHandle, Variables, options};
 
 use crate::Object;
 use crate::bucket::Bucket;
-use crate::call::{Caller, or_raise, plain};
+use crate::call::{Caller, block, or_raise, plain};
 use crate::errors::invalid;
 use crate::exit::Registered;
 use crate::job::Job;
@@ -49,6 +50,20 @@ impl Store {
     }
 }
 
+/// Returns a store that this process can use. A forked child attaches or connects again at its first call.
+pub(crate) fn own<'a>(py: Python<'_>, store: &'a StoreHandle) -> PyResult<Cow<'a, StoreHandle>> {
+    if !store.is_inherited() {
+        return Ok(Cow::Borrowed(store));
+    }
+    if let Some(heir) = store.heir() {
+        return Ok(Cow::Borrowed(heir));
+    }
+    let heir = or_raise(py, block(py, store.reopen())?)?;
+    // It stays registered until the process ends.
+    std::mem::forget(Registered::new(&heir));
+    Ok(Cow::Owned(heir))
+}
+
 #[pymethods]
 impl Store {
     /// Administration of the cluster that the store belongs to.
@@ -77,7 +92,8 @@ impl Store {
     ) -> PyResult<Bucket> {
         let py = name.py();
         let name = name.extract::<String>().map_err(|_| invalid(py, "the name of a bucket must be a str"))?;
-        let (mut handle, view) = (or_raise(py, self.handle.bucket(Some(&name)))?, View::new(codec, resolve)?);
+        let (mut handle, view) =
+            (or_raise(py, own(py, &self.handle)?.bucket(Some(&name)))?, View::new(codec, resolve)?);
         if view.resolve.is_some() {
             handle = or_raise(py, handle.with_siblings())?;
         }
@@ -86,7 +102,7 @@ impl Store {
 
     /// Metrics: counters and gauges by name.
     fn metrics(&self, py: Python<'_>) -> PyResult<BTreeMap<String, f64>> {
-        or_raise(py, self.handle.metrics())
+        or_raise(py, own(py, &self.handle)?.metrics())
     }
 
     /// Waits until the store can serve operations, at most `timeout` seconds, by default a minute.
@@ -95,14 +111,19 @@ impl Store {
     /// reason.
     #[pyo3(signature = (timeout=None))]
     fn ready(&self, py: Python<'_>, timeout: Option<&Object<'_>>) -> PyResult<Py<PyAny>> {
-        self.caller.run_plain(py, self.handle.ready(crate::options::timeout(timeout)?))
+        self.caller.run_plain(py, own(py, &self.handle)?.ready(crate::options::timeout(timeout)?))
     }
 
-    /// Waits for running operations, up to the timeout, and closes the store. Idempotent. None uses the
+    /// Waits for running jobs and operations, up to the timeout, and closes the store. Idempotent. None uses the
     /// configured timeout.
     #[pyo3(signature = (timeout=None))]
     fn close(&self, py: Python<'_>, timeout: Option<&Object<'_>>) -> PyResult<Py<PyAny>> {
         let timeout = crate::options::time("timeout", timeout)?;
+        if self.handle.is_inherited() {
+            self.handle.mark_closed();
+            let Some(heir) = self.handle.heir() else { return Ok(py.None()) };
+            return self.caller.run_elsewhere(py, heir.close(timeout), plain);
+        }
         if let Caller::EventLoop(_) = self.caller {
             // `ringkeep.aio` calls `_release` after it has awaited this.
             return self.caller.run_elsewhere(py, self.handle.close(timeout), plain);
@@ -127,13 +148,13 @@ impl Store {
 
     #[pyo3(signature = (command, arguments, /))]
     fn _admin(&self, py: Python<'_>, command: &str, arguments: &str) -> PyResult<Py<PyAny>> {
-        self.caller.run_plain(py, self.handle.admin(command, arguments))
+        self.caller.run_plain(py, own(py, &self.handle)?.admin(command, arguments))
     }
 
     #[pyo3(signature = (command, arguments, /))]
     fn _start_job(&self, py: Python<'_>, command: &str, arguments: &str) -> PyResult<Py<PyAny>> {
         let caller = self.caller.clone();
-        self.caller.run(py, self.handle.start_job(command, arguments), |py: Python<'_>, handle| {
+        self.caller.run(py, own(py, &self.handle)?.start_job(command, arguments), |py: Python<'_>, handle| {
             Job { handle: or_raise(py, handle)?, caller }.into_py_any(py)
         })
     }
@@ -159,14 +180,14 @@ impl Store {
 impl Node {
     /// The node's stable id.
     #[getter]
-    fn id(slf: &Bound<'_, Self>) -> Option<String> {
-        slf.as_super().get().handle.node_id()
+    fn id(slf: &Bound<'_, Self>) -> PyResult<Option<String>> {
+        Ok(own(slf.py(), &slf.as_super().get().handle)?.node_id())
     }
 
     /// The node's listen address; None if it has no port.
     #[getter]
-    fn address(slf: &Bound<'_, Self>) -> Option<String> {
-        slf.as_super().get().handle.address()
+    fn address(slf: &Bound<'_, Self>) -> PyResult<Option<String>> {
+        Ok(own(slf.py(), &slf.as_super().get().handle)?.address())
     }
 }
 

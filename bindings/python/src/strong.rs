@@ -148,6 +148,7 @@ impl Lock {
     }
 
     fn __enter__(slf: Py<Self>) -> Py<Self> {
+        slf.get().handle.begin_block();
         slf
     }
 

@@ -1,8 +1,8 @@
 //! The native part of `ringkeep.testing.Cluster`.
 
-use parking_lot::Mutex;
 use pyo3::prelude::*;
 use ringkeep_surface::ClusterHandle;
+use ringkeep_surface::sync::Mutex;
 
 use crate::call::{Caller, wait};
 use crate::errors::invalid;

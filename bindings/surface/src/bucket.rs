@@ -16,7 +16,7 @@ use crate::operations::Operation;
 use crate::options::small;
 use crate::reply::Reply;
 use crate::scan::ScanHandle;
-use crate::store::{Inner, Shared};
+use crate::store::{Inner, Shared, StoreHandle};
 use crate::strong::{LockHandle, LockOptions, TransactionHandle};
 
 /// A named keyspace of a store. Cheap to clone. It fails after the store is closed and in a forked child.
@@ -35,6 +35,13 @@ impl BucketHandle {
     /// `Closed`, `Forked`.
     pub fn with_siblings(self) -> Result<Self> {
         Ok(Self::new(&self.0.inner, self.bucket()?.clone().with_siblings()))
+    }
+
+    /// The bucket's store, if this process has inherited it through a fork.
+    #[must_use]
+    #[inline]
+    pub fn inherited_store(&self) -> Option<StoreHandle> {
+        self.0.inner.scope.is_forked().then(|| StoreHandle(Arc::clone(&self.0.inner)))
     }
 
     /// The bucket's name.

@@ -4,8 +4,8 @@ use std::path::PathBuf;
 use std::sync::Arc;
 use std::time::Duration;
 
-use parking_lot::Mutex;
 use ringkeep_base::error::{Error, ErrorKind, Result};
+use ringkeep_base::sync::Mutex;
 use ringkeep_testing::{Cluster, ClusterOptions};
 
 use crate::op::{Kind, Op, leak_if_forked};

@@ -5,8 +5,8 @@
 use std::sync::Arc;
 use std::thread::JoinHandle;
 
-use parking_lot::{Condvar, Mutex};
 use ringkeep_base::error::{Error, Result};
+use ringkeep_base::sync::{Condvar, Mutex};
 
 use crate::queue::{Queue, Wake};
 
@@ -71,7 +71,7 @@ impl Signal {
             let end = {
                 let mut state = self.state.lock();
                 while !state.ready {
-                    self.posted.wait(&mut state);
+                    state = self.posted.wait(state);
                 }
                 state.ready = false;
                 state.end

@@ -6,9 +6,9 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::mpsc::channel;
 use std::time::Duration;
 
-use parking_lot::Mutex;
 use ringkeep::{AdminOperation, Attached};
 use ringkeep_base::Result;
+use ringkeep_base::sync::Mutex;
 use ringkeep_store::Store;
 
 use crate::generations::Generations;
@@ -73,7 +73,7 @@ impl Remembered {
             attached.forbid_takeover();
             let _left = self.leave().await;
         }
-        let _closed = self.store.close(None).await;
+        let _closed = self.store.close_now(self.close_timeout()).await;
         forget(&self.scope);
     }
 }

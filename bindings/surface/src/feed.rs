@@ -6,9 +6,9 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
 use bytes::Bytes;
-use parking_lot::Mutex;
 use ringkeep_base::env::Env;
 use ringkeep_base::error::Result;
+use ringkeep_base::sync::Mutex;
 use ringkeep_store::{
     Bucket, Change, Message, Publish, Subscription, Version, Watch, WatchOptions, WriteOptions,
 };

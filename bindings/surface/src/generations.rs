@@ -1,5 +1,5 @@
-//! A global value with one instance per process, created on first use. After a fork, the child creates its
-//! own instance. It never locks, waits for or drops an inherited one.
+//! A value with one instance per process, created on first use. After a fork, the child creates its
+//! own instance. It never locks or waits for an inherited one.
 
 use std::sync::OnceLock;
 
@@ -7,8 +7,10 @@ use ringkeep_base::error::Result;
 
 use crate::fork::pid;
 
+#[derive(Debug)]
 pub(crate) struct Generations<T: 'static>(OnceLock<Box<Generation<T>>>);
 
+#[derive(Debug)]
 struct Generation<T: 'static> {
     pid: u32,
     value: T,
@@ -23,7 +25,7 @@ impl<T> Generations<T> {
     }
 
     /// Returns the value of this process, if it exists.
-    pub(crate) fn get(&'static self) -> Option<&'static T> {
+    pub(crate) fn get(&self) -> Option<&T> {
         let (pid, mut slot) = (pid(), self);
         while let Some(generation) = slot.0.get() {
             if generation.pid == pid {
@@ -36,11 +38,7 @@ impl<T> Generations<T> {
 
     /// Returns the value of this process and creates it if needed. If threads race, one value wins and `late`
     /// gets the others.
-    pub(crate) fn get_or_make(
-        &'static self,
-        make: impl Fn() -> Result<T>,
-        late: impl Fn(T),
-    ) -> Result<&'static T> {
+    pub(crate) fn get_or_make(&self, make: impl Fn() -> Result<T>, late: impl Fn(T)) -> Result<&T> {
         let (pid, mut slot) = (pid(), self);
         loop {
             match slot.0.get() {

@@ -3,7 +3,7 @@
 
 use std::collections::BTreeMap;
 
-use parking_lot::{Condvar, Mutex};
+use ringkeep_base::sync::{Condvar, Mutex};
 use tokio::sync::Notify;
 use tokio::task::AbortHandle;
 
@@ -62,7 +62,7 @@ impl InFlight {
     pub(crate) fn wait(&self) {
         let mut state = self.state.lock();
         while !state.open.is_empty() {
-            self.idle.wait(&mut state);
+            state = self.idle.wait(state);
         }
     }
 

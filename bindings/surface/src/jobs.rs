@@ -76,6 +76,12 @@ impl ClaimHandle {
         Op::new(&self.0.inner.scope, Kind::Write, async move { shared.object()?.claim().done().await })
     }
 
+    /// Gives the job back because its worker was told to stop. That is no attempt.
+    pub fn stop(&self) -> Op<()> {
+        let shared = Arc::clone(&self.0);
+        Op::new(&self.0.inner.scope, Kind::Write, async move { shared.object()?.claim().stop().await })
+    }
+
     /// Gives the job back, to be claimed again after the delay. After its last attempt, it is dead.
     pub fn release(&self, delay: Duration) -> Op<()> {
         let shared = Arc::clone(&self.0);

@@ -55,6 +55,7 @@ pub use ringkeep_base::Variables;
 pub use ringkeep_base::error::{Detail, Error, ErrorKind, Result};
 pub use ringkeep_base::secrets::redact;
 pub use ringkeep_base::settings::{Durability, Settings, TlsSettings};
+pub use ringkeep_base::sync;
 pub use ringkeep_ring::Consistency;
 pub use ringkeep_store::{
     Condition, Context, Entry, MemberInfo, ReadOptions, Receipt, ScanItem, ScanOptions, Status, TimeLimit,

@@ -5,13 +5,13 @@
 use std::collections::VecDeque;
 use std::fmt::{self, Write};
 use std::str::FromStr;
-use std::sync::Arc;
 use std::sync::atomic::{AtomicU8, AtomicU32, Ordering};
+use std::sync::{Arc, OnceLock};
 use std::thread::{Builder, JoinHandle};
 
-use parking_lot::{Condvar, Mutex};
 use ringkeep_base::error::{Error, Result};
 use ringkeep_base::secrets::redact;
+use ringkeep_base::sync::{Condvar, Mutex};
 use tracing::field::{Field, Visit};
 use tracing::level_filters::LevelFilter;
 use tracing::span::{Attributes, Id};
@@ -131,9 +131,10 @@ static LISTENING: AtomicU32 = AtomicU32::new(0);
 
 fn capture() -> Result<&'static Capture> {
     let make = || {
-        let log = Arc::<Log>::default();
-        let dispatch = Dispatch::new(Registry::default().with(CaptureLayer(Arc::clone(&log))));
-        Ok(Capture { log, dispatch })
+        // A forked child keeps it. A new one needs a lock of `tracing`, which a thread of the parent may have held.
+        static DISPATCH: OnceLock<Dispatch> = OnceLock::new();
+        let dispatch = DISPATCH.get_or_init(|| Dispatch::new(Registry::default().with(CaptureLayer)));
+        Ok(Capture { log: Arc::default(), dispatch: dispatch.clone() })
     };
     LOGS.get_or_make(make, drop)
 }
@@ -212,7 +213,7 @@ impl Listener {
             if !state.listening {
                 return None;
             }
-            log.changed.wait(&mut state);
+            state = log.changed.wait(state);
         }
     }
 }
@@ -268,18 +269,22 @@ impl Log {
 }
 
 /// The `tracing` layer that puts records into the queue.
-struct CaptureLayer(Arc<Log>);
+struct CaptureLayer;
+
+fn wanted_level() -> u8 {
+    LOGS.get().map_or(0, |capture| capture.log.level.load(Ordering::Relaxed))
+}
 
 /// The trace id of a span.
 struct Trace(String);
 
 impl<S: Subscriber + for<'a> LookupSpan<'a>> Layer<S> for CaptureLayer {
     fn enabled(&self, metadata: &Metadata<'_>, _context: Context<'_, S>) -> bool {
-        LogLevel::of(*metadata.level()) as u8 <= self.0.level.load(Ordering::Relaxed)
+        LogLevel::of(*metadata.level()) as u8 <= wanted_level()
     }
 
     fn max_level_hint(&self) -> Option<LevelFilter> {
-        let level = i32::from(self.0.level.load(Ordering::Relaxed));
+        let level = i32::from(wanted_level());
         let level = LogLevel::ALL.into_iter().find(|(known, ..)| *known as i32 == level);
         Some(level.map_or(LevelFilter::OFF, |(.., level)| LevelFilter::from_level(level)))
     }
@@ -303,7 +308,9 @@ impl<S: Subscriber + for<'a> LookupSpan<'a>> Layer<S> for CaptureLayer {
             let _written = write!(message, " trace={trace}");
         }
         let (level, target) = (LogLevel::of(*event.metadata().level()), event.metadata().target());
-        self.0.push(LogRecord { level, target, message, lost: 0 });
+        if let Some(capture) = LOGS.get() {
+            capture.log.push(LogRecord { level, target, message, lost: 0 });
+        }
     }
 }
 

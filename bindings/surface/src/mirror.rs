@@ -16,6 +16,13 @@ use crate::store::Shared;
 pub struct MirrorHandle(Arc<Shared<Mirror>>);
 
 impl MirrorHandle {
+    /// Whether this process has inherited the mirror through a fork.
+    #[must_use]
+    #[inline]
+    pub fn is_inherited(&self) -> bool {
+        self.0.inner.scope.is_forked()
+    }
+
     /// Returns the mirror, for one read.
     ///
     /// # Errors

@@ -40,6 +40,9 @@ pub enum Operation {
     RateLimit { key: Bytes, limit: u64, per: Duration, cost: u64, options: WriteOptions },
     /// Sends a message to all who subscribe to the channel now. Each gets it at most once. Nothing is stored.
     Publish { channel: Bytes, value: Bytes, options: WriteOptions },
+    /// Deletes a queue with all of its jobs, also the claimed and the dead ones. After a failure, jobs that
+    /// were already deleted stay deleted.
+    DeleteQueue { queue: Bytes, options: WriteOptions },
     /// Counts the keys that have a value.
     Count { options: ScanOptions },
     /// Deletes all keys that a scan returns. After a failure, keys that were already deleted stay deleted.
@@ -108,6 +111,8 @@ impl BucketHandle {
                 }),
             Operation::Publish { channel, value, options } =>
                 self.write(None, |bucket| publish(bucket, channel, value, &options)),
+            Operation::DeleteQueue { queue, options } =>
+                self.write(None, |bucket| bucket.delete_queue(queue, options.timeout)),
             Operation::Count { options } =>
                 self.read(|bucket| bucket.count(options)),
             Operation::Clear { options } =>

@@ -7,8 +7,8 @@ use std::os::fd::RawFd;
 use std::sync::Arc;
 use std::thread::ThreadId;
 
-use parking_lot::{Condvar, Mutex};
 use ringkeep_base::error::Result;
+use ringkeep_base::sync::{Condvar, Mutex};
 
 use crate::fork;
 use crate::in_flight::InFlight;
@@ -76,7 +76,7 @@ impl Queue {
             pid: fork::pid(),
             notifier,
             state: Mutex::default(),
-            drained: Condvar::new(),
+            drained: Condvar::default(),
             in_flight: InFlight::default(),
         }))
     }
@@ -140,7 +140,7 @@ impl Queue {
         let this = std::thread::current().id();
         let mut state = self.state.lock();
         while state.drains.iter().any(|thread| *thread != this) {
-            self.drained.wait(&mut state);
+            state = self.drained.wait(state);
         }
     }
 

@@ -2,8 +2,8 @@
 
 use std::sync::Arc;
 
-use parking_lot::Mutex;
 use ringkeep_base::error::{Error, Result};
+use ringkeep_base::sync::Mutex;
 use ringkeep_store::{Scan, ScanItem};
 
 use crate::op::{Kind, Op, leak_if_forked};

@@ -4,8 +4,8 @@
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU8, Ordering};
 
-use parking_lot::Mutex;
 use ringkeep_base::error::Result;
+use ringkeep_base::sync::Mutex;
 use tokio::runtime::Handle;
 
 use crate::delivery::Delivery;

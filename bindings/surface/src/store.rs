@@ -5,11 +5,11 @@ use std::path::Path;
 use std::sync::Arc;
 use std::time::Duration;
 
-use parking_lot::Mutex;
 use ringkeep::{Attached, Client, Node, StoreSettings, Variables};
 use ringkeep_base::env::Env;
 use ringkeep_base::error::{Error, ErrorKind, Result};
 use ringkeep_base::settings::Settings;
+use ringkeep_base::sync::Mutex;
 use ringkeep_gateway::Ports;
 use ringkeep_node::attached::OpenNode;
 use ringkeep_ring::bucket::BUCKET_DEFAULT;
@@ -19,6 +19,7 @@ use crate::admin;
 use crate::bucket::BucketHandle;
 use crate::cluster::Running;
 use crate::exit;
+use crate::generations::Generations;
 use crate::job::JobHandle;
 use crate::op::{Kind, Op, leak_if_forked};
 use crate::options::ConnectOptions;
@@ -27,7 +28,7 @@ use crate::scope::Scope;
 
 /// A node in this process, or a client. Cheap to clone; dropping the last clone closes the store.
 #[derive(Clone, Debug)]
-pub struct StoreHandle(Arc<Inner>);
+pub struct StoreHandle(pub(crate) Arc<Inner>);
 
 #[derive(Debug)]
 pub(crate) struct Inner {
@@ -37,6 +38,9 @@ pub(crate) struct Inner {
     queue: Mutex<Option<Arc<Queue>>>,
     /// The test cluster of this node or client. It runs as long as any of their handles exists.
     cluster: Option<Arc<Running>>,
+    origin: Option<StoreSettings>,
+    /// The store that a forked child has opened from the origin.
+    heirs: Generations<StoreHandle>,
 }
 
 #[derive(Debug)]
@@ -155,6 +159,11 @@ impl StoreHandle {
         Op::new(&scope, Kind::Lifecycle, async move {
             let env = Env::system(store_scope.handle().clone())?;
             ringkeep_node::check_reached_by_sigterm(&settings)?;
+            // A child may have another working directory, and its parent has waited already.
+            let path = settings.path.as_ref().and_then(|path| std::path::absolute(path).ok());
+            let origin = settings
+                .attach
+                .then(|| StoreSettings::Node(Box::new(Settings { path, wait: false, ..settings.clone() })));
             let opened = if settings.attach {
                 attach(settings, env).await?
             } else {
@@ -162,7 +171,7 @@ impl StoreHandle {
                 Opened::Node(node, ports)
             };
             exit::wait_until_ready(&store_scope, &opened).await?;
-            Ok(Self::over(store_scope, opened))
+            Ok(Self::over(store_scope, opened, origin))
         })
     }
 
@@ -198,24 +207,78 @@ impl StoreHandle {
         let store_scope = Arc::clone(&scope);
         Op::new(&scope, Kind::Lifecycle, async move {
             let env = Env::system(store_scope.handle().clone())?;
+            let origin = Some(StoreSettings::Client(Box::new(options.clone())));
             let client = Client::connect_by(options, env).await.map_err(|error| error.during("connect"))?;
-            Ok(Self::over(store_scope, Opened::Client(client)))
+            Ok(Self::over(store_scope, Opened::Client(client), origin))
         })
     }
 
-    fn over(scope: Arc<Scope>, opened: Opened) -> Self {
+    fn over(scope: Arc<Scope>, opened: Opened, origin: Option<StoreSettings>) -> Self {
         exit::remember(&scope, &opened, false);
-        Self(Arc::new(Inner { scope, opened: Some(opened), queue: Mutex::new(None), cluster: None }))
+        Self(Arc::new(Inner {
+            scope,
+            opened: Some(opened),
+            queue: Mutex::new(None),
+            cluster: None,
+            origin,
+            heirs: Generations::new(),
+        }))
+    }
+
+    /// Whether this process has inherited the store through a fork.
+    #[must_use]
+    pub fn is_inherited(&self) -> bool {
+        self.0.scope.is_forked()
+    }
+
+    /// The store that `reopen` has opened in this process.
+    #[must_use]
+    pub fn heir(&self) -> Option<&Self> {
+        self.0.heirs.get()
+    }
+
+    /// Attaches or connects again in a forked child. The result is its `heir`.
+    pub fn reopen(&self) -> Op<Self> {
+        let opening = match &self.0.origin {
+            _ if self.is_closed() => return Op::ready(Err(crate::runtime::closed())),
+            Some(StoreSettings::Node(settings)) => Self::open_node(Settings::clone(settings)),
+            Some(StoreSettings::Client(options)) => Self::connect_by(remote::ConnectOptions::clone(options)),
+            None => {
+                let text = "this node was inherited through fork, and belongs to the parent: give it a directory, and \
+                    open it with from_env or with attach";
+                return Op::ready(Err(Error::new(ErrorKind::Forked, text)));
+            }
+        };
+        let inherited = self.clone();
+        let adopting = async move {
+            let heir = opening.into_future().await?;
+            if let Some(Opened::Attached(attached, _)) = &heir.0.opened {
+                // The node leaves when the parent ends, which may kill its children without a signal.
+                let _is_last = attached.withdraw();
+            }
+            inherited.0.heirs.get_or_make(|| Ok(heir.clone()), drop).cloned()
+        };
+        match Scope::new(0) {
+            Ok(scope) => Op::new(&scope, Kind::Lifecycle, adopting),
+            Err(error) => Op::ready(Err(error)),
+        }
     }
 
     /// Creates the handle of a node or a client of a test cluster.
     pub(crate) fn in_cluster(cluster: &Arc<Running>, opened: Opened) -> Result<Self> {
         let (scope, cluster) = (Scope::new(0)?, Some(Arc::clone(cluster)));
-        Ok(Self(Arc::new(Inner { scope, opened: Some(opened), queue: Mutex::new(None), cluster })))
+        Ok(Self(Arc::new(Inner {
+            scope,
+            opened: Some(opened),
+            queue: Mutex::new(None),
+            cluster,
+            origin: None,
+            heirs: Generations::new(),
+        })))
     }
 
-    /// Refuses new operations of all handles, for a node that was killed.
-    pub(crate) fn mark_closed(&self) {
+    /// Refuses new operations of all handles, for a node that was killed or inherited.
+    pub fn mark_closed(&self) {
         self.0.scope.begin_close();
     }
 
@@ -293,16 +356,21 @@ impl StoreHandle {
         }
     }
 
-    /// Closes the store. New operations fail at once. Running ones may finish within the timeout; then they
+    /// Closes the store. New operations fail at once, or after its claimed jobs have ended.
+    /// Running ones may finish within the timeout; then they
     /// fail with `Closed`. The default timeout comes from the settings. Idempotent.
     pub fn close(&self, timeout: Option<Duration>) -> Op<()> {
         if let Err(error) = self.0.scope.check_process() {
             return Op::ready(Err(error));
         }
-        self.0.scope.begin_close();
+        if !self.0.store().is_ok_and(Store::begin_close) {
+            self.0.scope.begin_close();
+        }
         let inner = Arc::clone(&self.0);
         Op::new(&self.0.scope, Kind::Lifecycle, async move {
-            let closed = inner.store()?.close(timeout).await;
+            let left = inner.store()?.drain(timeout).await;
+            inner.scope.begin_close();
+            let closed = inner.store()?.close_now(left).await;
             exit::forget(&inner.scope);
             inner.scope.end().await;
             closed

@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use ringkeep_base::error::{Error, Result};
-use ringkeep_store::{Entry, Lock, Transaction, Ttl};
+use ringkeep_store::{Entry, Lock, Transaction, Ttl, WriteOptions};
 
 use crate::op::{Kind, Op};
 use crate::options;
@@ -118,6 +118,19 @@ impl LockHandle {
     pub fn check(&self) -> Result<()> {
         self.0.inner.scope.check()?;
         self.0.object()?.check()
+    }
+
+    /// Notes that a block of the application runs under the lock, so that `close` waits for it.
+    pub fn begin_block(&self) {
+        if let Ok(lock) = self.0.open() {
+            lock.begin_block();
+        }
+    }
+
+    /// Stores the value that the caller of `GetOrLock` has computed, unless its key has changed meanwhile.
+    pub fn fill(&self, value: Bytes, options: WriteOptions) -> Op<()> {
+        let shared = Arc::clone(&self.0);
+        Op::new(&self.0.inner.scope, Kind::Write, async move { shared.object()?.fill(value, options).await })
     }
 
     /// Releases the lock, so that the next waiting process can take it. Does nothing if the lock was

@@ -3,9 +3,9 @@
 use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};
 
-use parking_lot::{Condvar, Mutex};
 use ringkeep_base::error::{Error, ErrorKind, Result};
 use ringkeep_base::settings::Settings;
+use ringkeep_base::sync::{Condvar, Mutex};
 use tokio::sync::oneshot;
 
 use crate::op::{Kind, Op, Started, Ticket};
@@ -22,7 +22,7 @@ struct Owner {
 
 impl Owner {
     fn new() -> Self {
-        let wakes = Arc::new((Mutex::new(0), Condvar::new()));
+        let wakes = Arc::new((Mutex::new(0), Condvar::default()));
         let of_queue = Arc::clone(&wakes);
         let wake = Wake::Callback(Box::new(move || {
             *of_queue.0.lock() += 1;
@@ -34,7 +34,7 @@ impl Owner {
     fn wait_for_wakes(&self, wanted: usize) {
         let mut wakes = self.wakes.0.lock();
         while *wakes < wanted {
-            self.wakes.1.wait(&mut wakes);
+            wakes = self.wakes.1.wait(wakes);
         }
     }
 

@@ -10,7 +10,7 @@ use std::sync::{Arc, LazyLock};
 use std::task::{Context, Poll};
 use std::time::Duration;
 
-use parking_lot::Mutex;
+use crate::sync::Mutex;
 use rand::rngs::SmallRng;
 use rand::{RngCore, SeedableRng};
 use tokio_util::task::TaskTracker;

@@ -24,6 +24,7 @@ pub mod reread;
 pub mod secrets;
 pub mod settings;
 pub mod settings_builder;
+pub mod sync;
 pub mod throttle;
 pub mod trusted;
 pub mod variables;

@@ -63,6 +63,14 @@ bugs! {
     ClaimsIgnoreLeases,
     /// A rate limit does not count the call that uses it up.
     RateLimitsForget,
+    /// A blocking pop that has waited leaves its element in the list.
+    WokenPopsKeepElements,
+    /// A push signals no waiter.
+    PushesWakeNobody,
+    /// The pages of a deleted collection stay.
+    PagesLeak,
+    /// A sorted set keeps its last member.
+    PoppedMembersStay,
     /// A transaction reads a key without checking its earlier reads.
     ReadsSkipValidation,
     /// An error after a retry does not say that the first call has taken effect.

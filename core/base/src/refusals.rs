@@ -3,7 +3,7 @@
 
 use std::collections::BTreeMap;
 
-use parking_lot::Mutex;
+use crate::sync::Mutex;
 
 /// Refusal counters, by reason.
 #[derive(Default, Debug)]

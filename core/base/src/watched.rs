@@ -1,7 +1,7 @@
 //! A value that tasks can wait on. They wake in the order in which they began to wait. tokio's `watch` wakes
 //! them in random order, so that one seed of the simulation would produce several logs.
 
-use parking_lot::Mutex;
+use crate::sync::Mutex;
 use tokio::sync::Notify;
 
 /// A value that notifies its waiters of changes.

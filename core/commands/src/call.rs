@@ -126,7 +126,7 @@ impl Call {
     #[must_use]
     pub fn values(&self) -> &[Bytes] {
         match self.command {
-            Command::Push | Command::Put | Command::Restore | Command::Merge => {
+            Command::Push | Command::Put | Command::Fill | Command::Restore | Command::Merge => {
                 self.arguments.get(1..2).unwrap_or_default()
             }
             command if command.spec().group.is_empty() => &[],
@@ -155,6 +155,7 @@ impl Call {
         use Command::{Claim, DeadJobs, Extend, Finish, Push, QueueStats, RateLimit, Revive};
         matches!(self.command, RateLimit | Push | Claim | Extend | Finish | QueueStats | DeadJobs | Revive)
             || matches!(self.command, Command::ExtensionRead | Command::ExtensionWrite | Command::Merge)
+            || self.command == Command::DeleteQueue
     }
 
     /// Whether the command may wait at the leader, so that its duration says nothing.

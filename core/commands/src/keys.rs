@@ -2,7 +2,7 @@
 
 use super::call::{Call, number};
 use super::collections::{release_pages, type_name};
-use super::packed::Inner;
+use super::packed::{Inner, unpack};
 use super::reply::{Done, Reply, Stop};
 use super::view::View;
 use ringkeep_base::error::Error;
@@ -10,14 +10,26 @@ use ringkeep_base::error::Error;
 pub(crate) fn del(view: &mut dyn View, call: &Call) -> Done {
     let mut deleted = 0;
     for key in call.keys() {
-        // Deleting an absent key writes nothing.
         if let Some(found) = view.get(key)? {
             release_pages(view, &found.value)?;
             view.delete(key)?;
             deleted += 1;
+        } else {
+            view.invalidate(key)?;
         }
     }
     Ok(Reply::Integer(deleted))
+}
+
+/// The second argument has a version. The reply is 1 if the key still had it, and was deleted.
+pub(crate) fn evict(view: &mut dyn View, call: &Call) -> Done {
+    let [version] = unpack(call.argument(1))?;
+    let Some(found) = view.get(call.key())?.filter(|found| found.version.0 == version) else {
+        return Ok(Reply::Integer(0));
+    };
+    release_pages(view, &found.value)?;
+    view.delete(call.key())?;
+    Ok(Reply::Integer(1))
 }
 
 pub(crate) fn exists(view: &mut dyn View, call: &Call) -> Done {
@@ -74,8 +86,8 @@ pub(crate) fn merge(view: &mut dyn View, call: &Call) -> Done {
     }
 }
 
-/// The leader stores the cancellation with the id of the request.
-pub(crate) fn cancel(_: &mut dyn View, _: &Call) -> Done {
+/// The leader does the work of `Cancel` and `Measure` after the commands of their transaction.
+pub(crate) fn left_to_leader(_: &mut dyn View, _: &Call) -> Done {
     Ok(Reply::Ok)
 }
 

@@ -26,7 +26,7 @@ pub use call::{
     rights,
 };
 pub use decimal::Decimal;
-pub use lines::{GRACE_MS, Lines, POLL_MS, RESERVATION_MS_MAX, Ticket};
+pub use lines::{Demand, GRACE_MS, Lines, POLL_MS, RESERVATION_MS_MAX, Ticket};
 pub use locks::{LOCK_MARK, PERMITS_MAX};
 pub use packed::{Inner, frees_space, pack, unpack};
 pub use queues::{Ending, check_delay};

@@ -64,6 +64,15 @@ impl Ticket {
     }
 }
 
+/// The elements of a list or a sorted set that a waiter will take.
+#[derive(Clone, Copy, Debug)]
+pub struct Demand {
+    /// Whether it takes them from the right end.
+    pub at_right: bool,
+    /// The most that it takes.
+    pub count: u64,
+}
+
 #[derive(Default, Debug)]
 struct Line {
     asleep: BTreeSet<Ticket>,
@@ -76,7 +85,7 @@ struct Line {
 struct Place {
     topic: Bytes,
     ticket: Ticket,
-    is_marked: bool,
+    demand: Demand,
     _charge: Option<Charge>,
 }
 
@@ -145,18 +154,18 @@ impl Lines {
         self.sessions.get(&ticket.session)?.places.get(&ticket.waiter)
     }
 
-    /// Marks a waiter until it joins again. Redis marks those that wait at the right end of a list.
-    pub fn mark(&mut self, ticket: Ticket) {
+    /// Notes the demand of a waiter, until it joins again.
+    pub fn set_demand(&mut self, ticket: Ticket, demand: Demand) {
         let place = self.sessions.get_mut(&ticket.session).and_then(|one| one.places.get_mut(&ticket.waiter));
         if let Some(place) = place {
-            place.is_marked = true;
+            place.demand = demand;
         }
     }
 
-    /// Whether a waiter is marked.
+    /// The demand of a waiter.
     #[must_use]
-    pub fn is_marked(&self, ticket: Ticket) -> bool {
-        self.place(ticket).is_some_and(|place| place.is_marked)
+    pub fn demand(&self, ticket: Ticket) -> Option<Demand> {
+        self.place(ticket).map(|place| place.demand)
     }
 
     /// The ticket with its time of arrival. A newcomer comes last.
@@ -195,7 +204,7 @@ impl Lines {
         let place = Place {
             topic: Bytes::copy_from_slice(topic),
             ticket,
-            is_marked: false,
+            demand: Demand { at_right: false, count: 1 },
             _charge: charge(ENTRY_BYTES + topic.len())?,
         };
         let topic = place.topic.clone();

@@ -7,11 +7,12 @@ use bytes::Bytes;
 
 use super::call::Call;
 use super::lines::Ticket;
-use super::packed::{Inner, unpack};
+use super::packed::{Inner, pack, unpack};
 use super::reply::{Done, Reply, Stop};
+use super::strings::put_string;
 use super::view::{Expiry, FoundValue, View};
 use ringkeep_base::error::{Error, Result};
-use ringkeep_base::planted;
+use ringkeep_base::{inner, planted};
 
 /// The start of each holder. It distinguishes locks from other values.
 pub const LOCK_MARK: &[u8] = b"lock:";
@@ -19,76 +20,151 @@ pub const LOCK_MARK: &[u8] = b"lock:";
 pub const PERMITS_MAX: u32 = 1_024;
 /// The shortest time until a waiter looks at a permit again, in milliseconds. Its end is only an estimate.
 const RECHECK_MS: u64 = 20;
+/// The width of a semaphore outlasts its permits by at least this many milliseconds.
+const WIDTH_MARGIN_MS: u64 = 3_600_000;
 
-/// The keys of all permits, with their values.
-fn permits(view: &mut dyn View, key: &Bytes, count: u64) -> Result<Vec<(Bytes, Option<FoundValue>)>> {
-    if !(1..=u64::from(PERMITS_MAX)).contains(&count) {
-        return Err(Error::invalid(format!("permits={count} is not between 1 and {PERMITS_MAX}")));
+/// The permits of a lock. Holders may disagree about their number, so a record has the *width*: how many to read.
+struct Permits {
+    /// The key of each, and its value if it is taken.
+    all: Vec<(Bytes, Option<FoundValue>)>,
+    /// The number that the caller allows.
+    count: u64,
+    width: u64,
+    width_expires_ms: u64,
+}
+
+impl Permits {
+    fn load(view: &mut dyn View, key: &Bytes, count: u64) -> Result<Self> {
+        if !(1..=u64::from(PERMITS_MAX)).contains(&count) {
+            return Err(Error::invalid(format!("permits={count} is not between 1 and {PERMITS_MAX}")));
+        }
+        let mut permits = Self { all: Vec::new(), count, width: 1, width_expires_ms: 0 };
+        // A longer key cannot be that of a semaphore.
+        if let Ok(width_key) = Inner::Permit.key(key, [0])
+            && let Some(found) = view.get(&width_key)?
+        {
+            [permits.width] = unpack(&found.value)?;
+            permits.width_expires_ms = found.expires.unwrap_or(0);
+        }
+        for number in 0..permits.width.clamp(count, PERMITS_MAX.into()) {
+            let key = if number == 0 { key.clone() } else { Inner::Permit.key(key, [number])? };
+            let found = view.get(&key)?;
+            permits.all.push((key, found));
+        }
+        Ok(permits)
     }
-    let read = |number| {
-        let key = if number == 0 { key.clone() } else { Inner::Permit.key(key, [number])? };
-        view.get(&key).map(|found| (key, found))
-    };
-    (0..count).map(read).collect()
+
+    fn taken(&self) -> impl Iterator<Item = &FoundValue> {
+        self.all.iter().filter_map(|(_, found)| found.as_ref())
+    }
+
+    fn free(&self) -> usize {
+        usize::try_from(self.count).unwrap_or(0).saturating_sub(self.taken().count())
+    }
+
+    /// Gives a permit to the holder of a call, and lets the width cover it.
+    fn store(&self, view: &mut dyn View, permit: &Bytes, call: &Call) -> Result<()> {
+        view.put(permit, call.argument(1).clone(), call.expiry)?;
+        let needed_ms = view.now_ms().saturating_add(ttl_ms(call)).saturating_add(WIDTH_MARGIN_MS);
+        if permit == call.key() || self.width >= self.count && self.width_expires_ms >= needed_ms {
+            return Ok(());
+        }
+        let last_taken = self.all.iter().rposition(|(_, found)| found.is_some()).unwrap_or(0);
+        let width = self.count.max(last_taken as u64 + 1);
+        let expiry = Expiry::AtMs(needed_ms.saturating_add(WIDTH_MARGIN_MS).max(self.width_expires_ms));
+        view.put(&Inner::Permit.key(call.key(), [0])?, pack([width]), expiry)
+    }
+}
+
+fn ttl_ms(call: &Call) -> u64 {
+    if let Expiry::ElapsedMs(ttl_ms) = call.expiry { ttl_ms } else { 0 }
 }
 
 /// Refuses the transaction if the holder already has a permit, or if the key has another value. Otherwise the reply
-/// is OK, or the first permit and the waiter's place. The ticket is the fourth argument.
+/// is OK, or the first permit and the waiter's place. Both are null if the lock is for computing a value that exists.
+/// The ticket is the fourth argument.
 pub(crate) fn acquire(view: &mut dyn View, call: &Call) -> Done {
-    let (key, holder, ticket) = (call.key(), call.argument(1), Ticket::unpack(call.argument(3))?);
+    let key = call.key();
+    let ticket = Ticket::unpack(call.argument(3))?;
     let [count, waits] = unpack(call.argument(2))?;
-    let (all, now_ms) = (permits(view, key, count)?, view.now_ms());
-    let taken = || all.iter().filter_map(|(_, found)| found.as_ref());
-    if let Some(found) = taken().find(|found| found.value == holder || !found.value.starts_with(LOCK_MARK)) {
+    let computed = inner::name(key).filter(|_| Inner::Computing.has(key));
+    if let Some(name) = computed
+        && view.get(&key.slice_ref(name))?.is_some()
+    {
+        view.lines()?.remove(ticket);
+        return Ok(Reply::Array(vec![Reply::Null, Reply::Null]));
+    }
+    let permits = Permits::load(view, key, count)?;
+    let is_obstacle =
+        |found: &&FoundValue| found.value == call.argument(1) || !found.value.starts_with(LOCK_MARK);
+    if let Some(found) = permits.taken().find(is_obstacle) {
         view.lines()?.remove(ticket);
         return Err(Stop::Refused(Some(found.clone())));
     }
-    let (free, lines) = (all.len() - taken().count(), view.lines()?);
-    let is_next = lines.ahead(key, ticket).take(free).count() < free;
+    let now_ms = view.now_ms();
+    let mut free = permits.free();
+    let lines = view.lines()?;
+    let is_next = computed.is_some() || lines.ahead(key, ticket).take(free).count() < free;
     planted!(NewcomersOvertake => let is_next = true);
-    let end_ms = taken().filter_map(|found| found.expires).min().unwrap_or(u64::MAX);
-    let (reply, free) = match all.iter().find(|(_, found)| found.is_none() && is_next) {
-        Some((permit, _)) => {
+    let reply = match permits.all.iter().find(|(_, found)| found.is_none()) {
+        Some((permit, _)) if is_next && free > 0 => {
             lines.remove(ticket);
-            view.put(permit, holder.clone(), call.expiry)?;
-            (Reply::Ok, free - 1)
+            permits.store(view, permit, call)?;
+            free -= 1;
+            Reply::Ok
         }
-        None => {
+        _ => {
             let place = lines.join(key, ticket, waits != 0, now_ms)?;
-            (Reply::Array(vec![Reply::found(taken().next().cloned()), place]), free)
+            Reply::Array(vec![Reply::found(permits.taken().next().cloned()), place])
         }
     };
     let lines = view.lines()?;
     lines.signal_first(key, free);
+    let end_ms = permits.taken().filter_map(|found| found.expires).min().unwrap_or(u64::MAX);
     // A clock that has gone back must not postpone the next look by more than the ttl.
-    let ttl_ms = if let Expiry::ElapsedMs(ttl_ms) = call.expiry { ttl_ms } else { 0 };
-    lines.set_alarm(key, end_ms.saturating_sub(now_ms).min(ttl_ms).max(RECHECK_MS));
+    lines.set_alarm(key, end_ms.saturating_sub(now_ms).min(ttl_ms(call)).max(RECHECK_MS));
     Ok(reply)
 }
 
-/// The key of the holder's permit, and the number of free ones. Refuses the transaction unless the permit has the
-/// version in the arguments.
-fn own_permit(view: &mut dyn View, call: &Call) -> Result<(Bytes, usize), Stop> {
+/// The key of the holder's permit, and all permits. Refuses the transaction unless it has the version in the arguments.
+fn own_permit(view: &mut dyn View, call: &Call) -> Result<(Bytes, Permits), Stop> {
     let [count, version] = unpack(call.argument(2))?;
-    let mut all = permits(view, call.key(), count)?;
-    let free = all.iter().filter(|(_, found)| found.is_none()).count();
-    let own =
-        all.iter().position(|(_, found)| found.as_ref().is_some_and(|one| one.value == call.argument(1)));
-    match all.swap_remove(own.unwrap_or(0)) {
-        (permit, Some(found)) if own.is_some() && found.version.0 == version => Ok((permit, free)),
+    let permits = Permits::load(view, call.key(), count)?;
+    let is_own = |found: &FoundValue| found.value == call.argument(1);
+    let own = permits.all.iter().find(|(_, found)| found.as_ref().is_some_and(is_own));
+    match own.or(permits.all.first()).cloned().unwrap_or_default() {
+        (permit, Some(found)) if is_own(&found) && found.version.0 == version => Ok((permit, permits)),
         (_, found) => Err(Stop::Refused(found)),
     }
 }
 
 pub(crate) fn renew(view: &mut dyn View, call: &Call) -> Done {
-    let (permit, _) = own_permit(view, call)?;
-    view.put(&permit, call.argument(1).clone(), call.expiry)?;
+    let (permit, permits) = own_permit(view, call)?;
+    permits.store(view, &permit, call)?;
     Ok(Reply::Ok)
 }
 
 pub(crate) fn release(view: &mut dyn View, call: &Call) -> Done {
-    let (permit, free) = own_permit(view, call)?;
+    let (permit, permits) = own_permit(view, call)?;
     view.delete(&permit)?;
-    view.lines()?.signal_first(call.key(), free + 1);
+    if Inner::Computing.has(&permit) {
+        view.lines()?.signal_all(&permit);
+    } else {
+        view.lines()?.signal_first(call.key(), permits.free() + 1);
+    }
+    Ok(Reply::Ok)
+}
+
+/// The arguments are the key, the value and the holder. Its lock is a lease as in memcached (Nishtala et al., 2013): a
+/// delete of the key has removed it.
+pub(crate) fn fill(view: &mut dyn View, call: &Call) -> Done {
+    let is_absent = view.get(call.key())?.is_none();
+    let lock = Inner::Computing.key(call.key(), [])?;
+    if view.get(&lock)?.is_some_and(|found| found.value == call.argument(2)) {
+        view.delete(&lock)?;
+        if is_absent {
+            put_string(view, call.key(), call.argument(1).clone(), call.expiry)?;
+        }
+    }
     Ok(Reply::Ok)
 }

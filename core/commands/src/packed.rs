@@ -36,7 +36,7 @@ pub enum Inner {
     Lease = b'l',
     /// A job that has used up its attempts.
     Dead = b'd',
-    /// A permit of a semaphore, apart from the first.
+    /// A permit of a semaphore, apart from the first. Number 0 says how many may be taken.
     Permit = b'p',
     /// The lock of the process that computes a value.
     Computing = b'c',
@@ -46,6 +46,8 @@ pub enum Inner {
     Page = b'e',
     /// The time at which to free pages that no key has. It sorts after them, so a restore writes it later.
     Anchor = b'g',
+    /// The size of the values of a shard that evicts.
+    Usage = b'u',
 }
 
 impl Inner {
@@ -76,13 +78,12 @@ impl Inner {
 }
 
 /// Whether a full node must store this change, because nothing could be removed otherwise: a delete, or one of the
-/// few small records with which a queue hands out a job, or a collection releases its pages.
+/// few small records with which a queue hands out a job, a collection releases its pages, or a cache counts.
 #[must_use]
 pub fn frees_space(key: &[u8], is_delete: bool) -> bool {
-    const KINDS: [u8; 5] =
-        [Inner::Queue as u8, Inner::Timer as u8, Inner::Lease as u8, Inner::Dead as u8, Inner::Anchor as u8];
-    is_delete
-        || key.strip_prefix(inner::MARK).and_then(<[u8]>::first).is_some_and(|kind| KINDS.contains(kind))
+    const KINDS: [Inner; 6] =
+        [Inner::Queue, Inner::Timer, Inner::Lease, Inner::Dead, Inner::Anchor, Inner::Usage];
+    is_delete || inner::is_inner(key) && KINDS.iter().any(|kind| kind.has(key))
 }
 
 /// The numbers at the end of an inner key.

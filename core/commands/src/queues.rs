@@ -14,22 +14,28 @@ use super::view::{Expiry, FoundValue, View};
 use ringkeep_base::error::{Error, Result};
 use ringkeep_base::{inner, planted};
 
-/// The id of a job: when it is due by the clock of its queue, and a serial number.
+/// The id of a job: when it is due by the clock of its queue, and a serial number. Each queue begins these at a
+/// random number of 62 bits, so the jobs of other queues and clusters have other ids.
 type Id = [u64; 2];
 
 /// The longest delay: 3,660 days.
 const DELAY_MS_MAX: u64 = 3_660 * 86_400_000;
-/// The most timers that one claim handles.
+/// The most timers that one command handles.
 const TIMERS_MAX: usize = 128;
 /// How often a waiting worker looks for leases that have ended, in milliseconds. To find the next timer instead, it
 /// would have to pass those of all finished jobs.
 const RECHECK_MS: u64 = 500;
 /// A claim that finds no job stores how far it has read the timers after this many milliseconds.
 const FLOOR_MS: u64 = 10_000;
-/// How long the record of an empty queue stays, in milliseconds. It keeps the ids unique.
+/// How long the record of an empty queue stays, in milliseconds.
 const EMPTY_MS: u64 = 3_600_000;
 /// The most dead jobs in a reply, and the bytes of values after which it ends.
 const DEAD_MAX: (usize, usize) = (1_000, 1 << 20);
+/// The most jobs that one command deletes, and the bytes of values after which it ends.
+const DELETED_MAX: u64 = 256;
+const DELETED_BYTES_MAX: usize = 1 << 20;
+/// Further stops count as attempts, because the job itself may end its workers.
+const STOPS_MAX: u64 = 25;
 
 /// How a claim ends.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
@@ -40,6 +46,8 @@ pub enum Ending {
     Released = 1,
     /// No worker has seen the job, so the attempt does not count.
     Unseen = 2,
+    /// The worker was told to stop. The job returns after a delay, and the attempt does not count.
+    Stopped = 3,
 }
 
 /// Checks the delay of a job.
@@ -70,6 +78,8 @@ struct Queue<'a> {
     head: Id,
     /// No timer is earlier. Scans begin there, so they pass each deleted timer only once.
     floor: u64,
+    /// No timer up to this time and id belongs to a claim.
+    settled: [u64; 3],
     /// The numbers of jobs after the head, of timers, of timers that belong to a claim, and of dead jobs.
     fresh: u64,
     timers: u64,
@@ -85,6 +95,8 @@ struct Timer {
     attempts: u64,
     /// The `max_attempts` of its claim. 0 if it was given back.
     attempts_max: u64,
+    /// How often its worker was stopped.
+    stops: u64,
 }
 
 impl<'a> Queue<'a> {
@@ -95,9 +107,11 @@ impl<'a> Queue<'a> {
     fn named(view: &'a mut dyn View, name: &'a Bytes) -> Result<Self> {
         let wall_ms = view.now_ms();
         let key = Inner::Queue.key(name, [])?;
-        let new = [0, 0, 0, wall_ms, 0, wall_ms, 0, 0, 0, 0];
-        let [written, offset_ms, serial, due, number, floor, fresh, timers, claimed, dead] =
-            view.get(&key)?.map_or(Ok(new), |found| unpack(&found.value))?;
+        let [written, offset_ms, serial, due, number, floor, fresh, timers, claimed, dead, settled @ ..] =
+            match view.get(&key)? {
+                Some(found) => unpack::<13>(&found.value)?,
+                None => [0, 0, view.random()? >> 2, wall_ms, 0, wall_ms, 0, 0, 0, 0, 0, 0, 0],
+            };
         let now = wall_ms.saturating_add(offset_ms).max(written);
         let (head, has_new_offset, offset_ms) = ([due, number], now - wall_ms != offset_ms, now - wall_ms);
         Ok(Self {
@@ -110,6 +124,7 @@ impl<'a> Queue<'a> {
             serial,
             head,
             floor,
+            settled,
             fresh,
             timers,
             claimed,
@@ -121,8 +136,8 @@ impl<'a> Queue<'a> {
         let Self { now, offset_ms, serial, head: [due, number], fresh, timers, claimed, dead, .. } = *self;
         let floor = if timers == 0 { now } else { self.floor };
         let expiry = if [fresh, timers, dead] == [0; 3] { Expiry::AfterMs(EMPTY_MS) } else { Expiry::Never };
-        let value = pack([now, offset_ms, serial, due, number, floor, fresh, timers, claimed, dead]);
-        self.view.put(&self.key, value, expiry)
+        let numbers = pack([now, offset_ms, serial, due, number, floor, fresh, timers, claimed, dead]);
+        self.view.put(&self.key, [numbers, pack(self.settled)].concat().into(), expiry)
     }
 
     /// The time after a delay.
@@ -152,25 +167,32 @@ impl<'a> Queue<'a> {
     }
 
     fn due_timers(&mut self) -> Result<Vec<Timer>> {
+        self.timers_between([self.floor, 0, 0], self.now)
+    }
+
+    /// The first timers from a time and an id, up to a time.
+    fn timers_between(&mut self, first: [u64; 3], last_ms: u64) -> Result<Vec<Timer>> {
         if self.timers == 0 {
             return Ok(Vec::new());
         }
-        let [from, to] = [self.floor, self.now.saturating_add(1)].map(|at| Inner::Timer.key(self.name, [at]));
+        let from = Inner::Timer.key(self.name, first)?;
+        let to = Inner::Timer.key(self.name, [last_ms, u64::MAX])?;
         let decode = |(key, found): (Bytes, FoundValue)| {
-            let ([at, due, number], [attempts, attempts_max]) = (suffix(&key)?, unpack(&found.value)?);
-            Ok(Timer { at, id: [due, number], attempts, attempts_max })
+            let [at, due, number] = suffix(&key)?;
+            let [attempts, attempts_max, stops] = unpack(&found.value)?;
+            Ok(Timer { at, id: [due, number], attempts, attempts_max, stops })
         };
-        self.view.range(&from?, &to?, TIMERS_MAX)?.into_iter().map(decode).collect()
+        self.view.range(&from, &to, TIMERS_MAX)?.into_iter().map(decode).collect()
     }
 
     fn timer_key(&self, at: u64, [due, number]: Id) -> Result<Bytes> {
         Inner::Timer.key(self.name, [at, due, number])
     }
 
-    fn set_timer(&mut self, Timer { at, id, attempts, attempts_max }: Timer) -> Result<()> {
+    fn set_timer(&mut self, Timer { at, id, attempts, attempts_max, stops }: Timer) -> Result<()> {
         self.timers = self.timers.saturating_add(1);
         self.claimed = self.claimed.saturating_add(u64::from(attempts_max > 0));
-        self.view.put(&self.timer_key(at, id)?, pack([attempts, attempts_max]), Expiry::Never)
+        self.view.put(&self.timer_key(at, id)?, pack([attempts, attempts_max, stops]), Expiry::Never)
     }
 
     fn clear_timer(&mut self, timer: Timer) -> Result<()> {
@@ -189,26 +211,51 @@ impl<'a> Queue<'a> {
         Ok(true)
     }
 
-    /// Handles due timers until one has a job to deliver again. Returns its id, its value and its attempts.
-    fn take_returned(&mut self, due: Vec<Timer>) -> Result<Option<(Id, Bytes, u64)>> {
+    /// Clears a timer that is due, and returns whether its job is ready. Otherwise that is still claimed, or now dead.
+    fn fire(&mut self, timer: Timer) -> Result<bool> {
+        self.clear_timer(timer)?;
+        let lease_key = Inner::Lease.key(self.name, timer.id)?;
+        let lease = self.view.get(&lease_key)?;
+        planted!(ClaimsIgnoreLeases => let lease = None::<FoundValue>);
+        let Some(lease) = lease else { return Ok(!self.bury(timer)?) };
+        // The worker has renewed its lease. That does not move the timer.
+        let [holder, _, lease_ms] = unpack(&lease.value)?;
+        let left_ms = lease.expires.unwrap_or(0).saturating_sub(self.view.now_ms());
+        let at = self.now.saturating_add(left_ms.max(RECHECK_MS).min(lease_ms).max(1));
+        self.set_timer(Timer { at, ..timer })?;
+        self.view.put(&lease_key, pack([holder, at, lease_ms]), Expiry::Keep)?;
+        Ok(false)
+    }
+
+    /// Ends some claims whose leases have ended, as a read deletes an expired value. Returns whether none is left.
+    /// Otherwise the command replies with null, and its caller repeats it.
+    fn settle(&mut self) -> Result<bool> {
+        if self.claimed == 0 {
+            return Ok(true);
+        }
+        let [at, due, number] = self.settled;
+        let timers =
+            self.timers_between([at, due, number.saturating_add(1)].max([self.floor, 0, 0]), self.now)?;
+        let Some(&Timer { at, id: [due, number], .. }) = timers.last() else { return Ok(true) };
+        for timer in &timers {
+            if timer.attempts_max > 0 && self.fire(*timer)? {
+                self.set_timer(Timer { attempts_max: 0, ..*timer })?;
+            }
+        }
+        self.settled = [at, due, number];
+        self.store()?;
+        Ok(timers.len() < TIMERS_MAX)
+    }
+
+    /// Handles due timers until one has a job to deliver again. Returns it with the job's value.
+    fn take_returned(&mut self, due: Vec<Timer>) -> Result<Option<(Timer, Bytes)>> {
         let is_all = due.len() < TIMERS_MAX;
         for timer in due {
             self.floor = timer.at;
-            self.clear_timer(timer)?;
-            let lease_key = Inner::Lease.key(self.name, timer.id)?;
-            let lease = self.view.get(&lease_key)?;
-            planted!(ClaimsIgnoreLeases => let lease = None::<FoundValue>);
-            if let Some(lease) = lease {
-                // The worker has renewed its lease. That does not move the timer.
-                let [holder, _, lease_ms] = unpack(&lease.value)?;
-                let left_ms = lease.expires.unwrap_or(0).saturating_sub(self.view.now_ms());
-                let at = self.now.saturating_add(left_ms.max(RECHECK_MS).min(lease_ms).max(1));
-                self.set_timer(Timer { at, ..timer })?;
-                self.view.put(&lease_key, pack([holder, at, lease_ms]), Expiry::Keep)?;
-            } else if !self.bury(timer)?
+            if self.fire(timer)?
                 && let Some(job) = self.view.get(&Inner::Job.key(self.name, timer.id)?)?
             {
-                return Ok(Some((timer.id, job.value, timer.attempts)));
+                return Ok(Some((timer, job.value)));
             }
         }
         self.floor = if is_all { self.now } else { self.floor };
@@ -223,8 +270,8 @@ impl<'a> Queue<'a> {
         let lease = self.view.get(&key)?.map(|found| unpack(&found.value)).transpose()?;
         let [_, at, _] = lease.filter(|[other, _, _]| *other == holder).ok_or(Stop::Refused(None))?;
         let timer = self.view.get(&self.timer_key(at, id)?)?.ok_or(Stop::Refused(None))?;
-        let [attempts, attempts_max] = unpack(&timer.value)?;
-        Ok((key, Timer { at, id, attempts, attempts_max }))
+        let [attempts, attempts_max, stops] = unpack(&timer.value)?;
+        Ok((key, Timer { at, id, attempts, attempts_max, stops }))
     }
 }
 
@@ -241,11 +288,12 @@ pub(crate) fn push(view: &mut dyn View, call: &Call) -> Done {
 
 /// The second argument has the holder, the lease in milliseconds, the most attempts, and 1 if the worker waits. The
 /// third is its ticket. The reply has the id and the attempts, and then the value. Without a job, it has null and the
-/// waiter's place.
+/// waiter's place. It is only null if more timers are due, so that the caller has to repeat the command.
 pub(crate) fn claim(view: &mut dyn View, call: &Call) -> Done {
     let [holder, lease_ms, attempts_max, waits] = unpack(call.argument(1))?;
     let (ticket, mut queue) = (Ticket::unpack(call.argument(2))?, Queue::load(view, call)?);
     let due = queue.due_timers()?;
+    let is_unfinished = due.len() == TIMERS_MAX;
     let is_changed = !due.is_empty()
         || queue.has_new_offset
         || queue.timers > 0 && queue.floor.saturating_add(FLOOR_MS) < queue.now;
@@ -253,24 +301,28 @@ pub(crate) fn claim(view: &mut dyn View, call: &Call) -> Done {
     if job.is_none() {
         match queue.first_fresh()? {
             Some((id @ [due, _], value)) if due <= queue.now => {
-                (queue.head, queue.fresh, job) = (id, queue.fresh - 1, Some((id, value, 0)));
+                queue.head = id;
+                queue.fresh -= 1;
+                job = Some((Timer { at: due, id, attempts: 0, attempts_max: 0, stops: 0 }, value));
             }
             later => next = later.map_or(next, |([due, _], _)| due),
         }
     }
-    let Some((id @ [due, number], value, attempts)) = job else {
+    let Some((Timer { id: id @ [due, number], attempts, stops, .. }, value)) = job else {
         if is_changed {
             queue.store()?;
         }
-        let recheck_ms = if queue.floor < queue.now { 0 } else { RECHECK_MS };
-        let next = if queue.timers > 0 { next.min(queue.after(recheck_ms)?) } else { next };
+        if is_unfinished {
+            return Ok(Reply::Null);
+        }
+        let next = if queue.timers > 0 { next.min(queue.after(RECHECK_MS)?) } else { next };
         let (unix_ms, lines) = (queue.view.now_ms(), queue.view.lines()?);
         let place = lines.join(&queue.key, ticket, waits != 0, unix_ms)?;
         lines.set_alarm(&queue.key, next - queue.now);
         return Ok(Reply::Array(vec![Reply::Null, place]));
     };
-    let (at, attempts) = (queue.now.saturating_add(lease_ms), attempts.saturating_add(1));
-    queue.set_timer(Timer { at, id, attempts, attempts_max: attempts_max.max(1) })?;
+    let (at, attempts) = (queue.now.saturating_add(lease_ms.max(1)), attempts.saturating_add(1));
+    queue.set_timer(Timer { at, id, attempts, attempts_max: attempts_max.max(1), stops })?;
     queue.view.put(
         &Inner::Lease.key(queue.name, id)?,
         pack([holder, at, lease_ms]),
@@ -299,12 +351,14 @@ pub(crate) fn finish(view: &mut dyn View, call: &Call) -> Done {
     let ((lease, timer), at) = (queue.own_lease(call)?, queue.after(delay_ms)?);
     queue.view.delete(&lease)?;
     queue.clear_timer(timer)?;
-    let is_unseen = ending == Ending::Unseen as u64;
+    let is_stop = ending == Ending::Stopped as u64 && timer.stops < STOPS_MAX;
+    let is_attempt = !is_stop && ending != Ending::Unseen as u64;
     if ending == Ending::Done as u64 {
         queue.view.delete(&Inner::Job.key(queue.name, timer.id)?)?;
-    } else if is_unseen || !queue.bury(timer)? {
-        let attempts = timer.attempts.saturating_sub(u64::from(is_unseen));
-        queue.set_timer(Timer { at, attempts, attempts_max: 0, ..timer })?;
+    } else if !is_attempt || !queue.bury(timer)? {
+        let attempts = timer.attempts.saturating_sub(u64::from(!is_attempt));
+        let stops = timer.stops + u64::from(is_stop);
+        queue.set_timer(Timer { at, attempts, attempts_max: 0, stops, ..timer })?;
         queue.announce(at)?;
     }
     queue.store()?;
@@ -314,15 +368,13 @@ pub(crate) fn finish(view: &mut dyn View, call: &Call) -> Done {
 /// The reply has the numbers of waiting, claimed and dead jobs, and the age of the oldest ready one in milliseconds.
 pub(crate) fn stats(view: &mut dyn View, call: &Call) -> Done {
     let mut queue = Queue::load(view, call)?;
-    let mut oldest = queue.first_fresh()?.map_or(u64::MAX, |([due, _], _)| due);
-    let mut claimed = queue.claimed;
-    for Timer { id: id @ [due, _], attempts_max, .. } in queue.due_timers()? {
-        // A job whose lease has ended waits for the next claim, which delivers it or moves it to the dead ones.
-        if queue.view.get(&Inner::Lease.key(queue.name, id)?)?.is_none() {
-            (claimed, oldest) = (claimed.saturating_sub(u64::from(attempts_max > 0)), oldest.min(due));
-        }
+    if !queue.settle()? {
+        return Ok(Reply::Null);
     }
-    let (waiting, dead) = (queue.fresh.saturating_add(queue.timers).saturating_sub(claimed), queue.dead);
+    let first_fresh = queue.first_fresh()?.map_or(u64::MAX, |([due, _], _)| due);
+    let oldest = queue.due_timers()?.iter().map(|timer| timer.id[0]).fold(first_fresh, u64::min);
+    let Queue { fresh, timers, claimed, dead, .. } = queue;
+    let waiting = fresh.saturating_add(timers).saturating_sub(claimed);
     Ok(Reply::Bulk(pack([waiting, claimed, dead, queue.now.saturating_sub(oldest)])))
 }
 
@@ -333,6 +385,9 @@ pub(crate) fn dead_jobs(view: &mut dyn View, call: &Call) -> Done {
     let Some(limit) = usize::try_from(limit).ok().filter(|limit| (1..=DEAD_MAX.0).contains(limit)) else {
         return Err(Error::invalid(format!("limit={limit} is not between 1 and {}", DEAD_MAX.0)).into());
     };
+    if !queue.settle()? {
+        return Ok(Reply::Null);
+    }
     let (mut replies, mut bytes) = (Vec::new(), 0);
     for (id @ [due, number], attempts) in queue.following(Inner::Dead, [due, number], limit)? {
         let ([attempts], job) = (unpack(&attempts)?, queue.view.get(&Inner::Job.key(queue.name, id)?)?);
@@ -350,6 +405,9 @@ pub(crate) fn dead_jobs(view: &mut dyn View, call: &Call) -> Done {
 pub(crate) fn revive(view: &mut dyn View, call: &Call) -> Done {
     let ([due, number, again], mut queue) = (unpack(call.argument(1))?, Queue::load(view, call)?);
     let (id, key) = ([due, number], Inner::Dead.key(queue.name, [due, number])?);
+    if !queue.settle()? {
+        return Ok(Reply::Null);
+    }
     if queue.view.get(&key)?.is_none() {
         return Ok(Reply::Integer(0));
     }
@@ -358,11 +416,48 @@ pub(crate) fn revive(view: &mut dyn View, call: &Call) -> Done {
     if again == 0 {
         queue.view.delete(&Inner::Job.key(queue.name, id)?)?;
     } else {
-        queue.set_timer(Timer { at: queue.now, id, attempts: 0, attempts_max: 0 })?;
+        queue.set_timer(Timer { at: queue.now, id, attempts: 0, attempts_max: 0, stops: 0 })?;
         queue.announce(queue.now)?;
     }
     queue.store()?;
     Ok(Reply::Integer(1))
+}
+
+/// The reply is the number of deleted jobs. It is 0 once the queue is gone.
+pub(crate) fn delete(view: &mut dyn View, call: &Call) -> Done {
+    let mut queue = Queue::load(view, call)?;
+    let mut deleted = 0;
+    let mut bytes = 0;
+    let mut after = queue.head;
+    let mut timers = queue.timers_between([queue.floor, 0, 0], u64::MAX)?;
+    let mut dead = queue.following(Inner::Dead, [0, 0], TIMERS_MAX)?;
+    while deleted < DELETED_MAX && bytes < DELETED_BYTES_MAX {
+        let id = if let Some(timer) = timers.pop() {
+            queue.clear_timer(timer)?;
+            queue.view.delete(&Inner::Lease.key(queue.name, timer.id)?)?;
+            timer.id
+        } else if let Some((id, _)) = dead.pop() {
+            queue.dead = queue.dead.saturating_sub(1);
+            queue.view.delete(&Inner::Dead.key(queue.name, id)?)?;
+            id
+        } else if let Some((id, _)) = queue.following(Inner::Job, after, 1)?.pop() {
+            queue.fresh = queue.fresh.saturating_sub(1);
+            after = id;
+            id
+        } else {
+            break;
+        };
+        let key = Inner::Job.key(queue.name, id)?;
+        bytes += queue.view.get(&key)?.map_or(0, |job| job.value.len());
+        queue.view.delete(&key)?;
+        deleted += 1;
+    }
+    if deleted == 0 {
+        queue.view.delete(&queue.key)?;
+    } else {
+        queue.store()?;
+    }
+    Ok(Reply::count(deleted))
 }
 
 /// Adds a record from the backup of another queue with this name. A job keeps its id, so a repetition finds it. The mark
@@ -397,7 +492,7 @@ pub(crate) fn merge(view: &mut dyn View, call: &Call) -> Done {
         if id > queue.head {
             queue.fresh = queue.fresh.saturating_add(1);
         } else if !is_dead {
-            queue.set_timer(Timer { at: queue.now, id, attempts: 0, attempts_max: 0 })?;
+            queue.set_timer(Timer { at: queue.now, id, attempts: 0, attempts_max: 0, stops: 0 })?;
         }
         queue.announce(due)?;
     }

@@ -1,5 +1,5 @@
-//! Rate limits by the generic cell rate algorithm (GCRA; ITU-T I.371). The state is one number: the time at which the
-//! whole limit is available again.
+//! Rate limits by the generic cell rate algorithm (GCRA; ITU-T I.371). The state is the time at which the whole limit
+//! is available again, and that limit. So the calls that were counted also count against another one.
 
 use super::call::Call;
 use super::packed::{Inner, pack, unpack};
@@ -30,20 +30,51 @@ pub(crate) fn rate_limit(view: &mut dyn View, call: &Call) -> Done {
     }
     // Limits with different periods count apart, so one key can have a limit for each second and one for each day.
     let key = Inner::Rate.key(call.key(), [period_ms])?;
-    let (now, interval) =
-        (view.now_ms().saturating_mul(NANOS_PER_MS), (period_ms * NANOS_PER_MS).div_ceil(limit));
-    let [full] = view.get(&key)?.map_or(Ok([now]), |found| unpack(&found.value))?;
-    let (burst, stored) = (interval * limit, full.saturating_sub(now));
+    let now = view.now_ms().saturating_mul(NANOS_PER_MS);
+    let [full, stored_limit] = view.get(&key)?.map_or(Ok([now, limit]), |found| unpack(&found.value))?;
+    let rate = Rate::new(limit, period_ms);
+    let stored_rate = Rate::new(stored_limit, period_ms);
     // The debt exceeds the burst only if the clock has gone back. That must not refuse calls until it has caught up.
-    let debt = stored.min(burst);
-    let allowed = debt + cost * interval <= burst;
-    let after = if allowed { debt + cost * interval } else { debt };
-    planted!(RateLimitsForget if after == burst => return Ok(Reply::Bulk(pack([1, 0, 0]))));
-    if after != stored {
-        let full = now.saturating_add(after);
+    let stored_debt = u128::from(full.saturating_sub(now)).min(stored_rate.burst);
+    let debt = stored_rate.convert(stored_debt, rate);
+    let wanted = debt + u128::from(cost) * rate.interval;
+    let allowed = wanted <= rate.burst;
+    let after = if allowed { wanted } else { debt };
+    planted!(RateLimitsForget if after == rate.burst => return Ok(Reply::Bulk(pack([1, 0, 0]))));
+    let mut store = |debt: u128, limit: u64| {
+        let full = now.saturating_add(saturated(debt));
         let expiry = Expiry::AtMs(full.div_ceil(NANOS_PER_MS).next_multiple_of(EXPIRY_STEP_MS));
-        view.put(&key, pack([full]), expiry)?;
+        view.put(&key, pack([full, limit]), expiry)
+    };
+    if after != debt {
+        store(after, limit)?;
+    } else if stored_debt < full.saturating_sub(now).into() {
+        store(stored_debt, stored_limit)?;
     }
-    let retry_ms = (debt + cost * interval).saturating_sub(burst).div_ceil(NANOS_PER_MS);
-    Ok(Reply::Bulk(pack([u64::from(allowed), (burst - after) / interval, retry_ms])))
+    let remaining = rate.burst.saturating_sub(after) / rate.interval;
+    let retry = rate.convert(wanted.saturating_sub(rate.burst), stored_rate);
+    Ok(Reply::Bulk(pack([allowed.into(), saturated(remaining), saturated(retry).div_ceil(NANOS_PER_MS)])))
+}
+
+/// The nanoseconds that one call counts for, and that the whole limit does.
+#[derive(Clone, Copy)]
+struct Rate {
+    interval: u128,
+    burst: u128,
+}
+
+impl Rate {
+    fn new(limit: u64, period_ms: u64) -> Self {
+        let interval = u128::from((period_ms * NANOS_PER_MS).div_ceil(limit.max(1)));
+        Self { interval, burst: interval * u128::from(limit) }
+    }
+
+    /// The time that as many calls count for at another rate.
+    fn convert(self, nanos: u128, other: Self) -> u128 {
+        nanos.saturating_mul(other.interval).div_ceil(self.interval)
+    }
+}
+
+fn saturated(number: u128) -> u64 {
+    u64::try_from(number).unwrap_or(u64::MAX)
 }

@@ -150,6 +150,8 @@ pub(crate) fn getdel(view: &mut dyn View, call: &Call) -> Done {
     let before = get_string(view, call.key())?;
     if before.is_some() {
         view.delete(call.key())?;
+    } else {
+        view.invalidate(call.key())?;
     }
     Ok(Reply::found(before))
 }

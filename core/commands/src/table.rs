@@ -145,7 +145,7 @@ table! {
     /// Cancels an earlier attempt of the same request, unless it was executed. The only command of its transaction.
     /// The outcome has a version if the attempt was canceled. From then on, the id stands for the new commands of a
     /// client that has seen this version.
-    Cancel("cancel", 1, None, Write, keys::cancel, "", ""),
+    Cancel("cancel", 1, None, Write, keys::left_to_leader, "", ""),
     /// Reads the next page of a snapshot of the shard. The only command of its transaction. The argument is the
     /// cursor, or 0 for a new snapshot. The reply is a value with an encoded `Listed`, whose version is the next
     /// cursor. Refused if this leader does not have the snapshot.
@@ -263,4 +263,12 @@ table! {
     Collect("collect", 3, First, Write, keys::extension, "", ""),
     /// Like `Restore`, but a key that exists keeps its value, and a job is added to its queue.
     Merge("merge", 3, First, Write, keys::merge, "", ""),
+    /// Deletes some jobs of a queue, and the queue with the last of them.
+    DeleteQueue("deletequeue", 2, First, Write, queues::delete, "", ""),
+    /// Stores a computed value, unless its key was written or deleted meanwhile.
+    Fill("fill", 4, First, Write, locks::fill, "", ""),
+    /// Deletes a value that still has a version.
+    Evict("evict", 3, First, Write, keys::evict, "", ""),
+    /// Counts some of the values that a shard had before its bucket got `max_bytes`.
+    Measure("measure", 1, None, Write, keys::left_to_leader, "", ""),
 }

@@ -73,6 +73,22 @@ pub trait View {
         Err(needs_leader())
     }
 
+    /// Returns a random number.
+    ///
+    /// # Errors
+    /// `InvalidArgument` unless this is the view of a leader.
+    fn random(&self) -> Result<u64> {
+        Err(needs_leader())
+    }
+
+    /// Takes the right to store from whoever computes the value of a key. `delete` does that, too.
+    ///
+    /// # Errors
+    /// The same as for `get`.
+    fn invalidate(&mut self, _key: &Bytes) -> Result<()> {
+        Ok(())
+    }
+
     /// Passes a command to the leader's [`Extension`].
     ///
     /// # Errors

@@ -8,7 +8,6 @@ use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
 use std::time::Duration;
 
 use bytes::Bytes;
-use parking_lot::Mutex;
 use tokio::sync::Notify;
 use tokio::time::Instant;
 
@@ -19,6 +18,7 @@ use ringkeep_base::ids::{BucketId, Time};
 use ringkeep_base::inner::is_inner;
 use ringkeep_base::planted;
 use ringkeep_base::settings::Settings;
+use ringkeep_base::sync::Mutex;
 use ringkeep_peers::Followers;
 use ringkeep_wire::feed::{FeedPage, MESSAGE_BYTES_MAX, Published, Topic};
 

@@ -9,7 +9,6 @@ use std::sync::{Arc, OnceLock, Weak};
 use std::time::Duration;
 
 use bytes::Bytes;
-use parking_lot::RwLock;
 use tokio::sync::oneshot;
 
 use super::circuit::{Circuit, INITIAL_LATENCY};
@@ -18,6 +17,7 @@ use ringkeep_base::account::Scope;
 use ringkeep_base::env::{Deadline, Env};
 use ringkeep_base::error::{Error, ErrorKind, Result};
 use ringkeep_base::ids::{Epoch, NodeNumber};
+use ringkeep_base::sync::RwLock;
 use ringkeep_wire::control::proto::FetchTopology;
 use ringkeep_wire::control::{self, Kind};
 use ringkeep_wire::{Connection, Done, Request, Response, WRITE_LATE_MAX};

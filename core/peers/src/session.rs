@@ -6,10 +6,10 @@
 use std::collections::BTreeMap;
 use std::time::Duration;
 
-use parking_lot::{Mutex, RwLock};
 use tokio::time::Instant;
 
 use ringkeep_base::ids::{NodeNumber, Time};
+use ringkeep_base::sync::{Mutex, RwLock};
 use ringkeep_ring::shard::ShardId;
 use ringkeep_wire::strong::RequestId;
 

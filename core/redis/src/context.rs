@@ -5,14 +5,14 @@ use std::ops::Range;
 use bytes::Bytes;
 
 use super::Attempt;
-use super::arguments::{Args, index};
+use super::arguments::Args;
 use super::collection::Collection;
 use super::float::format_float;
 use super::script::Compiled;
 use super::table::Command;
 use ringkeep_base::inner;
 use ringkeep_commands::collections::Type;
-use ringkeep_commands::{Done, Keys, Reply, ShardRules, Stop, Ticket, View, check_key};
+use ringkeep_commands::{Demand, Done, Keys, Reply, ShardRules, Stop, Ticket, View, check_key};
 
 /// The work of an argument, in bytes. Most cause a search in a tree, and a part of the reply.
 const ARGUMENT_WORK: usize = 1 << 10;
@@ -30,17 +30,20 @@ pub(crate) struct Turn {
     pub(crate) at_right: bool,
     /// The elements at that end which belong to earlier waiters. So all can fetch theirs at the same time.
     pub(crate) skipped: u64,
+    /// The same at the other end.
+    pub(crate) spared: u64,
 }
 
 impl Turn {
     /// The turn of a client that nobody precedes.
     pub(crate) fn first(at_right: bool) -> Self {
-        Self { at_right, skipped: 0 }
+        Self { at_right, skipped: 0, spared: 0 }
     }
 
     /// The ranks of this many elements, among `length`.
     pub(crate) fn ranks(self, count: u64, length: u64) -> Range<u64> {
-        let (near, far) = (self.skipped.min(length), self.skipped.saturating_add(count).min(length));
+        let far = self.skipped.saturating_add(count).min(length.saturating_sub(self.spared));
+        let near = self.skipped.min(far);
         if self.at_right { length - far..length - near } else { near..far }
     }
 }
@@ -53,6 +56,7 @@ pub(crate) struct Context<'a> {
     pub(crate) resp3: bool,
     /// The name of the command, for functions that serve several.
     pub(crate) name: &'static str,
+    pub(crate) is_in_script: bool,
     pub(crate) waiting: Option<Waiting>,
 }
 
@@ -107,12 +111,14 @@ impl Context<'_> {
         self.waiting.as_ref()?.attempt.tickets.get(position).copied()
     }
 
+    pub(crate) fn has_waited(&self) -> bool {
+        self.ticket(0).is_some_and(|ticket| ticket.arrival > 0)
+    }
+
     /// Opens a collection for a command that may block. A key that got another type meanwhile counts as empty.
     pub(crate) fn open_awaited(&mut self, key: &Bytes, kind: Type) -> Result<Collection, Stop> {
         match Collection::open(self, key, kind) {
-            Err(Stop::Error(_)) if self.ticket(0).is_some_and(|ticket| ticket.arrival > 0) => {
-                Ok(Collection::new(key, kind))
-            }
+            Err(Stop::Error(_)) if self.has_waited() => Ok(Collection::new(key, kind)),
             opened => opened,
         }
     }
@@ -123,34 +129,43 @@ impl Context<'_> {
         &mut self,
         keys: &[Bytes],
         kind: Type,
-        at_right: bool,
+        demand: Demand,
         timeout_ms: u64,
     ) -> Result<Option<(Collection, Turn)>, Stop> {
         for (position, key) in keys.iter().enumerate() {
             let collection = self.open_awaited(key, kind)?;
-            let length = index(collection.len());
+            let length = collection.len();
             match self.ticket(position) {
                 _ if length == 0 => {}
-                None => return Ok(Some((collection, Turn::first(at_right)))),
+                None => return Ok(Some((collection, Turn::first(demand.at_right)))),
                 Some(ticket) => {
                     let (lines, topic) = (self.view.lines()?, topic(kind, key));
-                    let (mut ahead, mut skipped) = (0, 0);
-                    for other in lines.ahead(&topic, ticket).take(length) {
-                        (ahead, skipped) =
-                            (ahead + 1, skipped + u64::from(lines.is_marked(other) == at_right));
+                    let mut turn = Turn::first(demand.at_right);
+                    let mut served = 0;
+                    for other in lines.ahead(&topic, ticket).filter_map(|other| lines.demand(other)) {
+                        let end = if other.at_right == demand.at_right {
+                            &mut turn.skipped
+                        } else {
+                            &mut turn.spared
+                        };
+                        *end += other.count.min(length);
+                        served += 1;
+                        if turn.skipped + turn.spared >= length {
+                            break;
+                        }
                     }
-                    if ahead < length {
+                    if turn.skipped + turn.spared < length {
                         lines.remove(ticket);
-                        return Ok(Some((collection, Turn { at_right, skipped })));
+                        return Ok(Some((collection, turn)));
                     }
                     // After an election, the earlier waiters have no signal yet.
-                    lines.signal_first(&topic, length);
+                    lines.signal_first(&topic, served);
                 }
             }
         }
         self.block(keys, kind, timeout_ms, Vec::new())?;
-        for ticket in self.waiting.iter().flat_map(|waiting| &waiting.attempt.tickets).filter(|_| at_right) {
-            self.view.lines()?.mark(*ticket);
+        for ticket in self.waiting.iter().flat_map(|waiting| &waiting.attempt.tickets) {
+            self.view.lines()?.set_demand(*ticket, demand);
         }
         Ok(None)
     }

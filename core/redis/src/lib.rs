@@ -132,7 +132,8 @@ impl Extension for Redis {
         let attempt = Attempt { tickets: tickets.collect::<Result<_, _>>()?, waits: flags & FLAG_WAITS != 0 };
         let waiting = (flags & FLAG_MAY_BLOCK != 0).then_some(Waiting { attempt, blocked: None });
         let resp3 = flags & FLAG_RESP3 != 0;
-        let mut context = Context { view, shard, compiled: &self.compiled, resp3, name: "", waiting };
+        let mut context =
+            Context { view, shard, compiled: &self.compiled, resp3, name: "", is_in_script: false, waiting };
         let done = context.run(command, Args(arguments));
         context.end_attempt(done)
     }

@@ -8,7 +8,7 @@ use super::context::{Context, Turn};
 use super::tree::ENTRY_WORK;
 use ringkeep_base::error::Result;
 use ringkeep_commands::collections::Type;
-use ringkeep_commands::{Done, Reply, Stop};
+use ringkeep_commands::{Demand, Done, Reply, Stop};
 
 /// The elements that a search reads at a time: at first, and at most.
 const CHUNK: (u64, u64) = (16, 4_096);
@@ -47,7 +47,7 @@ fn search(
     let (length, mut found, mut skipped) = (list.len(), Vec::new(), 0);
     while skipped < within.min(length) && (found.len() as u64) < most {
         let count = skipped.clamp(CHUNK.0, CHUNK.1).min(within - skipped);
-        let (range, mut equal) = (Turn { at_right, skipped }.ranks(count, length), Vec::new());
+        let (range, mut equal) = (Turn { at_right, skipped, spared: 0 }.ranks(count, length), Vec::new());
         let mut ranks = range.clone();
         list.visit(cx.view, &range, &mut |_, slot| {
             equal.extend(ranks.next().filter(|_| slot.value == value));
@@ -94,9 +94,11 @@ pub(crate) fn lpop(cx: &mut Context<'_>, args: Args<'_>) -> Done {
 /// `BLPOP` and `BRPOP`.
 pub(crate) fn blpop(cx: &mut Context<'_>, args: Args<'_>) -> Done {
     let (keys, timeout_ms) = (args.0.split_at(args.len() - 1).0, args.timeout_ms(args.len() - 1)?);
-    let ready = cx.first_ready(keys, Type::List, cx.name == "brpop", timeout_ms)?;
+    let ready =
+        cx.first_ready(keys, Type::List, Demand { at_right: cx.name == "brpop", count: 1 }, timeout_ms)?;
     let Some((mut list, turn)) = ready else { return Ok(Reply::NullArray) };
     let (values, key) = (pop(cx, &mut list, turn, 1)?, list.key.clone());
+    ringkeep_base::planted!(WokenPopsKeepElements if cx.has_waited() => return Ok(array([key].into_iter().chain(values))));
     list.save(cx)?;
     Ok(array([key].into_iter().chain(values)))
 }
@@ -106,7 +108,7 @@ pub(crate) fn lmpop(cx: &mut Context<'_>, args: Args<'_>) -> Done {
     let blocks = cx.name == "blmpop";
     let (keys, at_right, count) = Args(args.from(blocks.into())).multi_pop(ENDS)?;
     let timeout_ms = if blocks { args.timeout_ms(0)? } else { 0 };
-    let ready = cx.first_ready(keys, Type::List, at_right, timeout_ms)?;
+    let ready = cx.first_ready(keys, Type::List, Demand { at_right, count }, timeout_ms)?;
     let Some((mut list, turn)) = ready else { return Ok(Reply::NullArray) };
     let (values, key) = (pop(cx, &mut list, turn, count)?, list.key.clone());
     list.save(cx)?;
@@ -120,7 +122,12 @@ pub(crate) fn lmove(cx: &mut Context<'_>, args: Args<'_>) -> Done {
     let (from_right, to_right) =
         if cx.name.ends_with("move") { (is_right(2)?, is_right(3)?) } else { (true, false) };
     let timeout_ms = if cx.name.starts_with('b') { args.timeout_ms(args.len() - 1)? } else { 0 };
-    let ready = cx.first_ready(std::slice::from_ref(args.at(0)), Type::List, from_right, timeout_ms)?;
+    let ready = cx.first_ready(
+        std::slice::from_ref(args.at(0)),
+        Type::List,
+        Demand { at_right: from_right, count: 1 },
+        timeout_ms,
+    )?;
     let Some((mut source, turn)) = ready else {
         return Ok(if cx.waiting.is_some() { Reply::NullArray } else { Reply::Null });
     };

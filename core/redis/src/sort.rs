@@ -120,6 +120,8 @@ pub(crate) fn sort(cx: &mut Context<'_>, args: Args<'_>) -> Done {
     };
     if options.by.is_none_or(|by| by.contains(&b'*')) {
         elements = order(cx, elements, &options)?;
+    } else if kind == Some(Type::Set) && (options.target.is_some() || cx.is_in_script) {
+        elements = order(cx, elements, &Options { is_alphabetic: true, ..Options::default() })?;
     }
     if options.is_descending {
         elements.reverse();

@@ -14,7 +14,7 @@ use super::tree::ENTRY_WORK;
 use ringkeep_base::account;
 use ringkeep_base::error::Result;
 use ringkeep_commands::collections::Type;
-use ringkeep_commands::{Done, Reply, Stop};
+use ringkeep_commands::{Demand, Done, Reply, Stop};
 
 /// The most members of a range whose names are removed at once. Those of a longer one become stale.
 const UNSET_MAX: u64 = 256;
@@ -320,7 +320,12 @@ pub(crate) fn zpop(cx: &mut Context<'_>, args: Args<'_>) -> Done {
 /// `BZPOPMIN` and `BZPOPMAX`.
 pub(crate) fn bzpop(cx: &mut Context<'_>, args: Args<'_>) -> Done {
     let (keys, timeout_ms) = (args.0.split_at(args.len() - 1).0, args.timeout_ms(args.len() - 1)?);
-    let ready = cx.first_ready(keys, Type::SortedSet, cx.name == "bzpopmax", timeout_ms)?;
+    let ready = cx.first_ready(
+        keys,
+        Type::SortedSet,
+        Demand { at_right: cx.name == "bzpopmax", count: 1 },
+        timeout_ms,
+    )?;
     let Some((set, turn)) = ready else { return Ok(Reply::NullArray) };
     let (key, taken) = (Reply::Bulk(set.key.clone()), pop(cx, set, turn, 1)?);
     Ok(Reply::Array([key].into_iter().chain(with_scores(cx, taken).flatten()).collect()))
@@ -331,7 +336,7 @@ pub(crate) fn zmpop(cx: &mut Context<'_>, args: Args<'_>) -> Done {
     let blocks = cx.name == "bzmpop";
     let (keys, highest, count) = Args(args.from(blocks.into())).multi_pop([b"MIN", b"MAX"])?;
     let timeout_ms = if blocks { args.timeout_ms(0)? } else { 0 };
-    let ready = cx.first_ready(keys, Type::SortedSet, highest, timeout_ms)?;
+    let ready = cx.first_ready(keys, Type::SortedSet, Demand { at_right: highest, count }, timeout_ms)?;
     let Some((set, turn)) = ready else { return Ok(Reply::NullArray) };
     let (key, taken) = (Reply::Bulk(set.key.clone()), pop(cx, set, turn, count)?);
     let pairs = with_scores(cx, taken).map(|pair| Reply::Array(pair.into()));

@@ -99,6 +99,9 @@ pub enum Resolver {
     Siblings,
 }
 
+/// The least `max_bytes`. A smaller number is probably meant in megabytes.
+const CACHE_BYTES_MIN: u64 = 16_384;
+
 /// Settings of a bucket. JSON omits those that the topology assigns.
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
 #[serde(default, deny_unknown_fields)]
@@ -131,6 +134,9 @@ pub struct BucketSettings {
     pub colocated: bool,
     /// Whether writers may run Lua scripts of Redis at the leaders of a strong bucket.
     pub scripts: bool,
+    /// Makes a strong bucket a cache: its leaders delete the least recently used values beyond this many bytes of keys
+    /// and values, and before their disk or memory is full. It can change later, but not be removed.
+    pub max_bytes: Option<u64>,
     /// Whether `local_reads` was ever set, so that leases may exist. Set by the topology.
     #[serde(skip)]
     pub has_had_local_reads: bool,
@@ -163,6 +169,8 @@ pub struct BucketChanges {
     pub local_reads: Option<bool>,
     /// Whether writers may run Lua scripts.
     pub scripts: Option<bool>,
+    /// The size beyond which values are evicted.
+    pub max_bytes: Option<u64>,
 }
 
 /// Reads a time in milliseconds, and rounds a fraction up. Some languages send fractions.
@@ -206,6 +214,7 @@ impl BucketSettings {
             local_reads: false,
             colocated: false,
             scripts: false,
+            max_bytes: None,
             has_had_local_reads: false,
             changed: Epoch::default(),
             earlier: BTreeMap::new(),
@@ -232,7 +241,13 @@ impl BucketSettings {
     /// `InvalidArgument` for invalid values or combinations, and for levels of the default bucket, which
     /// always uses the store's defaults.
     pub fn altered(&self, changes: &BucketChanges) -> Result<Self> {
-        let BucketChanges { n, r, w, sloppy, resolver, ttl_ms, local_reads, scripts } = changes.clone();
+        let BucketChanges { n, r, w, sloppy, resolver, ttl_ms, local_reads, scripts, max_bytes } =
+            changes.clone();
+        if self.id == BucketId(0) && max_bytes.is_some() {
+            return Err(Error::invalid(
+                "the default bucket holds sessions, so it never evicts: create another bucket with max_bytes",
+            ));
+        }
         if self.id == BucketId(0) && (r.is_some() || w.is_some() || sloppy.is_some()) {
             return Err(Error::invalid(
                 "the default bucket does not store r, w and sloppy: set them for the store, or for each \
@@ -248,6 +263,7 @@ impl BucketSettings {
             ttl_ms: ttl_ms.map_or(self.ttl_ms, |ttl| (ttl > 0).then_some(ttl)),
             local_reads: local_reads.unwrap_or(self.local_reads),
             scripts: scripts.unwrap_or(self.scripts),
+            max_bytes: max_bytes.or(self.max_bytes),
             ..self.clone()
         };
         altered.validate()?;
@@ -288,6 +304,14 @@ impl BucketSettings {
         }
         if self.kind == Kind::Eventual && (self.colocated || self.scripts) {
             return Err(Error::invalid("colocated and scripts belong to strong buckets: leave them out"));
+        }
+        if self.kind == Kind::Eventual && self.max_bytes.is_some() {
+            return Err(Error::invalid("max_bytes belongs to strong buckets: give the values a ttl instead"));
+        }
+        if let Some(bytes @ ..CACHE_BYTES_MIN) = self.max_bytes {
+            return Err(Error::invalid(format!(
+                "max_bytes={bytes} is less than {CACHE_BYTES_MIN}: give it in bytes. It cannot be removed from a bucket"
+            )));
         }
         if self.ttl_ms == Some(0) {
             return Err(Error::invalid("ttl=0 means never: leave the ttl out"));

@@ -420,6 +420,11 @@ pub trait Engine: Send + Sync + fmt::Debug {
     /// `InvalidArgument` if the directory exists or the engine is in memory, `Canceled`, `Io`, `StorageFull`.
     fn checkpoint(&self, directory: &Path, go_on: &dyn Fn(u64, u64) -> bool) -> Result<()>;
 
+    /// The most bytes of values that caches may keep without filling the disk or the memory, if they have `held` now.
+    fn room_for_caches(&self, _held: u64) -> u64 {
+        u64::MAX
+    }
+
     /// Returns current statistics.
     fn stats(&self) -> EngineStats;
 

@@ -8,7 +8,6 @@ use std::path::Path;
 use std::sync::Arc;
 
 use bytes::Bytes;
-use parking_lot::{Mutex, MutexGuard};
 
 use super::engine::{Batch, Cached, Engine, EngineStats, Lsn, Opening, ScanPage, dropped};
 use super::key::Bounds;
@@ -18,6 +17,7 @@ use ringkeep_base::account;
 use ringkeep_base::env::BoxFuture;
 use ringkeep_base::error::{Detail, Error, ErrorKind, Result};
 use ringkeep_base::settings::Durability;
+use ringkeep_base::sync::{Mutex, MutexGuard};
 
 /// Number of dropped ranges that refuse writes. The disk engine accepts writes again once a compaction has
 /// removed the data.
@@ -27,6 +27,8 @@ const PENDING_MAX: usize = 16_384;
 
 /// The memory of an entry besides its key and value: its place in a tree with half-empty nodes, and its allocation.
 const ENTRY_BYTES: u64 = 160;
+/// Caches shrink once this much of the memory is used. A node warns at 80%.
+const CACHED_PERCENT: u64 = 70;
 
 /// A simulated disk, which survives crashes. Only one engine can be open on it. Clones share the disk.
 #[derive(Clone, Debug, Default)]
@@ -157,9 +159,12 @@ impl State {
     }
 
     /// The used part of the limit.
+    fn used(&self) -> u64 {
+        self.bytes + self.current.len() as u64 * ENTRY_BYTES
+    }
+
     fn percent(&self) -> Option<u64> {
-        let used = self.bytes + self.current.len() as u64 * ENTRY_BYTES;
-        self.bytes_max.map(|most| used * 100 / most.max(1))
+        self.bytes_max.map(|most| self.used() * 100 / most.max(1))
     }
 
     fn sync(&mut self) {
@@ -399,6 +404,12 @@ impl Engine for MemoryEngine {
 
     fn checkpoint(&self, _directory: &Path, _go_on: &dyn Fn(u64, u64) -> bool) -> Result<()> {
         Err(Error::invalid("an engine in memory has no checkpoints"))
+    }
+
+    fn room_for_caches(&self, held: u64) -> u64 {
+        let state = self.disk.0.lock();
+        let room = |most: u64| (held + most / 100 * CACHED_PERCENT).saturating_sub(state.used());
+        state.bytes_max.map_or(u64::MAX, room)
     }
 
     fn stats(&self) -> EngineStats {

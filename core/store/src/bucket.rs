@@ -273,9 +273,9 @@ impl Resolved {
         self.topology.partition_of(self.id, key)
     }
 
-    /// Prepares a `put` or a `delete`. In a colocated bucket, they refuse collections. Elsewhere a put reads nothing.
+    /// Prepares a `put` or a `delete`. They refuse collections. Without a Redis port there are none, and a put reads nothing.
     pub(crate) fn change(&self, call: Call) -> Call {
-        if self.settings().is_some_and(|bucket| bucket.colocated) { call.sparing_collections() } else { call }
+        if self.topology.uses_redis { call.sparing_collections() } else { call }
     }
 
     /// The request for one transaction on a strong bucket.

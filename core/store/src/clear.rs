@@ -9,8 +9,12 @@ use super::many::CONCURRENCY;
 use super::options::{ScanOptions, WriteOptions};
 use super::scan::ScanItem;
 use super::version::Condition;
+use crate::TimeLimit;
 use ringkeep_base::env::BoxFuture;
 use ringkeep_base::error::{ErrorKind, Result};
+use ringkeep_base::inner;
+use ringkeep_commands::Inner;
+use ringkeep_ring::Kind;
 
 /// See [`Bucket::clear`].
 #[derive(Debug)]
@@ -43,6 +47,37 @@ impl Clear {
         Ok(cleared)
     }
 
+    /// Keeps the values that `get_or_set` is computing from being stored.
+    async fn invalidate(&self, limit: TimeLimit) -> Result<()> {
+        let resolved = self.bucket.resolve_or_wait(self.bucket.deadline(limit.left()?)?).await?;
+        if resolved.kind != Kind::Strong {
+            return Ok(());
+        }
+        let locks = ScanOptions {
+            prefix: Inner::Computing.prefix(),
+            read: self.options.read.clone(),
+            ..ScanOptions::default()
+        };
+        let mut locks = self.bucket.scan(locks);
+        while let Some(lock) = locks.next_within(limit).await? {
+            let Some(key) = inner::name(&lock.key).filter(|key| key.starts_with(&self.options.prefix)) else {
+                continue;
+            };
+            let condition = Some(Condition::Absent);
+            let options = WriteOptions {
+                condition,
+                timeout: limit.left()?,
+                event_loop: true,
+                ..WriteOptions::default()
+            };
+            match self.bucket.delete(lock.key.slice_ref(key)).options(options).await {
+                Err(error) if error.kind() != ErrorKind::ConditionFailed => return Err(error),
+                _ => {}
+            }
+        }
+        Ok(())
+    }
+
     async fn run(self, cleared: &mut u64, advance: &(dyn Fn(u64) + Send + Sync)) -> Result<()> {
         let limit = self.bucket.time_limit(self.options.read.timeout)?;
         let write = WriteOptions {
@@ -60,6 +95,7 @@ impl Clear {
             };
             self.bucket.delete(item.key).options(write).into_future()
         };
+        self.invalidate(limit).await?;
         let mut scan = self.bucket.scan(self.options).with_collections();
         while let Some(first) = scan.next_within(limit).await? {
             // The rest of the page is already buffered.

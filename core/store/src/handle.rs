@@ -10,7 +10,7 @@ use super::admin::Status;
 use super::backend::{Backend, Readiness};
 use super::bucket::Bucket;
 use super::feed::Feeds;
-use super::lock::Locks;
+use super::lock::{Computations, Locks};
 use super::options::check_timeout;
 use super::waiters::Waiters;
 use ringkeep_base::CollectMap;
@@ -46,6 +46,7 @@ pub(crate) struct StoreInner {
     pub(crate) backend: Arc<dyn Backend>,
     pub(crate) defaults: Defaults,
     pub(crate) locks: Locks,
+    pub(crate) computations: Computations,
     pub(crate) waiters: Waiters,
     pub(crate) feeds: Feeds,
     floor: AtomicU64,
@@ -87,6 +88,7 @@ impl Store {
             backend,
             defaults,
             locks: Locks::new(),
+            computations: Computations::default(),
             waiters: Waiters::default(),
             feeds: Feeds::default(),
             floor: AtomicU64::new(0),
@@ -193,12 +195,38 @@ impl Store {
         self.0.backend.metrics().into_iter().collect_map()
     }
 
-    /// Closes the store: releases its locks and jobs, and waits for operations in progress, at most for `timeout`.
-    /// An ephemeral node also hands over its data and leaves within that time. Idempotent.
+    /// Closes the store: waits for its claimed jobs and its operations, and releases its locks, at most for `timeout`.
+    /// An ephemeral node also hands over its data and leaves within that time. A job that still runs returns after
+    /// its lease, and that is no attempt. Idempotent.
     #[must_use]
     pub fn close(&self, timeout: Option<Duration>) -> BoxFuture<'static, Result<()>> {
+        let store = self.clone();
+        Box::pin(async move { store.close_now(store.drain(timeout).await).await })
+    }
+
+    /// Refuses new claims. Returns whether `drain` has to wait. Only for the crates of Ringkeep.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn begin_close(&self) -> bool {
+        self.0.locks.begin_close()
+    }
+
+    /// The first half of `close`: waits for claimed jobs, and for blocks that hold a lock. Returns the time that is left.
+    #[doc(hidden)]
+    pub async fn drain(&self, timeout: Option<Duration>) -> Duration {
+        let settings = self.0.backend.settings();
+        let timeout = timeout.unwrap_or(Duration::from_millis(settings.timeouts.close_ms));
+        let kept = if settings.ephemeral { timeout / 2 } else { RELEASE_TIMEOUT.min(timeout / 4) };
+        let deadline = self.env().deadline(timeout);
+        self.0.locks.drain(self.env(), timeout.saturating_sub(kept)).await;
+        deadline.remaining().max(kept)
+    }
+
+    /// The second half of `close`.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn close_now(&self, timeout: Duration) -> BoxFuture<'static, Result<()>> {
         let store = Arc::clone(&self.0);
-        let timeout = timeout.unwrap_or(Duration::from_millis(store.backend.settings().timeouts.close_ms));
         Box::pin(async move {
             store.feeds.close();
             let releasing = store.backend.env().deadline(RELEASE_TIMEOUT.min(timeout / 2));

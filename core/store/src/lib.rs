@@ -53,7 +53,7 @@ pub use lock::{Acquire, Cached, GetOrSet, Lock};
 pub use operations::{Delete, Get, GetMany, Merge, Put, PutMany, Read, ReadMany};
 pub(crate) use options::check_timeout;
 pub use options::{ReadOptions, ScanOptions, TimeLimit, Ttl, WriteOptions, after_retry};
-pub use queue::{Claim, ClaimJob, DeadJob, Push, Queue, QueueStats};
+pub use queue::{Claim, ClaimJob, DeadJob, Jobs, Push, Queue, QueueStats};
 pub use rate_limit::{CheckRate, RateLimit};
 pub use replacement::Replacement;
 pub use ringkeep_peers::{

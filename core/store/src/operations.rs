@@ -322,7 +322,9 @@ async fn store(bucket: &Bucket, key: &Bytes, change: Payload, options: &WriteOpt
             Payload::Tombstone => Call::delete(key.clone()),
         };
         // `clear` deletes collections by their version.
-        let call = if matches!(options.condition, Some(Condition::Version(_))) {
+        let call = if call.command == ringkeep_commands::Command::Del
+            && matches!(options.condition, Some(Condition::Version(_)))
+        {
             call
         } else {
             resolved.change(call)

@@ -13,7 +13,7 @@ use super::lock::{Guard, Subject, check_ttl};
 use super::options::{ScanOptions, WriteOptions, milliseconds, request_options};
 use super::strong::{no_reply, numbers};
 use ringkeep_base::env::BoxFuture;
-use ringkeep_base::error::{Error, Result};
+use ringkeep_base::error::{Error, ErrorKind, Result};
 use ringkeep_base::inner;
 use ringkeep_commands::{Call, Command, Ending, Inner, Reply, pack};
 
@@ -73,8 +73,15 @@ pub struct ClaimJob {
     wait: Duration,
 }
 
+/// See [`Queue::jobs`].
+#[derive(Debug)]
+pub struct Jobs {
+    queue: Queue,
+    lease: Duration,
+}
+
 /// A job that this process holds until it is done or released, or until its lease is lost. The lease is renewed in
-/// the background. Dropping the claim gives the job back.
+/// the background. Dropping the claim gives the job back. `close` waits for it.
 #[derive(Debug)]
 pub struct Claim {
     guard: Guard,
@@ -90,6 +97,36 @@ impl Bucket {
     #[must_use]
     pub fn queue(&self, name: impl Into<Bytes>) -> Queue {
         Queue { bucket: self.clone(), name: name.into(), attempts_max: ATTEMPTS_MAX }
+    }
+
+    /// Deletes a queue with all of its jobs, also the claimed and the dead ones. Returns their number. It takes several
+    /// requests, each with this timeout. After a failure, jobs that were already deleted stay deleted.
+    pub fn delete_queue(
+        &self,
+        name: impl Into<Bytes>,
+        timeout: Option<Duration>,
+    ) -> BoxFuture<'static, Result<u64>> {
+        let bucket = self.clone();
+        let call = Command::DeleteQueue.call([name.into()]);
+        let options = WriteOptions { timeout, event_loop: true, ..WriteOptions::default() };
+        Box::pin(async move {
+            let mut deleted = 0;
+            loop {
+                match bucket.command(call.clone(), &options).await {
+                    Ok(Reply::Integer(0)) => return Ok(deleted),
+                    Ok(Reply::Integer(count)) => deleted += count.unsigned_abs(),
+                    Ok(_) => return Err(no_reply()),
+                    Err(error) => {
+                        let maybe_applied = deleted > 0 || error.maybe_applied();
+                        return Err(error
+                            .with_request(None)
+                            .maybe_applied_if(maybe_applied)
+                            .during("delete_queue"));
+                    }
+                }
+                tokio::task::yield_now().await;
+            }
+        })
     }
 
     /// Lists the queues that have had jobs within the last hour, at most `limit`, sorted by their names.
@@ -165,10 +202,31 @@ impl Queue {
         ClaimJob { queue: self.clone(), lease: LEASE, wait: Duration::ZERO }
     }
 
+    /// Returns the jobs for a worker's loop: `while let Some(job) = jobs.next().await? { … job.done().await … }`.
+    #[must_use]
+    pub fn jobs(&self) -> Jobs {
+        Jobs { queue: self.clone(), lease: LEASE }
+    }
+
     async fn command<const N: usize>(&self, command: Command, numbers: [u64; N]) -> Result<Reply> {
         let call = command.call([self.name.clone()].into_iter().chain((N > 0).then(|| pack(numbers))));
         // The caller may be an event loop's thread, which must not wait for the disk.
-        self.bucket.command(call, &WriteOptions { event_loop: true, ..WriteOptions::default() }).await
+        let options = WriteOptions { event_loop: true, ..WriteOptions::default() };
+        let deadline = self.bucket.deadline(None)?;
+        loop {
+            let reply = self.bucket.command(call.clone(), &options).await?;
+            // With null, the leader has ended some claims of dead workers, and there are more.
+            if reply != Reply::Null {
+                return Ok(reply);
+            }
+            if deadline.passed() {
+                return Err(Error::new(
+                    ErrorKind::Timeout,
+                    "very many leases have ended: call again to continue",
+                ));
+            }
+            tokio::task::yield_now().await;
+        }
     }
 
     /// Counts the jobs. It takes the same time for any number of them.
@@ -245,6 +303,25 @@ impl IntoFuture for Push {
     }
 }
 
+impl Jobs {
+    /// See [`ClaimJob::lease`].
+    #[must_use]
+    pub fn lease(self, lease: Duration) -> Self {
+        Self { lease, ..self }
+    }
+
+    /// Waits for the next job, also while the cluster cannot be reached. Returns `None` once the store closes.
+    ///
+    /// # Errors
+    /// Those that are not retryable.
+    pub async fn next(&self) -> Result<Option<Claim>> {
+        match self.queue.claim().lease(self.lease).wait(Duration::MAX).await {
+            Err(error) if error.kind() == ErrorKind::Closed => Ok(None),
+            claimed => claimed,
+        }
+    }
+}
+
 impl ClaimJob {
     /// Sets the lease: how long the job stays claimed after this process has died. At least 100 ms, default 30 s.
     #[must_use]
@@ -268,7 +345,7 @@ impl ClaimJob {
         }
         let guard = Guard::new(bucket, name, lease, Subject::Job { attempts_max })?;
         let Ok(_) = guard.acquire(Some(wait)).await? else { return Ok(None) };
-        let [head, value] = guard.deliver().ok_or_else(no_reply)?;
+        let [head, value] = guard.deliver()?;
         Ok(Some(Claim { job: job(&head, &value)?, guard }))
     }
 }
@@ -282,7 +359,7 @@ impl IntoFuture for ClaimJob {
 }
 
 impl Claim {
-    /// Returns the id of the job, which is the same in each attempt.
+    /// Returns the id of the job, which is the same in each attempt. No job of any other queue has it.
     #[must_use]
     pub fn id(&self) -> &str {
         &self.job.id
@@ -330,6 +407,16 @@ impl Claim {
                 self.guard.finish(Ending::Released, delay_ms(delay)).await
             };
             released.await.map_err(|error| error.during("release"))
+        })
+    }
+
+    /// Gives the job back because its worker was told to stop. That is no attempt, unless it happens more than 25 times.
+    ///
+    /// # Errors
+    /// The same as for `done`.
+    pub fn stop(&self) -> BoxFuture<'_, Result<()>> {
+        Box::pin(async move {
+            self.guard.finish(Ending::Stopped, 0).await.map_err(|error| error.during("release"))
         })
     }
 

@@ -6,7 +6,6 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
 use bytes::Bytes;
-use parking_lot::{Mutex, MutexGuard};
 
 use super::bucket::Bucket;
 use super::entry::Entry;
@@ -18,6 +17,7 @@ use ringkeep_base::env::{BoxFuture, Deadline};
 use ringkeep_base::error::{Error, ErrorKind, Result};
 use ringkeep_base::ids::Time;
 use ringkeep_base::planted;
+use ringkeep_base::sync::{Mutex, MutexGuard};
 use ringkeep_commands::{Call, Command, Expected, FoundValue, pack};
 use ringkeep_peers::{Caller, TransactRequest};
 use ringkeep_ring::hash::tag;

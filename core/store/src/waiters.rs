@@ -10,7 +10,6 @@ use std::time::Duration;
 
 use futures_util::StreamExt;
 use futures_util::stream::FuturesUnordered;
-use parking_lot::Mutex;
 use tokio::sync::Notify;
 
 use super::bucket::Bucket;
@@ -19,6 +18,7 @@ use super::strong::no_reply;
 use ringkeep_base::Backoff;
 use ringkeep_base::env::{Deadline, Env};
 use ringkeep_base::error::{ErrorKind, Result};
+use ringkeep_base::sync::Mutex;
 use ringkeep_commands::{Command, Outcome, POLL_MS, Reply, Ticket, pack, unpack};
 use ringkeep_peers::TransactRequest;
 use ringkeep_ring::shard::ShardId;

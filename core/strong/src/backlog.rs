@@ -18,6 +18,8 @@ use ringkeep_wire::strong::BatchInfo;
 /// Batches that every replica keeps, in memory and on disk. Few, so that new ones replace others that are still
 /// in the memtable and in the CPU cache. With 1,024, a fifth of the CPU time of a put went into flushes.
 pub(crate) const STORED: usize = 128;
+/// Batches that stay in memory, however many bytes their keys have.
+const KEPT_MIN: usize = 4;
 /// The most batches that a leader keeps in memory for followers that lack them.
 pub(crate) const KEPT: usize = 1_024;
 /// The same between two pages of a catch-up.
@@ -34,6 +36,9 @@ pub(crate) struct Backlog {
     /// The sequence number of the next batch. Its entry on disk overwrites that of the batch `STORED`
     /// numbers earlier.
     next: u64,
+    /// The size of the batches, and that beyond which fewer than `STORED` stay in memory.
+    bytes: usize,
+    pub(crate) bytes_max: Option<usize>,
 }
 
 impl Backlog {
@@ -128,19 +133,39 @@ impl Backlog {
 
     /// Appends a batch.
     pub(crate) fn push(&mut self, info: BatchInfo) {
+        self.bytes += info.encoded().len();
         self.batches.push_back(info);
         self.next += 1;
     }
 
-    /// Drops old batches, but not the last `STORED`. `is_needed` gets the backlog and the position of its oldest
-    /// batch.
-    pub(crate) fn trim(&mut self, is_needed: impl Fn(&Self, Position) -> bool) {
-        while self.batches.len() > STORED
-            && let Some(oldest) = self.batches.front().map(BatchInfo::position)
+    /// Limits the memory of a backlog that was just loaded. The batches that exceed it were dropped before.
+    pub(crate) fn limit_to(&mut self, bytes_max: usize) {
+        self.bytes_max = Some(bytes_max);
+        while self.exceeds(3) {
+            self.pop();
+        }
+    }
+
+    /// Whether the batches take more than this many times their memory.
+    pub(crate) fn exceeds(&self, times: usize) -> bool {
+        self.bytes_max.is_some_and(|most| self.bytes > times * most) && self.batches.len() > times * KEPT_MIN
+    }
+
+    fn pop(&mut self) {
+        if let Some(oldest) = self.batches.pop_front() {
+            self.bytes -= oldest.encoded().len();
+            self.base = oldest.position();
+        }
+    }
+
+    /// Drops the batches before the last `STORED`, and large ones up to the version `known`. `is_needed` gets the
+    /// backlog and the position of its oldest batch.
+    pub(crate) fn trim(&mut self, known: Time, is_needed: impl Fn(&Self, Position) -> bool) {
+        while let Some(oldest) = self.batches.front().map(BatchInfo::position)
+            && (self.batches.len() > STORED || self.exceeds(1) && oldest.version <= known)
             && !is_needed(self, oldest)
         {
-            self.batches.pop_front();
-            self.base = oldest;
+            self.pop();
         }
         if self.batches.len() <= STORED && self.batches.capacity() >= KEPT {
             self.batches.shrink_to(2 * STORED);
@@ -160,6 +185,7 @@ impl Backlog {
     /// Removes the batches after a position that `since` knows, and returns them.
     pub(crate) fn truncate(&mut self, position: Position) -> VecDeque<BatchInfo> {
         let taken = self.batches.split_off(self.batches.len() - self.later_than(position.version).len());
+        self.bytes -= taken.iter().map(|info| info.encoded().len()).sum::<usize>();
         self.next -= taken.len() as u64;
         taken
     }
@@ -217,9 +243,9 @@ mod tests {
         assert_eq!(late.since(position(1, 2)).unwrap().count(), 2);
         assert!(late.since(position(2, 2)).is_none() && late.since(position(1, 4)).is_none());
         (7..).take(STORED - 2).for_each(|version| late.push(info(3, version)));
-        late.trim(|_, oldest| oldest > position(1, 1));
+        late.trim(Time(0), |_, oldest| oldest > position(1, 1));
         assert!(late.since(position(1, 1)).is_some(), "a follower lacks the rest");
-        late.trim(|_, _| false);
+        late.trim(Time(0), |_, _| false);
         assert!(late.since(position(1, 1)).is_none(), "forgotten");
         assert_eq!(late.since(position(3, 5)).unwrap().count(), STORED - 1);
     }

@@ -117,8 +117,14 @@ impl State {
             Some(index) => added.get(index),
             None => self.backlog.back(removed + STORED - 1 - added.len()),
         };
-        let known = self.span().last().map_or(Time(0), |end| end.version).max(self.replicated);
-        oldest.map(|oldest| oldest.position().version).filter(|version| *version > known)
+        let crowded = self.backlog.back(removed + self.backlog.len() / 2).filter(|_| self.backlog.exceeds(2));
+        let due = oldest.into_iter().chain(crowded).map(|batch| batch.position().version).max();
+        due.filter(|version| *version > self.known_version())
+    }
+
+    /// The batches up to this version are in the list, or on all owners.
+    pub(crate) fn known_version(&self) -> Time {
+        self.span().last().map_or(Time(0), |end| end.version).max(self.replicated)
     }
 
     /// Whether keys must be noted before these batches are appended.

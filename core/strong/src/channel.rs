@@ -4,7 +4,7 @@
 use std::collections::VecDeque;
 use std::sync::Arc;
 
-use parking_lot::Mutex;
+use ringkeep_base::sync::Mutex;
 use tokio::sync::Notify;
 
 use super::shard::Shard;

@@ -11,7 +11,6 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
-use parking_lot::Mutex;
 use tokio::sync::Notify;
 
 use super::keys;
@@ -21,6 +20,7 @@ use super::shard::State;
 use ringkeep_base::error::Result;
 use ringkeep_base::ids::Time;
 use ringkeep_base::planted;
+use ringkeep_base::sync::Mutex;
 use ringkeep_commands::{Call, Reply};
 use ringkeep_ring::shard::ShardId;
 use ringkeep_storage::{Batch, Engine};

@@ -4,6 +4,7 @@ use std::collections::BTreeSet;
 use std::sync::Arc;
 
 use super::Strong;
+use super::cache::Evictor;
 use super::changed::Pruner;
 use ringkeep_base::env::BoxFuture;
 use ringkeep_base::error::Result;
@@ -19,6 +20,7 @@ impl BucketEngine for Strong {
         env.spawn(Arc::clone(&self.maintenance).run(Arc::clone(topologies)));
         env.spawn(Arc::clone(&self.replicas.outcomes).expire(env.clone()));
         env.spawn(Arc::clone(&self.replicator).announce_commits());
+        env.spawn(Evictor::new(&self.leader).run(Arc::clone(topologies)));
         env.spawn(Pruner::new(&self.replicas).run());
         env.spawn(Arc::clone(&self.maintenance.transfers).balance_leaders());
     }
@@ -42,7 +44,8 @@ impl BucketEngine for Strong {
     }
 
     fn metrics(&self) -> Vec<(&'static str, u64)> {
-        vec![("shards_led", self.replicas.led() as u64), ("local_reads", self.local_reads.answered())]
+        let own = [("shards_led", self.replicas.led() as u64), ("local_reads", self.local_reads.answered())];
+        own.into_iter().chain(self.replicas.caches.metrics()).collect()
     }
 
     fn hand_over(self: Arc<Self>) -> BoxFuture<'static, ()> {

@@ -14,8 +14,8 @@ use ringkeep_base::ids::Time;
 use ringkeep_base::inner::is_inner;
 use ringkeep_commands::collections::{Pages, anchor_value};
 use ringkeep_commands::{
-    self as commands, COLOCATED_KEYS_MAX, Call, Done, Extension, FoundValue, KEYS_MAX, Lines, Outcome, Reply,
-    ShardRules, View, check_key, check_value, needs_leader,
+    self as commands, COLOCATED_KEYS_MAX, Call, Command, Done, Extension, FoundValue, Inner, KEYS_MAX, Lines,
+    Outcome, Reply, ShardRules, View, check_key, check_value, needs_leader,
 };
 use ringkeep_storage::key::after;
 
@@ -49,7 +49,7 @@ pub(crate) struct Rules {
 pub(crate) struct WriteSet(pub(crate) SmallVec<[(Bytes, Option<Record>); 1]>);
 
 impl WriteSet {
-    fn find(&self, key: &Bytes) -> Result<usize, usize> {
+    pub(crate) fn find(&self, key: &Bytes) -> Result<usize, usize> {
         self.0.binary_search_by(|(other, _)| other.cmp(key))
     }
 
@@ -104,7 +104,7 @@ struct ShardView<'a> {
     leader: Option<LeaderParts<'a>>,
     writes: WriteSet,
     /// The deletions of values that have expired. They are explicit, so that a later leader with another clock does
-    /// not see these values again.
+    /// not see these values again. Also those of the locks that `invalidate` has ended.
     expired: WriteSet,
     /// Bytes of values that were read or written.
     worked: usize,
@@ -131,6 +131,12 @@ pub(crate) fn execute_at<'a>(
     let work_max = if is_large { COLOCATED_WORK_BYTES_MAX } else { WORK_BYTES_MAX };
     let mut view = ShardView { policy, rules, read, leader, writes, expired, worked: 0, work_max };
     let outcome = commands::execute(calls, &mut view, |reply| reserve(room, reply, calls.len() > 1));
+    if let Ok(Outcome::Refused { found: None, .. }) = outcome {
+        // A cache deletes with `if_present` to learn whether there was a value.
+        for call in calls.iter().filter(|call| matches!(call.command, Command::Del | Command::Delete)) {
+            view.invalidate(call.key())?;
+        }
+    }
     account::work(view.worked);
     let (outcome, mut writes) = (outcome?, view.writes);
     if matches!(outcome, Outcome::Refused { .. }) {
@@ -180,6 +186,7 @@ impl ShardView<'_> {
         let written = self.writes.find(key).ok().map(|at| &self.writes.0[at]);
         let (record, is_stored) = match written {
             Some((_, record)) => (record.clone(), false),
+            None if Inner::Computing.has(key) && self.expired.find(key).is_ok() => (None, false),
             None => ((self.read)(key)?, true),
         };
         self.work(usize::from(is_stored) * LOOKUP_BYTES + record.as_ref().map_or(0, |one| one.value.len()))?;
@@ -197,9 +204,19 @@ impl ShardView<'_> {
                 let anchor = Record { version: Time(0), expiry: None, value };
                 self.expired.insert(&pages.anchor(0)?, Some(anchor), self.rules)?;
             }
+            self.invalidate(key)?;
             return self.expired.insert(key, None, self.rules).map(|()| None);
         }
         Ok(Some(record))
+    }
+
+    /// The key of the lock of `get_or_set` for a key of the application. Only the leader needs it.
+    fn computing(&self, key: &[u8]) -> Option<Bytes> {
+        if self.leader.is_none() || is_inner(key) { None } else { Inner::Computing.key(key, []).ok() }
+    }
+
+    fn has_waiters(&self) -> bool {
+        self.leader.as_ref().is_some_and(|leader| !leader.lines.is_empty())
     }
 
     fn expiry(&mut self, key: &Bytes, expiry: commands::Expiry) -> Result<Option<Expiry>> {
@@ -260,6 +277,20 @@ impl View for ShardView<'_> {
         Ok(lines)
     }
 
+    fn random(&self) -> Result<u64> {
+        Ok(self.leader.as_ref().ok_or_else(needs_leader)?.rules.env.random())
+    }
+
+    fn invalidate(&mut self, key: &Bytes) -> Result<()> {
+        if let Some(lock) = self.computing(key)
+            && (self.read)(&lock)?.is_some()
+        {
+            self.expired.insert(&lock, None, self.rules)?;
+            self.lines()?.signal_all(&lock);
+        }
+        Ok(())
+    }
+
     fn run_extension(&mut self, call: &Call) -> Done {
         let &LeaderParts { extension, rules, .. } = self.leader.as_ref().ok_or_else(needs_leader)?;
         extension.run(self, call, rules)
@@ -281,6 +312,15 @@ impl View for ShardView<'_> {
             // An extension may read the empty key, which never has a value.
             check_key(key, 0)?;
         }
+        if Inner::Usage.has(key) {
+            // It comes from a backup. This shard counts for itself.
+            return Ok(());
+        }
+        if self.has_waiters()
+            && let Some(lock) = self.computing(key)
+        {
+            self.lines()?.signal_all(&lock);
+        }
         // The limit may be below the size of our own records.
         let own_bytes = if is_inner(key) { OWN_BYTES_MAX } else { 0 };
         check_value(&value, self.rules.value_bytes_max.max(own_bytes))?;
@@ -291,9 +331,10 @@ impl View for ShardView<'_> {
 
     fn delete(&mut self, key: &Bytes) -> Result<()> {
         // The key may be a lock that an operator removes.
-        if self.leader.as_ref().is_some_and(|leader| !leader.lines.is_empty()) {
+        if self.has_waiters() {
             self.lines()?.signal_first(key, 1);
         }
+        self.invalidate(key)?;
         self.writes.insert(key, None, self.rules)
     }
 
@@ -316,7 +357,7 @@ impl View for ShardView<'_> {
 mod tests {
     use super::*;
     use ringkeep_commands::Expiry::{AfterMs, AtMs, Bucket, Keep, Never};
-    use ringkeep_commands::{Command, Expected, NOT_AN_INTEGER, OVERFLOW, TOO_LONG};
+    use ringkeep_commands::{Expected, NOT_AN_INTEGER, OVERFLOW, TOO_LONG};
 
     const POLICY: ExpiryPolicy = ExpiryPolicy { now_ms: 1_000, timer: 1, uptime_ms: 50, elected_ms: 0 };
     const RULES: Rules =

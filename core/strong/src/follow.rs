@@ -6,13 +6,13 @@
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 
-use parking_lot::MutexGuard;
 use tokio::sync::Notify;
 
 use super::StrongDeps;
 use super::replicas::LocalReplicas;
 use super::shard::{Answer, Shard, State};
 use ringkeep_base::error::{Error, ErrorKind, Result};
+use ringkeep_base::sync::MutexGuard;
 use ringkeep_peers::current;
 use ringkeep_ring::Topology;
 use ringkeep_storage::Engine;

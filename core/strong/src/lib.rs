@@ -19,10 +19,12 @@
 //!   `waiters` wait, `list` scans, and `snapshot` reads a whole shard for a backup.
 //! - `maintain` elects leaders in the background after members have joined, left or failed. It also drives the
 //!   `sweep` of expired values, the checkpoints of `locks`, `moves` to new owners and the `transfer` of leaders.
+//! - `cache` evicts old values of buckets with `max_bytes`.
 
 mod append;
 mod backlog;
 mod barrier;
+mod cache;
 mod catch_up;
 mod changed;
 mod channel;
@@ -60,6 +62,7 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
 use append::Appender;
+pub use cache::Caches;
 pub use elect::Elections;
 use execute::Rules;
 pub use follow::Receiver;

@@ -20,7 +20,7 @@ use ringkeep_commands::collections::is_anchor;
 use ringkeep_commands::{Command, KEYS_MAX, pack};
 use ringkeep_peers::{current, gone};
 use ringkeep_ring::Topology;
-use ringkeep_ring::shard::{ShardId, Term};
+use ringkeep_ring::shard::{Position, ShardId, Term};
 use ringkeep_storage::key::{after, prefix_bounds};
 use ringkeep_storage::{NextKeys, refill};
 use ringkeep_wire::listing::{Listed, Listing, share};
@@ -36,6 +36,25 @@ const PIECE_ITEMS: usize = 1_024;
 
 /// The work of one search in the engine. Even if it finds nothing, it may read a block with a large value.
 const SEEK_WORK: usize = 256 << 10;
+
+/// A search that has found a large value, or nothing. Each page of a scan would otherwise read that block again.
+#[derive(Debug)]
+pub(crate) struct Seek {
+    position: Position,
+    /// Engine keys: the range, and the first key in it.
+    from: Bytes,
+    end: Bytes,
+    found: Option<Bytes>,
+}
+
+impl Seek {
+    fn answers(&self, position: Position, from: &Bytes, end: &Bytes) -> bool {
+        self.position == position
+            && self.end == end
+            && self.from <= from
+            && self.found.as_ref().is_none_or(|key| from <= key)
+    }
+}
 
 /// The read position in one shard.
 struct Cursor {
@@ -205,8 +224,22 @@ impl Leader {
         if cursor.ready.is_empty()
             && let Some(from) = cursor.next.take()
         {
-            let state = cursor.shard.state.lock();
+            let mut state = cursor.shard.state.lock();
+            let position = state.backlog.position();
+            if let Some(seek) =
+                state.last_seek.as_ref().filter(|seek| seek.answers(position, &from, &cursor.end))
+            {
+                let Some(key) = seek.found.clone() else { return Ok(None) };
+                cursor.next = Some(after(&key));
+                cursor.ready.push((Bytes::new(), None));
+                return Ok(Some(keys::user_key(key)));
+            }
             let page = self.deps.engine().scan(&from, &cursor.end, items(cursor.taken), bytes_max)?;
+            if state.leading.is_some() && page.items.first().is_none_or(|(_, value)| value.len() > bytes_max)
+            {
+                let found = page.items.first().map(|(key, _)| Bytes::copy_from_slice(key));
+                state.last_seek = Some(Box::new(Seek { position, from, end: cursor.end.clone(), found }));
+            }
             drop(state);
             cursor.next = page.items.last().filter(|_| page.more).map(|(key, _)| after(key));
             account::work(SEEK_WORK);
@@ -232,7 +265,12 @@ impl Leader {
 
     /// Deletes expired values, so that a later leader with another clock does not return them. Collects the pages of
     /// the anchors among the keys.
-    async fn expire(self: &Arc<Self>, shard: ShardId, keys: &[Bytes], deadline: Deadline) -> Result<()> {
+    pub(crate) async fn expire(
+        self: &Arc<Self>,
+        shard: ShardId,
+        keys: &[Bytes],
+        deadline: Deadline,
+    ) -> Result<()> {
         let (anchors, keys): (Vec<_>, Vec<_>) = keys.iter().cloned().partition(|key| is_anchor(key));
         for anchor in anchors.iter().take_while(|_| !deadline.passed()) {
             let collect = |pages| [Command::Collect.call([anchor.clone(), pack([pages])])];

@@ -11,7 +11,6 @@ use std::time::Duration;
 use futures_util::StreamExt;
 use futures_util::future::join_all;
 use futures_util::stream::FuturesUnordered;
-use parking_lot::Mutex;
 use tokio::sync::Notify;
 
 use super::execute::{Rules, execute};
@@ -23,6 +22,7 @@ use super::{Limits, StrongDeps};
 use ringkeep_base::error::{Error, ErrorKind};
 use ringkeep_base::ids::{NodeNumber, Time};
 use ringkeep_base::planted;
+use ringkeep_base::sync::Mutex;
 use ringkeep_commands::{Call, Command, FoundValue, Outcome};
 use ringkeep_peers::Caller;
 use ringkeep_ring::preference::Nodes;

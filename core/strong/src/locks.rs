@@ -6,7 +6,7 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 use futures_util::{StreamExt, stream};
-use parking_lot::Mutex;
+use ringkeep_base::sync::Mutex;
 
 use super::record::Countdown;
 use super::replicas::LocalReplicas;

@@ -8,7 +8,6 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use futures_util::{StreamExt, stream};
-use parking_lot::Mutex;
 
 use super::barrier::behind;
 use super::elect::Elections;
@@ -20,6 +19,7 @@ use ringkeep_base::env::Deadline;
 use ringkeep_base::error::Result;
 use ringkeep_base::ids::{Epoch, PartitionId};
 use ringkeep_base::planted;
+use ringkeep_base::sync::Mutex;
 use ringkeep_ring::shard::{Position, ShardId, Term};
 use ringkeep_ring::{BucketSettings, Kind, Stage, Topology};
 use ringkeep_wire::strong::{Ballot, Vote};

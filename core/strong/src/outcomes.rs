@@ -12,7 +12,6 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
-use parking_lot::Mutex;
 use smallvec::SmallVec;
 use xxhash_rust::xxh3::xxh3_64;
 
@@ -22,6 +21,7 @@ use ringkeep_base::Env;
 use ringkeep_base::error::Result;
 use ringkeep_base::ids::Time;
 use ringkeep_base::planted;
+use ringkeep_base::sync::Mutex;
 use ringkeep_commands::Outcome;
 use ringkeep_ring::shard::Position;
 use ringkeep_wire::strong::{BatchInfo, RequestId, decode_outcome, encode_outcome};

@@ -6,9 +6,9 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 
 use hashbrown::HashMap;
-use parking_lot::{Mutex, RwLock};
 use rustc_hash::FxBuildHasher;
 
+use super::cache::Caches;
 use super::keys::{self, HardState};
 use super::outcomes::Outcomes;
 use super::record::{self, ExpiryPolicy};
@@ -18,11 +18,15 @@ use ringkeep_base::error::{Error, ErrorKind, Result};
 use ringkeep_base::ids::{BucketId, Epoch, NodeNumber, PartitionId};
 use ringkeep_base::planted;
 use ringkeep_base::settings::Settings;
+use ringkeep_base::sync::{Mutex, RwLock};
 use ringkeep_peers::current;
 use ringkeep_ring::shard::{ReplicaState, ShardId};
 use ringkeep_ring::{BucketSettings, Topology, majority};
 use ringkeep_storage::key::Bounds;
 use ringkeep_wire::strong::FoundValue;
+
+/// The first replicas leave room for the backlogs of this many.
+const USUAL_SHARDS: usize = 256;
 
 /// The replicas of strong shards on this node.
 #[derive(Debug)]
@@ -30,6 +34,10 @@ pub struct LocalReplicas {
     pub(crate) deps: Arc<StrongDeps>,
     pub(crate) limits: Limits,
     pub(crate) outcomes: Arc<Outcomes>,
+    /// The use of the buckets that evict.
+    pub caches: Caches,
+    /// The memory for the backlogs of all replicas.
+    backlog_bytes: usize,
     /// See `Countdown::timer`.
     pub(crate) timer: u64,
     /// The replicas that are in use. The others are on disk. The order of this map is never used.
@@ -47,11 +55,14 @@ impl LocalReplicas {
     /// Marks the replicas that may have lost data while the node was down.
     pub(crate) fn open(deps: StrongDeps, settings: &Settings) -> Result<Arc<Self>> {
         let (memory, size) = (settings.memory(), |bytes| usize::try_from(bytes).unwrap_or(usize::MAX));
+        let deps = Arc::new(deps);
         let replicas = Self {
+            caches: Caches::new(&deps, size(memory.recency)),
+            backlog_bytes: size(memory.backlogs),
             limits: Limits::of(settings),
             outcomes: Outcomes::new(size(memory.outcomes), size(memory.writer / 4)),
             timer: ringkeep_ring::token(BucketId(0), deps.timer.as_bytes()),
-            deps: Arc::new(deps),
+            deps,
             shards: RwLock::default(),
             is_salvaging: AtomicBool::new(false),
             is_closing: AtomicBool::new(false),
@@ -76,6 +87,16 @@ impl LocalReplicas {
         self.shards.read().get(&id).cloned()
     }
 
+    /// The generation of a replica, and whether this node leads it. Does not load it.
+    pub(crate) fn peek(&self, id: ShardId) -> Result<Option<(u64, bool)>> {
+        if let Some(shard) = self.get(id) {
+            let state = shard.state.lock();
+            return Ok(Some((state.hard_state.generation, state.leading.is_some())));
+        }
+        let Some(stored) = self.deps.engine().get(&keys::hard_state(id))? else { return Ok(None) };
+        Ok(Some((HardState::decode(&stored)?.generation, false)))
+    }
+
     /// The loaded replicas, in no particular order.
     pub(crate) fn all(&self) -> Vec<Arc<Shard>> {
         self.shards.read().values().cloned().collect()
@@ -93,6 +114,7 @@ impl LocalReplicas {
             return Ok(Arc::clone(shard));
         }
         let shard = Arc::new(Shard::load(id, self.deps.engine(), &self.outcomes)?);
+        shard.state.lock().backlog.limit_to(self.backlog_bytes / shards.len().max(USUAL_SHARDS));
         shards.insert(id, Arc::clone(&shard));
         Ok(shard)
     }

@@ -15,7 +15,6 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use hashbrown::HashMap;
-use parking_lot::RwLock;
 use rustc_hash::FxBuildHasher;
 
 use super::backlog;
@@ -30,6 +29,7 @@ use ringkeep_base::Backoff;
 use ringkeep_base::error::Result;
 use ringkeep_base::ids::{NodeNumber, Time};
 use ringkeep_base::planted;
+use ringkeep_base::sync::RwLock;
 use ringkeep_ring::shard::{Position, ShardId, Term};
 use ringkeep_storage::Engine;
 use ringkeep_wire::strong::{BatchInfo, Page, Update, Updated};

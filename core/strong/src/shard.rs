@@ -7,7 +7,6 @@ use std::sync::Arc;
 use std::sync::atomic::AtomicBool;
 
 use bytes::Bytes;
-use parking_lot::{Mutex, MutexGuard};
 use smallvec::SmallVec;
 
 use super::backlog::{self, Backlog};
@@ -17,11 +16,13 @@ use super::elect::FoundLeader;
 use super::keys::{self, HardState};
 use super::leading::Leading;
 use super::leases::{HeldLease, Holders};
+use super::list::Seek;
 use super::outcomes::{Outcomes, ShardOutcomes};
 use super::record::Record;
 use ringkeep_base::error::{Error, ErrorKind, Result};
 use ringkeep_base::ids::{Epoch, Time};
 use ringkeep_base::planted;
+use ringkeep_base::sync::{Mutex, MutexGuard};
 use ringkeep_ring::shard::{Position, ReplicaState, ShardId, Term};
 use ringkeep_storage::engine::{Batch, Engine, Lsn};
 use ringkeep_storage::key::after;
@@ -68,6 +69,7 @@ pub(crate) struct State {
     pub(crate) term_lsn: Option<Lsn>,
     /// The last engine batch with data from a leader. Answers wait for it according to the durability setting.
     pub(crate) written: Option<Lsn>,
+    pub(crate) last_seek: Option<Box<Seek>>,
     /// Whether the replica was deleted. If the node needs one again, it creates a new replica.
     dropped: bool,
 }
@@ -120,6 +122,7 @@ impl Shard {
             checkpoints: BTreeMap::new(),
             term_lsn: None,
             written: None,
+            last_seek: None,
             dropped: false,
         };
         let (state, electing) = (Mutex::new(state), tokio::sync::Mutex::new(None));
@@ -339,9 +342,10 @@ impl State {
         self.outcomes.note(&info);
         self.backlog.push(info);
         self.changed.add(noted);
+        let known = self.known_version();
         if let Some(leading) = &mut self.leading {
             leading.keep_uncommitted(version, records);
-            self.backlog.trim(|backlog, oldest| leading.needs(backlog, oldest));
+            self.backlog.trim(known, |backlog, oldest| leading.needs(backlog, oldest));
         }
         Ok(lsn)
     }

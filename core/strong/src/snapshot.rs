@@ -4,8 +4,6 @@
 use std::iter::Peekable;
 use std::time::Duration;
 
-use parking_lot::Mutex;
-
 use super::StrongDeps;
 use super::keys;
 use super::record::Record;
@@ -14,6 +12,7 @@ use ringkeep_base::account;
 use ringkeep_base::env::Deadline;
 use ringkeep_base::error::Result;
 use ringkeep_base::ids::Time;
+use ringkeep_base::sync::Mutex;
 use ringkeep_commands::{FoundValue, Outcome, Reply};
 use ringkeep_ring::shard::ShardId;
 use ringkeep_storage::engine::Snapshot;

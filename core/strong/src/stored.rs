@@ -8,6 +8,7 @@ use super::keys::{self, HardState};
 use super::record::Record;
 use super::shard::{load_backlog, load_sections};
 use ringkeep_base::error::Result;
+use ringkeep_commands::Inner;
 use ringkeep_ring::shard::{Position, ShardId};
 use ringkeep_storage::Engine;
 use ringkeep_storage::key::after;
@@ -57,6 +58,8 @@ impl StoredShard {
         let page = engine.scan(&from, &bounds.to, PAGE.0, PAGE.1)?;
         let read =
             |(key, bytes): (Bytes, Bytes)| Ok((keys::user_key(key), Record::decode(&bytes)?.into_found()));
-        page.items.into_iter().map(read).collect()
+        // The size of a cache is its last record. It belongs to no partition.
+        let is_data = |(key, _): &(Bytes, Bytes)| !Inner::Usage.has(&keys::user_key(key.clone()));
+        page.items.into_iter().filter(is_data).map(read).collect()
     }
 }

@@ -143,6 +143,9 @@ impl Leader {
             }
             Box::pin(waiters::await_signals(&self.deps.env, &shard, poll, deadline)).await;
         }
+        if bucket.max_bytes.is_some() && request.transactions.iter().any(Transaction::writes) {
+            Box::pin(self.replicas.caches.wait_for_room(bucket.id, deadline)).await;
+        }
         let mut run = self.run(request, topology, bucket, shards);
         let (mut answers, mut later) = (Answers::with_capacity(request.transactions.len()), Vec::new());
         for (index, transaction) in request.transactions.iter().enumerate() {
@@ -168,6 +171,14 @@ impl Leader {
         }
         if !later.is_empty() {
             Box::pin(self.elect_for(request, &later, run.room, &mut answers, deadline)).await;
+        }
+        if bucket.max_bytes.is_some() {
+            for (transaction, answer) in request.transactions.iter().zip(&answers) {
+                if let Answer::Transacted(Transacted { outcome: Outcome::Done { replies, .. }, .. }) = answer
+                {
+                    self.replicas.caches.note_reads(bucket.id, &transaction.calls, replies);
+                }
+            }
         }
         answers
     }
@@ -472,7 +483,12 @@ impl Leader {
         if let Some(leading) = &mut state.leading {
             waiters::start_timers(&self.deps.env, shard, leading);
         }
-        executed
+        let (outcome, mut changes) = executed?;
+        let measures = || calls.iter().any(|call| call.command == Command::Measure);
+        if run.bucket.max_bytes.is_some() && (!changes.0.is_empty() || measures()) {
+            self.replicas.caches.count(shard.id, generation, &mut changes)?;
+        }
+        Ok((outcome, changes))
     }
 
     /// The answer to a request whose earlier attempts the shard has forgotten.

@@ -5,11 +5,10 @@ use std::path::PathBuf;
 use std::sync::Arc;
 use std::time::Duration;
 
-use parking_lot::Mutex;
-
 use ringkeep_base::env::{BoxFuture, Env};
 use ringkeep_base::error::{Error, ErrorKind, Result};
 use ringkeep_base::settings::{Kind, Settings};
+use ringkeep_base::sync::Mutex;
 use ringkeep_node::{Node, NodeParts};
 use ringkeep_storage::{Engine, MemoryDisk, MemoryEngine};
 use ringkeep_store::remote::Client;

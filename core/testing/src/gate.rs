@@ -5,10 +5,9 @@
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
-use parking_lot::Mutex;
-
 use ringkeep_base::env::BoxFuture;
 use ringkeep_base::error::{Error, ErrorKind, Result};
+use ringkeep_base::sync::Mutex;
 use ringkeep_base::watched::Watched;
 
 use ringkeep_wire::{Duplex, Frame, FrameReceiver, FrameSender, Listener, Outgoing, Transport};

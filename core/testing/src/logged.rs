@@ -3,7 +3,7 @@
 use std::fmt::{Debug, Write};
 use std::sync::Arc;
 
-use parking_lot::Mutex;
+use ringkeep_base::sync::Mutex;
 use tracing::field::{Field, Visit};
 use tracing::span::{Attributes, Id, Record};
 use tracing::subscriber::{DefaultGuard, set_default};

@@ -10,7 +10,6 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use futures_util::StreamExt;
-use parking_lot::Mutex;
 use tokio::sync::{Notify, oneshot};
 
 use super::frame::{Frame, HEADER_BYTES, Kind, Outgoing};
@@ -35,6 +34,7 @@ use ringkeep_base::account::{Account, Scope};
 use ringkeep_base::env::{Deadline, Env};
 use ringkeep_base::error::{Error, ErrorKind, Result};
 use ringkeep_base::latch::Latch;
+use ringkeep_base::sync::Mutex;
 
 mod answering;
 mod charging;

@@ -6,7 +6,7 @@ use std::net::IpAddr;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 
-use parking_lot::Mutex;
+use ringkeep_base::sync::Mutex;
 use tokio_util::sync::CancellationToken;
 
 use super::limits::Limits;
@@ -98,6 +98,11 @@ impl ConnectionLimit {
     pub fn known(&self) -> u32 {
         let taken = self.taken.lock();
         taken.open - u32::try_from(taken.pending.len()).unwrap_or(taken.open)
+    }
+
+    /// Whether a further client leaves an eighth of the slots to the members.
+    pub(crate) fn has_room_for_client(&self) -> bool {
+        self.known() < self.limits.connections_max - self.limits.connections_max / 8
     }
 
     /// Number of open connections.

@@ -28,6 +28,11 @@ pub trait Handler: Send + Sync + 'static {
     /// The reason for refusing the peer. It is sent to the peer.
     fn greet(&self, theirs: &Hello) -> Result<Hello>;
 
+    /// Whether the node with this id is a member. A client cannot use the certificate of any other.
+    fn is_member(&self, _id: &str) -> bool {
+        true
+    }
+
     /// Returns the access rights that a token gives.
     ///
     /// # Errors

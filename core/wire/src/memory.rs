@@ -7,7 +7,6 @@ use std::fmt;
 use std::sync::Arc;
 use std::time::Duration;
 
-use parking_lot::Mutex;
 use rand::rngs::SmallRng;
 use rand::{RngCore, SeedableRng};
 use tokio::time::Instant;
@@ -18,6 +17,7 @@ use super::transport::{Duplex, Listener, Transport};
 use port::{MemoryListener, Port};
 use ringkeep_base::env::{BoxFuture, Env};
 use ringkeep_base::error::{Error, ErrorKind, Result};
+use ringkeep_base::sync::Mutex;
 
 mod pipe;
 mod port;

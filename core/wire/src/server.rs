@@ -50,6 +50,21 @@ impl Serving {
     }
 }
 
+fn admit_client(duplex: &Duplex, handler: &dyn Handler, connections: &ConnectionLimit) -> Result<()> {
+    let node = duplex.grant.as_ref().and_then(|grant| grant.node.as_ref());
+    if let Some(node) = node.filter(|node| !handler.is_member(node)) {
+        let text =
+            format!("the certificate belongs to {node}, which is no member: use the certificate of a client");
+        return Err(Error::new(ErrorKind::Unauthorized, text));
+    }
+    if !connections.has_room_for_client() {
+        let text = "the remaining connections are kept for members: close some, or raise limits.connections";
+        handler.refused("connections", text);
+        return Err(Error::new(ErrorKind::Overloaded, text));
+    }
+    Ok(())
+}
+
 /// Accepts connections until the environment stops or `Serving::close` is called.
 pub fn serve(
     env: &Env,
@@ -80,8 +95,10 @@ pub fn serve(
                 }
             };
             let (env, handler, closing) = (serving.clone(), Arc::clone(&handler), closing.clone());
+            let connections = connections.clone();
             serving.spawn(async move {
-                let greeted = env.deadline(limits.handshake).limit(greet(proving, address, &*handler));
+                let greeted =
+                    env.deadline(limits.handshake).limit(greet(proving, address, &*handler, &connections));
                 // Disconnect silently if the handshake takes too long or the connection is evicted.
                 let greeted = tokio::select! {
                     biased;
@@ -119,6 +136,7 @@ async fn greet(
     proving: BoxFuture<'static, Result<Duplex>>,
     address: Option<IpAddr>,
     handler: &dyn Handler,
+    connections: &ConnectionLimit,
 ) -> Result<Greeted> {
     let mut duplex = proving.await?;
     let frame = duplex.receiver.receive_hello().await?;
@@ -127,6 +145,9 @@ async fn greet(
     };
     let theirs = Hello::decode(frame.body)?;
     let greeted = admit(&mut duplex, &theirs, handler)
+        .and_then(|()| {
+            if theirs.role == Role::Client { admit_client(&duplex, handler, connections) } else { Ok(()) }
+        })
         .and_then(|()| handler.greet(&theirs))
         .and_then(|ours| Ok((ours.versions.agree(theirs.versions)?, ours)))
         .and_then(|agreed| Ok((agreed, charge(&mut duplex, &theirs, address, handler)?)));

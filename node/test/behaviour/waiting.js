@@ -44,6 +44,9 @@ const WAITING = {
   async retry_job(step) {
     return [false, true].indexOf(await queueOf(this, step).retry(this.handles.get(step.claim).id))
   },
+  async delete_queue(step) {
+    return this.bucket(step).deleteQueue(bytes(step.queue))
+  },
   async discard_job(step) {
     return [false, true].indexOf(await queueOf(this, step).discard(this.handles.get(step.claim).id))
   },

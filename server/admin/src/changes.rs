@@ -5,10 +5,10 @@ use std::collections::VecDeque;
 use std::time::Duration;
 
 use bytes::Bytes;
-use parking_lot::Mutex;
 use ringkeep::{Node, Result, Subscription};
 use ringkeep_base::env::Deadline;
 use ringkeep_base::hex;
+use ringkeep_base::sync::Mutex;
 use serde::Serialize;
 
 /// Most prefixes that are followed at once. Each can hold 8 MiB of names between two requests.

@@ -4,8 +4,8 @@
 use std::collections::{BTreeMap, VecDeque};
 use std::time::Duration;
 
-use parking_lot::Mutex;
 use ringkeep_base::Distribution;
+use ringkeep_base::sync::Mutex;
 use ringkeep_node::{Operation, OperationLatency};
 use serde::Serialize;
 

@@ -19,7 +19,7 @@ enum Kind {
 }
 
 /// The metrics of the core: name, type and help text.
-const METRICS: [(&str, Kind, &str); 48] = [
+const METRICS: [(&str, Kind, &str); 52] = [
     ("anti_entropy_bytes", Counter, "Bytes sent and received to compare replicas"),
     ("anti_entropy_compared", Counter, "Keys that were compared with another owner's"),
     ("anti_entropy_equal", Counter, "Comparisons of replicas that found no difference"),
@@ -31,6 +31,10 @@ const METRICS: [(&str, Kind, &str); 48] = [
     ("anti_entropy_pulled", Counter, "Records that comparisons copied to this node"),
     ("anti_entropy_pushed", Counter, "Records that comparisons copied from this node to other owners"),
     ("background_share", Gauge, "Share of its time that a node with requests gives to repairs and moves"),
+    ("cache_bytes", Gauge, "Bytes of the values in the shards of caches that this node leads"),
+    ("cache_evictions", Counter, "Values that this node evicted from caches"),
+    ("cache_hits", Counter, "Reads of caches that this node answered with a value"),
+    ("cache_misses", Counter, "Reads of caches that this node answered without a value"),
     (
         "clock_lead_ms",
         Gauge,

@@ -53,6 +53,7 @@ enum Endpoint {
     Ring,
     History,
     Buckets,
+    Caches,
     Queues,
     Changes,
     Events,
@@ -110,6 +111,7 @@ pub const ROUTES: &[Route] = &[
     get("/api/v1/ring", Right::Watch, Endpoint::Ring),
     get("/api/v1/history", Right::Watch, Endpoint::History),
     get("/api/v1/buckets", Right::Watch, Endpoint::Buckets),
+    get("/api/v1/caches", Right::Watch, Endpoint::Caches),
     get("/api/v1/queues", Right::Watch, Endpoint::Queues),
     get("/api/v1/changes", Right::Watch, Endpoint::Changes),
     get("/api/v1/events", Right::Watch, Endpoint::Events),
@@ -321,6 +323,14 @@ async fn show(shared: &Shared, endpoint: Endpoint, query: &Query) -> Result<Answ
             answer::json(ok, &shared.history.after(after))
         }
         Endpoint::Buckets => answer::json(ok, &node.buckets()?),
+        Endpoint::Caches => {
+            let metrics = node.metrics();
+            let figure = |name| (name, metrics.get(&format!("cache_{name}")).copied().unwrap_or(0.0));
+            answer::json(
+                ok,
+                &std::collections::BTreeMap::from(["hits", "misses", "evictions", "bytes"].map(figure)),
+            )
+        }
         Endpoint::Queues => answer::json(ok, &super::queues(node, query.bucket.as_deref(), QUEUES).await?),
         Endpoint::Changes => {
             answer::json(ok, &shared.changes.recent(node, query.bucket(), &query.prefix).await?)

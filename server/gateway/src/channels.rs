@@ -5,10 +5,10 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use bytes::Bytes;
-use parking_lot::Mutex;
 use ringkeep::Result;
 use ringkeep_base::account::{self, Charge, ITEM_BYTES, REQUEST_WORK};
 use ringkeep_base::env::BoxFuture;
+use ringkeep_base::sync::Mutex;
 use ringkeep_store::{Delivery, Inbox, Listening};
 
 use super::command::argument;

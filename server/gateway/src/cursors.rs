@@ -5,9 +5,9 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use bytes::Bytes;
-use parking_lot::Mutex;
 use ringkeep::Result;
 use ringkeep_base::account::{Account, Charge, ITEM_BYTES};
+use ringkeep_base::sync::Mutex;
 
 /// Cursors use at most this part of an account. A running scan needs two.
 const ACCOUNT_SHARE: usize = 16;

@@ -9,13 +9,13 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::time::Duration;
 
-use parking_lot::Mutex;
 use ringkeep::{Env, Error, Kind, Node, Result, Settings};
 use ringkeep_admin::Page;
 use ringkeep_base::AccessLevel;
 use ringkeep_base::account::Accounts;
 use ringkeep_base::env::BoxFuture;
 use ringkeep_base::settings::{TlsSettings, is_loopback, parse_address};
+use ringkeep_base::sync::Mutex;
 use ringkeep_node as node;
 use ringkeep_ring::majority;
 use ringkeep_wire::{

@@ -4,9 +4,9 @@
 use std::collections::{BTreeMap, VecDeque};
 
 use bytes::Bytes;
-use parking_lot::Mutex;
 use ringkeep_base::account::{self, ITEM_BYTES};
 use ringkeep_base::env::BoxFuture;
+use ringkeep_base::sync::Mutex;
 use ringkeep_commands::Call;
 use ringkeep_redis::{SCRIPT_BYTES_MAX, check_script, sha1_hex, split_script_reply};
 

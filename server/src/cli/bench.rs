@@ -8,8 +8,8 @@ use std::time::Duration;
 
 use futures_util::{StreamExt, TryStreamExt, stream};
 use hdrhistogram::Histogram;
-use parking_lot::Mutex;
 use ringkeep::{Bucket, Client, Env, Error, ReadOptions, Result, WriteOptions};
+use ringkeep_base::sync::Mutex;
 use serde_json::{Value, json};
 use tokio::sync::{OwnedSemaphorePermit, Semaphore};
 

@@ -86,6 +86,9 @@ pub(super) struct SettingOptions {
     /// Let Redis clients run Lua scripts in a strong bucket.
     #[arg(long, value_name = "BOOL")]
     scripts: Option<bool>,
+    /// Make a strong bucket a cache, which evicts the least recently used values beyond this size.
+    #[arg(long, value_name = "BYTES")]
+    max_bytes: Option<u64>,
 }
 
 impl SettingOptions {
@@ -199,6 +202,7 @@ fn list(buckets: &[BucketSettings], out: Output) -> Outcome {
     let row = |bucket: &BucketSettings| {
         let (name, kind, n) = (bucket.name.clone(), text(&bucket.kind), text(&bucket.n));
         let kind = if bucket.colocated { format!("{kind}, colocated") } else { kind };
+        let kind = bucket.max_bytes.map_or(kind.clone(), |bytes| format!("{kind}, cache of {bytes} bytes"));
         let ttl = bucket.ttl_ms.map_or_else(|| "never".to_owned(), |ttl| format!("{ttl} ms"));
         let [r, w, sloppy, resolver] = match bucket.kind {
             Kind::Strong => ["-"; 4].map(str::to_owned),

@@ -8,9 +8,9 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 
 use bytes::Bytes;
-use parking_lot::Mutex;
 use ringkeep::{Client, Env, Node, ReadOptions, Result, ScanOptions};
 use ringkeep_base::Deadline;
+use ringkeep_base::sync::Mutex;
 use ringkeep_ring::{BucketSettings, Consistency, Replicas, Resolver};
 use ringkeep_store::Value;
 use ringkeep_testing::{Cluster, ClusterOptions};

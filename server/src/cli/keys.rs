@@ -418,7 +418,7 @@ pub(super) fn keys_so_far(
     progress: Progress,
     share: impl Fn(u64) -> Option<f64> + Send + Sync,
 ) -> impl Fn(u64) + Send + Sync {
-    let progress = parking_lot::Mutex::new(progress);
+    let progress = ringkeep_base::sync::Mutex::new(progress);
     move |keys| {
         if keys.is_multiple_of(STEP) {
             progress.lock().show(share(keys), &format!("{keys} keys"));

@@ -9,8 +9,8 @@ use std::os::unix::net::UnixStream;
 use std::path::{Path, PathBuf, absolute};
 use std::time::Duration;
 
-use parking_lot::Mutex;
 use ringkeep::{Error, ErrorKind, Node};
+use ringkeep_base::sync::Mutex;
 use ringkeep_wire::SocketPath;
 use serde::{Deserialize, Serialize};
 use tokio::io::{AsyncBufReadExt, AsyncReadExt, AsyncWriteExt};

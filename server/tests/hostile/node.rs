@@ -7,10 +7,10 @@ use std::process::{Child, ChildStdout, Command, Stdio};
 use std::sync::Arc;
 use std::time::Duration;
 
-use parking_lot::Mutex;
 use peak_alloc::PeakAlloc;
 use ringkeep::{Env, Node, Settings};
 use ringkeep_base::settings::TlsSettings;
+use ringkeep_base::sync::Mutex;
 use ringkeep_gateway::{Gateway, GatewaySettings};
 use rustix::time::{ClockId, clock_gettime};
 use serde::{Deserialize, Serialize};

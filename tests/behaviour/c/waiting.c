@@ -56,7 +56,11 @@ static void of_queue(world *w, json_t *step, const char *op, rk_bucket *b, const
     g->status = rk_count_jobs(b, queue, &n, &g->error);
     g->answer = json_pack("{s:i, s:i, s:i}", "waiting", (int)n.waiting, "claimed", (int)n.claimed, "dead", (int)n.dead);
   } else if (IS("dead_jobs")) g->status = rk_dead_jobs(b, queue, first_dead, g, &g->error);
-  else if (IS("retry_job") || IS("discard_job")) {
+  else if (IS("delete_queue")) {
+    uint64_t deleted = 0;
+    g->status = rk_delete_queue(b, queue, NULL, &deleted, &g->error);
+    g->count = (int)deleted;
+  } else if (IS("retry_job") || IS("discard_job")) {
     g->status = (IS("retry_job") ? rk_retry_job : rk_discard_job)(b, queue, rk_claim_id(handle(w, step, "claim")->claim), &g->error);
     g->count = g->status == RK_OK;
   } else fail(w, "unknown op %s", op);

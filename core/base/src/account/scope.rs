@@ -8,12 +8,12 @@ use std::sync::{Arc, Weak};
 use std::time::Duration;
 
 use bytes::Bytes;
-use parking_lot::Mutex;
 use tokio_util::either::Either;
 
 use super::{Account, Charge, ITEM_BYTES, Purpose, READ_BYTES, REQUEST_WORK, SMALL_BYTES};
 use crate::env::Deadline;
 use crate::error::Result;
+use crate::sync::Mutex;
 
 /// How often the first waiting operation of an account looks for room.
 const POLL_INTERVAL: Duration = Duration::from_millis(1);

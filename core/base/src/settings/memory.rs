@@ -31,6 +31,10 @@ pub struct MemoryShares {
     pub hints: u64,
     /// The outcomes of recent writes.
     pub outcomes: u64,
+    /// The keys of recent batches. They take up to twice as much while an owner lacks them.
+    pub backlogs: u64,
+    /// The times at which the values of caches were read.
+    pub recency: u64,
     /// The messages that wait for one other node. Most of their bytes belong to requests, too.
     pub peer: u64,
 }
@@ -60,6 +64,8 @@ impl Settings {
             reader: ACCOUNT_BYTES_MIN,
             hints: sixteenth.max(MIB),
             outcomes: (sixteenth / 4).max(MIB),
+            backlogs: sixteenth.max(4 * MIB),
+            recency: sixteenth / 4,
             peer: (2 * sixteenth).max(16 * MIB),
         }
     }

@@ -8,7 +8,6 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
 
-use parking_lot::Mutex;
 use smallvec::SmallVec;
 use tokio::sync::oneshot::error::RecvError;
 use tokio::sync::{Notify, oneshot};
@@ -22,6 +21,7 @@ use ringkeep_base::Env;
 use ringkeep_base::env::Deadline;
 use ringkeep_base::error::{Error, Result};
 use ringkeep_base::ids::{Epoch, NodeNumber};
+use ringkeep_base::sync::Mutex;
 use ringkeep_peers::Peers;
 use ringkeep_ring::preference::Nodes;
 use ringkeep_wire::{Request, Response};

@@ -39,7 +39,7 @@ pub struct Coordinator {
     /// Limits its requests in flight to other members.
     in_flight: InFlightLimit,
     /// Writes that will share the next write to the log.
-    queued: parking_lot::Mutex<Vec<put::Queued>>,
+    queued: ringkeep_base::sync::Mutex<Vec<put::Queued>>,
     /// The longest wait for one peer.
     peer_timeout: Duration,
     /// Milliseconds by which the clock of a client's handle may be ahead.
@@ -59,7 +59,7 @@ struct KeyReplicas {
     /// The trace id of the request.
     trace: TraceId,
     /// The latest epoch that a replica reported when it refused the request.
-    newest_epoch: parking_lot::Mutex<Epoch>,
+    newest_epoch: ringkeep_base::sync::Mutex<Epoch>,
 }
 
 impl KeyReplicas {
@@ -89,7 +89,7 @@ impl Coordinator {
         Self {
             writes: Arc::default(),
             in_flight: InFlightLimit::new(settings),
-            queued: parking_lot::Mutex::default(),
+            queued: ringkeep_base::sync::Mutex::default(),
             peer_timeout: Duration::from_millis(settings.timeouts.peer_ms),
             clock_skew_max_ms: settings.limits.clock_skew_ms,
             context,
@@ -204,7 +204,7 @@ impl Coordinator {
             Some(role) => CopyId { partition, role },
             None => partition.into(),
         };
-        let newest_epoch = parking_lot::Mutex::default();
+        let newest_epoch = ringkeep_base::sync::Mutex::default();
         Ok(KeyReplicas { topology, bucket, partition, owners, sloppy, copy, trace, newest_epoch })
     }
 

@@ -7,7 +7,6 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 use futures_util::future::join_all;
-use parking_lot::Mutex;
 
 use super::get::is_disk_failure;
 use super::quorum::Requirement;
@@ -19,6 +18,7 @@ use ringkeep_base::account;
 use ringkeep_base::error::{Error, ErrorKind, Result};
 use ringkeep_base::ids::{BucketId, Epoch, NodeNumber};
 use ringkeep_base::planted;
+use ringkeep_base::sync::Mutex;
 use ringkeep_causality::{Record, encoding};
 use ringkeep_peers::{Caller, ReadRequest, ScanRequest, ScannedPage, current};
 use ringkeep_ring::Topology;

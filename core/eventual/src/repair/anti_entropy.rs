@@ -6,7 +6,6 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::time::Duration;
 
-use parking_lot::Mutex;
 use tokio::time::Instant;
 
 use super::exchange::{Exchange, Exchanged};
@@ -14,6 +13,7 @@ use super::handoff_scheduler::HandoffScheduler;
 use crate::Context;
 use ringkeep_base::error::Result;
 use ringkeep_base::ids::{NodeNumber, PartitionId};
+use ringkeep_base::sync::Mutex;
 use ringkeep_peers::current;
 
 /// Partitions whose roots are compared in one request.

@@ -9,14 +9,13 @@ use std::collections::{BTreeMap, VecDeque};
 use std::sync::Arc;
 use std::time::Duration;
 
-use parking_lot::Mutex;
-
 use super::gc_participant::{GcParticipant, GcReplies, keep_confirmed};
 use crate::Context;
 use crate::replica::{PageQuery, ReplicaItem};
 use ringkeep_base::error::{Error, ErrorKind, Result};
 use ringkeep_base::ids::{BucketId, NodeNumber, PartitionId, Time};
 use ringkeep_base::planted;
+use ringkeep_base::sync::Mutex;
 use ringkeep_causality::{Collect, collectable, decode};
 use ringkeep_peers::current;
 use ringkeep_ring::preference::Nodes;

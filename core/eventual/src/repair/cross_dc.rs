@@ -9,7 +9,6 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 
 use bytes::Bytes;
-use parking_lot::Mutex;
 use tokio::sync::oneshot;
 use tokio::time::Instant;
 
@@ -21,6 +20,7 @@ use crate::Context;
 use crate::replica::{Hint, Noted};
 use ringkeep_base::error::{Error, ErrorKind, Result};
 use ringkeep_base::ids::{BucketId, Epoch, NodeNumber, PartitionId, Time};
+use ringkeep_base::sync::Mutex;
 use ringkeep_peers::current;
 use ringkeep_wire::{Ingest, Request, Response, SHIPMENT_OWNERS_MAX, Shipment, ShippedBatch};
 

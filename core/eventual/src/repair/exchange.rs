@@ -10,13 +10,13 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 
 use bytes::Bytes;
-use parking_lot::Mutex;
 use tokio::time::Instant;
 
 use super::pace::Pace;
 use crate::Context;
 use ringkeep_base::error::{Error, ErrorKind, Result};
 use ringkeep_base::ids::{BucketId, NodeNumber, PartitionId};
+use ringkeep_base::sync::Mutex;
 use ringkeep_peers::current;
 use ringkeep_ring::Topology;
 use ringkeep_wire::control::{self, Kind, proto};

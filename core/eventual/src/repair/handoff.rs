@@ -7,7 +7,6 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::time::Duration;
 
-use parking_lot::Mutex;
 use tokio::sync::Semaphore;
 
 use super::hint_state::HintState;
@@ -16,6 +15,7 @@ use crate::Context;
 use crate::replica::{Hint, Hints, Noted, Replica};
 use ringkeep_base::error::{ErrorKind, Result};
 use ringkeep_base::ids::{Epoch, NodeNumber, Time};
+use ringkeep_base::sync::Mutex;
 use ringkeep_wire::{Ingest, Request, Response};
 
 /// Hints read per page.

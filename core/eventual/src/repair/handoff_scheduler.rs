@@ -6,8 +6,6 @@ use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::sync::Arc;
 use std::time::Duration;
 
-use parking_lot::Mutex;
-
 use super::cross_dc::CrossDcReplicator;
 use super::exchange::{Exchange, Exchanged};
 use super::handoff::{Handoff, Round};
@@ -16,6 +14,7 @@ use crate::replica::Noted;
 use ringkeep_base::CollectMap;
 use ringkeep_base::error::Result;
 use ringkeep_base::ids::{BucketId, CopyNumber, NodeNumber, PartitionId};
+use ringkeep_base::sync::Mutex;
 use ringkeep_peers::current;
 use ringkeep_ring::{BucketSettings, Consistency, Kind, Level, Topology, majority};
 

@@ -6,13 +6,13 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::time::Duration;
 
-use parking_lot::Mutex;
 use tokio::sync::{Semaphore, SemaphorePermit};
 
 use super::exchange::{Exchange, Exchanged};
 use crate::Context;
 use ringkeep_base::error::{Error, Result};
 use ringkeep_base::ids::{BucketId, Epoch, NodeNumber, PartitionId};
+use ringkeep_base::sync::Mutex;
 use ringkeep_base::watched::Watched;
 use ringkeep_peers::current;
 use ringkeep_ring::Topology;

@@ -7,11 +7,11 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::atomic::{AtomicU64, Ordering};
 
 use bytes::{BufMut, Bytes, BytesMut};
-use parking_lot::{RwLock, RwLockReadGuard};
 
 use super::store::Replica;
 use ringkeep_base::error::{Error, Result};
 use ringkeep_base::ids::{BucketId, CopyNumber, NodeNumber, PartitionId};
+use ringkeep_base::sync::{Mutex, MutexGuard, RwLock, RwLockReadGuard, RwLockWriteGuard};
 use ringkeep_ring::{BucketSettings, Topology};
 use ringkeep_storage::engine::{Batch, Engine};
 use ringkeep_storage::key::{copy_bounds, meta_bounds, meta_key};
@@ -117,10 +117,36 @@ pub(super) struct CopyEntry {
     pub(super) ending: bool,
 }
 
+#[derive(Default, Debug)]
+struct Slot {
+    /// Shared by the writers of records.
+    held: RwLock<Option<CopyState>>,
+    /// The same for lookups. Their caller may hold the slot while a change waits for it.
+    shown: Mutex<Option<CopyState>>,
+}
+
+impl Slot {
+    fn change(&self) -> Change<'_> {
+        Change { held: self.held.write(), shown: self.shown.lock() }
+    }
+}
+
+struct Change<'a> {
+    held: RwLockWriteGuard<'a, Option<CopyState>>,
+    shown: MutexGuard<'a, Option<CopyState>>,
+}
+
+impl Change<'_> {
+    fn set(&mut self, state: Option<CopyState>) {
+        *self.held = state;
+        *self.shown = state;
+    }
+}
+
 /// The copies of a node, by partition.
 #[derive(Debug)]
 pub struct Copies {
-    slots: Vec<RwLock<Option<CopyState>>>,
+    slots: Vec<Slot>,
     /// How often copies may have lost writes since the start.
     losses: AtomicU64,
 }
@@ -131,19 +157,19 @@ impl Copies {
     /// # Errors
     /// `Corruption` for an invalid entry, and errors of the engine.
     pub fn load(engine: &dyn Engine, partitions: u32) -> Result<Self> {
-        let slots = (0..partitions).map(|_| RwLock::new(None)).collect();
+        let slots = (0..partitions).map(|_| Slot::default()).collect();
         let copies = Self { slots, losses: AtomicU64::new(0) };
         for CopyEntry { partition, state, ending } in entries(engine, NAME_PREFIX)? {
             if ending {
                 end(engine, NAME_PREFIX, partition, &state)?;
                 continue;
             }
-            *copies.slot(partition)?.write() = Some(state);
+            copies.slot(partition)?.change().set(Some(state));
         }
         Ok(copies)
     }
 
-    fn slot(&self, partition: PartitionId) -> Result<&RwLock<Option<CopyState>>> {
+    fn slot(&self, partition: PartitionId) -> Result<&Slot> {
         self.slots.get(usize::from(partition.0)).ok_or_else(|| stray(partition, self.slots.len()))
     }
 
@@ -161,8 +187,7 @@ impl Copies {
     /// The copy of a partition, if there is one.
     #[must_use]
     pub fn get(&self, partition: PartitionId) -> Option<CopyState> {
-        // Recursive, as the caller may already hold the slot's lock while a writer waits for it.
-        self.slots.get(usize::from(partition.0)).and_then(|slot| *slot.read_recursive())
+        self.slots.get(usize::from(partition.0)).and_then(|slot| *slot.shown.lock())
     }
 
     /// All copies, by partition.
@@ -170,7 +195,7 @@ impl Copies {
     pub fn all(&self) -> Vec<(PartitionId, CopyState)> {
         (0..=u16::MAX)
             .zip(&self.slots)
-            .filter_map(|(number, slot)| slot.read_recursive().map(|state| (PartitionId(number), state)))
+            .filter_map(|(number, slot)| slot.shown.lock().map(|state| (PartitionId(number), state)))
             .collect()
     }
 
@@ -184,26 +209,26 @@ impl Copies {
         if let Some(state) = self.get(partition) {
             return Ok(state);
         }
-        let mut slot = self.slot(partition)?.write();
-        if let Some(state) = *slot {
+        let mut slot = self.slot(partition)?.change();
+        if let Some(state) = *slot.held {
             return Ok(state);
         }
         let number = number()?;
         let state = CopyState { generation: number, actor: number, recovering: false };
         // Stored before the copy's first record, so that no record has an unknown generation.
         store(engine, NAME_PREFIX, partition, &state, false)?;
-        *slot = Some(state);
+        slot.set(Some(state));
         Ok(state)
     }
 
     /// Locks a copy for a write, so that it is not dropped meanwhile.
     pub(super) fn hold(&self, partition: PartitionId) -> Result<RwLockReadGuard<'_, Option<CopyState>>> {
-        Ok(self.slot(partition)?.read())
+        Ok(self.slot(partition)?.held.read())
     }
 
     /// Like `hold`, but returns `None` instead of waiting.
     pub(super) fn try_hold(&self, partition: PartitionId) -> Option<RwLockReadGuard<'_, Option<CopyState>>> {
-        self.slot(partition).ok()?.try_read()
+        self.slot(partition).ok()?.held.try_read()
     }
 
     /// Drops a whole copy if `may_go` agrees. A later write starts a new copy with new numbers.
@@ -214,10 +239,10 @@ impl Copies {
         may_go: impl FnOnce() -> bool,
     ) -> Result<()> {
         // Writers hold this lock shared: none is active now, and later ones find no copy.
-        let mut slot = self.slot(partition)?.write();
-        let Some(state) = slot.filter(|_| may_go()) else { return Ok(()) };
+        let mut slot = self.slot(partition)?.change();
+        let Some(state) = slot.held.filter(|_| may_go()) else { return Ok(()) };
         end(engine, NAME_PREFIX, partition, &state)?;
-        *slot = None;
+        slot.set(None);
         Ok(())
     }
 
@@ -232,11 +257,11 @@ impl Copies {
         engine: &dyn Engine,
         change: impl FnOnce(CopyState) -> Result<Option<CopyState>, E>,
     ) -> Result<bool, E> {
-        let mut slot = self.slot(partition)?.write();
-        let Some(now) = *slot else { return Ok(false) };
+        let mut slot = self.slot(partition)?.change();
+        let Some(now) = *slot.held else { return Ok(false) };
         let Some(next) = change(now)? else { return Ok(false) };
         store(engine, NAME_PREFIX, partition, &next, false)?;
-        *slot = Some(next);
+        slot.set(Some(next));
         Ok(true)
     }
 
@@ -246,9 +271,9 @@ impl Copies {
     /// Errors of the engine. The state is then unchanged.
     pub fn set(&self, partition: PartitionId, state: CopyState, engine: &dyn Engine) -> Result<()> {
         let Some(slot) = self.slots.get(usize::from(partition.0)) else { return Ok(()) };
-        let mut slot = slot.write();
+        let mut slot = slot.change();
         store(engine, NAME_PREFIX, partition, &state, false)?;
-        *slot = Some(state);
+        slot.set(Some(state));
         Ok(())
     }
 }

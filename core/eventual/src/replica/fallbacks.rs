@@ -7,13 +7,13 @@
 use std::collections::BTreeSet;
 use std::sync::atomic::{AtomicU64, Ordering};
 
-use parking_lot::{MappedRwLockReadGuard, Mutex, RwLock, RwLockReadGuard};
 use tokio::sync::Notify;
 
 use super::copies::{CopyEntry, CopyState, end, entries, store, stray};
 use super::mint::Refusal;
 use ringkeep_base::error::{Error, ErrorKind, Result};
 use ringkeep_base::ids::{CopyNumber, NodeNumber, PartitionId};
+use ringkeep_base::sync::{Mutex, RwLock, RwLockReadGuard};
 use ringkeep_storage::engine::Engine;
 use ringkeep_storage::key::{Bounds, after, copy_bounds};
 
@@ -30,7 +30,21 @@ pub struct Fallbacks {
 }
 
 /// A fallback copy locked for a write, so that it is not dropped meanwhile.
-pub(super) type Writing<'a> = MappedRwLockReadGuard<'a, Held>;
+pub(super) struct Writing<'a>(RwLockReadGuard<'a, Option<Held>>);
+
+impl<'a> Writing<'a> {
+    fn of(slot: RwLockReadGuard<'a, Option<Held>>) -> Option<Self> {
+        slot.is_some().then_some(Self(slot))
+    }
+}
+
+impl std::ops::Deref for Writing<'_> {
+    type Target = Held;
+
+    fn deref(&self) -> &Held {
+        self.0.as_ref().unwrap_or_else(|| unreachable!("the slot had a copy when it was locked"))
+    }
+}
 
 /// One fallback copy.
 #[derive(Debug)]
@@ -182,7 +196,7 @@ impl Fallbacks {
     ) -> Result<Writing<'_>, Refusal> {
         let slot = self.slot(partition)?;
         loop {
-            if let Ok(held) = RwLockReadGuard::try_map(slot.read(), Option::as_ref) {
+            if let Some(held) = Writing::of(slot.read()) {
                 if held.ending {
                     let text = format!("the fallback copy of partition {partition} is being dropped");
                     return Err(Error::new(ErrorKind::Overloaded, text).into());

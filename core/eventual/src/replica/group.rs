@@ -5,7 +5,6 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
 use bytes::Bytes;
-use parking_lot::{MutexGuard, RwLockReadGuard};
 
 use super::collect::Ordered;
 use super::copies::CopyRole;
@@ -16,6 +15,7 @@ use super::trees::RecordChange;
 use ringkeep_base::CollectMap;
 use ringkeep_base::error::{ErrorKind, Result};
 use ringkeep_base::ids::{BucketId, PartitionId, Time};
+use ringkeep_base::sync::{MutexGuard, RwLockReadGuard};
 use ringkeep_causality::encoding;
 use ringkeep_storage::key::{DATA_PREFIX_BYTES, after, data_key};
 use ringkeep_storage::{Batch, Lsn};

@@ -3,10 +3,9 @@
 
 use std::sync::atomic::{AtomicU32, Ordering};
 
-use parking_lot::{Mutex, MutexGuard};
-
 use super::collect::Ordered;
 use ringkeep_base::ids::{BucketId, Time};
+use ringkeep_base::sync::{Mutex, MutexGuard};
 use ringkeep_ring as ring;
 
 /// Number of lock stripes: enough that 64 concurrent writers rarely collide, few enough to stay in the CPU

@@ -3,12 +3,11 @@
 use std::collections::BTreeSet;
 use std::sync::atomic::{AtomicBool, Ordering};
 
-use parking_lot::RwLock;
-
 use super::copies::{CopyId, CopyRole};
 use super::store::Replica;
 use ringkeep_base::error::{Error, ErrorKind, Result};
 use ringkeep_base::ids::BucketId;
+use ringkeep_base::sync::RwLock;
 use ringkeep_ring::Topology;
 use ringkeep_storage::key::bucket_bounds;
 

@@ -6,7 +6,6 @@ use std::sync::atomic::AtomicU64;
 use std::time::Duration;
 
 use bytes::Bytes;
-use parking_lot::RwLockReadGuard;
 
 use super::clock::RecordClock;
 use super::collect::{FreedSpace, GcSchedule, Ordered};
@@ -25,6 +24,7 @@ use ringkeep_base::hlc::Hlc;
 use ringkeep_base::ids::{Actor, BucketId, Dot, NodeNumber, PartitionId, Time};
 use ringkeep_base::planted;
 use ringkeep_base::settings::Settings;
+use ringkeep_base::sync::RwLockReadGuard;
 use ringkeep_causality::encoding::{self, decode, encode};
 use ringkeep_causality::{Clock, Record};
 use ringkeep_engines::Sessions;

@@ -8,7 +8,6 @@ use std::collections::BTreeMap;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 
 use bytes::Bytes;
-use parking_lot::{Mutex, MutexGuard, RwLock, RwLockReadGuard};
 use tokio::sync::Notify;
 
 use super::copies::Copies;
@@ -19,6 +18,7 @@ use super::store::Replica;
 use ringkeep_base::CollectMap;
 use ringkeep_base::error::{Error, ErrorKind, Result};
 use ringkeep_base::ids::{BucketId, CopyNumber, PartitionId};
+use ringkeep_base::sync::{Mutex, MutexGuard, RwLock, RwLockReadGuard};
 use ringkeep_causality::{RecordHash, encoding};
 use std::sync::Arc;
 

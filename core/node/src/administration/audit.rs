@@ -5,9 +5,8 @@ use std::collections::BTreeMap;
 use std::fmt::Display;
 use std::sync::Arc;
 
-use parking_lot::Mutex;
-
 use ringkeep_base::error::{Error, ErrorKind, Result};
+use ringkeep_base::sync::Mutex;
 use ringkeep_peers::AdminOperation;
 
 /// The caller's name for actions that come from the node's own process.

@@ -6,11 +6,11 @@ use std::future::Future;
 use std::sync::Arc;
 use std::time::Duration;
 
-use parking_lot::Mutex;
 use tokio_util::sync::CancellationToken;
 
 use ringkeep_base::env::{BoxFuture, Deadline, Env};
 use ringkeep_base::error::{Error, ErrorKind, Result};
+use ringkeep_base::sync::Mutex;
 use ringkeep_base::watched::Watched;
 use ringkeep_peers::{JobId, JobReport, JobWatch};
 

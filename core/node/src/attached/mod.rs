@@ -11,20 +11,21 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
-use parking_lot::Mutex;
-
 use crate::Node;
 use crate::lifecycle::refuse_servers;
 use presence::Presence;
 use ringkeep_base::env::{BoxFuture, Deadline, Env};
 use ringkeep_base::error::{Error, ErrorKind, Result};
 use ringkeep_base::settings::Settings;
+use ringkeep_base::sync::Mutex;
 use ringkeep_base::watched::Watched;
 use ringkeep_store::remote::Client;
 use ringkeep_store::{Backend, Defaults, Store};
 
 /// Name of the socket in the data directory.
 const SOCKET: &str = "attach.sock";
+/// A file that exists while the process of the node has a Redis port.
+const REDIS_PORT: &str = "attach.redis";
 /// Pause between attempts to find or become the node. Short, so that a takeover takes far less than a second.
 const PAUSE: Duration = Duration::from_millis(10);
 /// Pause after a failure that a quick retry does not fix, such as a full disk or a port in use.
@@ -322,10 +323,23 @@ impl AttachedCore {
             let _closed = Arc::clone(&node.incarnations).shut_down(PROBE_TIMEOUT, None).await;
             return Err(error);
         }
+        self.note_redis_port();
         // Set only once: no takeover follows a successful one.
         let _first = self.node.set(node);
         self.found.replace(true);
         Ok(())
+    }
+
+    /// Warns if the last process of the node had a Redis port, and this one has none.
+    fn note_redis_port(&self) {
+        let path = self.directory().join(REDIS_PORT);
+        if self.settings.redis.listen.is_some() {
+            let _only_for_the_warning = std::fs::write(path, "");
+        } else if std::fs::remove_file(path).is_ok() {
+            crate::ephemeral::notice::warn(
+                "the Redis port is closed, because this process runs the node now: give the option redis to all processes",
+            );
+        }
     }
 
     async fn client_answers(&self) -> bool {

@@ -5,12 +5,12 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
 use bytes::Bytes;
-use parking_lot::Mutex;
 use tokio::time::Instant;
 
 use super::{Departures, notice};
 use crate::lifecycle::{NodeContext, ShutdownGate};
 use crate::topology::{Joining, NodeTopology};
+use ringkeep_base::sync::Mutex;
 use ringkeep_base::{Env, Error, ErrorKind, NodeNumber, Result, Settings};
 use ringkeep_peers::TopologySource;
 use ringkeep_ring::moves::Reports;

@@ -6,13 +6,12 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
-use parking_lot::Mutex;
-
 use crate::NodeCore;
 use crate::lifecycle::{Host, LeaveUntil, start};
 use crate::topology::is_former_member;
 use ringkeep_base::env::Deadline;
 use ringkeep_base::error::{Error, Result};
+use ringkeep_base::sync::Mutex;
 use ringkeep_base::watched::Watched;
 use ringkeep_storage::{Engine, MemoryDisk, MemoryEngine};
 use ringkeep_wire::Listener;

@@ -7,12 +7,11 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::time::Duration;
 
-use parking_lot::Mutex;
-
 use ringkeep_base::env::Env;
 use ringkeep_base::hlc::Hlc;
 use ringkeep_base::ids::{NodeNumber, Time};
 use ringkeep_base::planted;
+use ringkeep_base::sync::Mutex;
 use ringkeep_base::trusted::{TOLERANCE_MS, TrustedClock};
 use ringkeep_base::{Error, ErrorKind, Result};
 use ringkeep_engines::Rejections;

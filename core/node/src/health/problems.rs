@@ -5,7 +5,6 @@ use std::collections::BTreeMap;
 use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
-use parking_lot::Mutex;
 use tokio::time::Instant;
 
 use super::NodeClock;
@@ -14,6 +13,7 @@ use crate::topology::NodeTopology;
 use ringkeep_base::env::Env;
 use ringkeep_base::events::{EventKind, Events};
 use ringkeep_base::ids::{NodeNumber, PartitionId};
+use ringkeep_base::sync::Mutex;
 use ringkeep_peers::{Peers, TopologySource};
 use ringkeep_ring::Topology;
 use ringkeep_storage::Engine;

@@ -4,14 +4,13 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::time::Duration;
 
-use parking_lot::Mutex;
-
 use super::causes::{absence_notes, unreachable_notes};
 use super::deployment::{handover_note, machine_note, probation_notes, shortage_note};
 use super::problems::{ProblemKind, ProblemMonitor, refuses_writes, shared_problems};
 use crate::ephemeral::{Arrival, notice};
 use crate::lifecycle::{NodeContext, Serving, engines};
 use crate::topology::{Joining, NodeTopology};
+use ringkeep_base::sync::Mutex;
 use ringkeep_base::versions::RELEASE;
 use ringkeep_base::{CollectMap, Error, ErrorKind, NodeNumber, Result};
 use ringkeep_eventual::coordinator::available::partitions_available;

@@ -5,14 +5,13 @@ use std::sync::Arc;
 use std::sync::atomic::Ordering;
 use std::time::Duration;
 
-use parking_lot::Mutex;
-
 use super::{NodeContext, ShutdownGate, engines};
 use crate::NodeCore;
 use crate::ephemeral::Departures;
 use crate::topology::NodeTopology;
 use ringkeep_base::env::{BoxFuture, poll_once};
 use ringkeep_base::error::Result;
+use ringkeep_base::sync::Mutex;
 use ringkeep_wire::Serving;
 
 /// How long a closing node waits for peers to read its responses.

@@ -73,6 +73,14 @@ impl Handler for Service {
         Ok(core.introduce())
     }
 
+    fn is_member(&self, id: &str) -> bool {
+        let Some(core) = self.core.upgrade() else { return false };
+        let Some(topology) = ringkeep_peers::TopologySource::current(&*core.topology) else {
+            return id == core.identity.id;
+        };
+        topology.member_with_id(id).is_some_and(|member| !topology.is_removed(member.number))
+    }
+
     fn grant(&self, token: &Token) -> Result<Grant> {
         let core = self.core.upgrade().ok_or_else(closed)?;
         let none = || {

@@ -163,6 +163,9 @@ impl NodeCore {
             )?,
             false => strong.local_reads.read_leased(shard, key, caller)?,
         };
+        if bucket.max_bytes.is_some() {
+            strong.replicas.caches.note_read(bucket.id, key, found.is_some());
+        }
         self.latencies.note(Operation::Read, self.env.now().saturating_duration_since(began), true);
         Some(found)
     }

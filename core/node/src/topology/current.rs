@@ -6,8 +6,6 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, OnceLock, Weak};
 use std::time::Duration;
 
-use parking_lot::Mutex;
-
 use super::routing::Unstored;
 use super::standing::Standing;
 use crate::ephemeral::notice;
@@ -18,6 +16,7 @@ use ringkeep_base::env::{BoxFuture, Deadline, Env};
 use ringkeep_base::error::{Error, ErrorKind, Result};
 use ringkeep_base::events::{EventKind, Events};
 use ringkeep_base::ids::{BucketId, Epoch, NodeNumber};
+use ringkeep_base::sync::Mutex;
 use ringkeep_base::versions::Capabilities;
 use ringkeep_base::watched::Watched;
 use ringkeep_engines::Rejections;

@@ -9,7 +9,6 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use futures_util::future::join_all;
-use parking_lot::Mutex;
 use tokio::sync::Notify;
 
 use super::{DEPARTED, FOREIGN, Handshakes, NodeTopology};
@@ -20,6 +19,7 @@ use ringkeep_base::error::{Error, ErrorKind, Result};
 use ringkeep_base::events::{EventKind, Events};
 use ringkeep_base::ids::{NodeNumber, Time};
 use ringkeep_base::settings::Settings;
+use ringkeep_base::sync::Mutex;
 use ringkeep_base::versions::RELEASE;
 use ringkeep_engines::Rejections;
 use ringkeep_membership::gossip::{Ack, Syn};

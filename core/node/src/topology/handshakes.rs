@@ -5,13 +5,13 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use bytes::{BufMut, Bytes, BytesMut};
-use parking_lot::Mutex;
 
 use super::NodeTopology;
 use crate::health::ProblemMonitor;
 use crate::lifecycle::{Identity, NodeContext};
 use ringkeep_base::error::{Error, ErrorKind, Result};
 use ringkeep_base::ids::NodeNumber;
+use ringkeep_base::sync::Mutex;
 use ringkeep_engines::Rejections;
 use ringkeep_peers::{Peers, TopologySource, no_cluster};
 use ringkeep_ring::Departure;

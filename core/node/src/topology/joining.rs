@@ -7,7 +7,6 @@ use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
 use futures_util::future::join_all;
-use parking_lot::Mutex;
 use xxhash_rust::xxh3::xxh3_64;
 
 use super::founding::{founders, member};
@@ -19,6 +18,7 @@ use ringkeep_base::env::{BoxFuture, Deadline, Env};
 use ringkeep_base::error::{Error, ErrorKind, Result, reasons};
 use ringkeep_base::ids::NodeNumber;
 use ringkeep_base::settings::Settings;
+use ringkeep_base::sync::Mutex;
 use ringkeep_membership::chain::{Founders, TopologyChange};
 use ringkeep_membership::consensus::Ballot;
 use ringkeep_peers::{Peers, TopologySource};

@@ -4,12 +4,11 @@
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 
-use parking_lot::Mutex;
-
 use super::NodeTopology;
 use ringkeep_base::env::{BoxFuture, Deadline};
 use ringkeep_base::error::Result;
 use ringkeep_base::ids::{BucketId, Epoch};
+use ringkeep_base::sync::Mutex;
 use ringkeep_peers::TopologySource;
 use ringkeep_ring::Topology;
 

@@ -6,13 +6,13 @@ use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
 use std::time::Duration;
 
 use bytes::{Buf, BufMut, Bytes};
-use parking_lot::Mutex;
 use tokio::time::Instant;
 
 use super::NodeTopology;
 use ringkeep_base::CollectMap;
 use ringkeep_base::error::Result;
 use ringkeep_base::ids::NodeNumber;
+use ringkeep_base::sync::Mutex;
 use ringkeep_peers::TopologySource;
 use ringkeep_ring::{Departure, Topology};
 use ringkeep_storage::key::meta_key;

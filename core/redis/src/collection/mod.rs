@@ -370,6 +370,7 @@ impl Collection {
             }
         }
         if self.len() == 0 && self.kind != Type::Stream {
+            ringkeep_base::planted!(PoppedMembersStay if self.kind == Type::SortedSet => return Ok(()));
             // Stale names may still have pages.
             if let Some(pages) = pages.filter(|_| is_large) {
                 pages.release(cx.view)?;
@@ -391,6 +392,7 @@ impl Collection {
         if matches!(self.kind, Type::Hash | Type::Set) {
             return Ok(());
         }
+        ringkeep_base::planted!(PushesWakeNobody => return Ok(()));
         match cx.view.lines()? {
             lines if lines.is_empty() => {}
             lines if self.kind == Type::Stream => lines.signal_all(&topic(self.kind, &self.key)),
@@ -433,6 +435,7 @@ pub(crate) fn collect(view: &mut dyn View, call: &Call) -> Done {
         return Ok(Reply::Ok);
     } else {
         let found = view.range(&pages.page(0)?, &pages.page(u64::MAX)?, index(most))?;
+        ringkeep_base::planted!(PagesLeak => let found = found.iter().skip(1).cloned().collect::<Vec<_>>());
         found.iter().try_for_each(|(key, _)| view.delete(key))?;
         if found.len() == index(most) {
             pages.release(view)?;

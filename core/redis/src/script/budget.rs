@@ -20,12 +20,18 @@ const STEPS_MAX: usize = 50_000_000;
 const TIME_MAX: Duration = Duration::from_secs(1);
 /// The most instructions between two checks.
 const CHECK_STEPS_MAX: u32 = 128;
+/// The most nested calls, as in Redis. Each error walks through all of them.
+const DEPTH_MAX: usize = 20_000;
+/// The instructions between two checks of the depth.
+const DEPTH_STEPS: usize = 4_096;
 /// The work of a millisecond, in bytes. So all scripts of a transaction get about two seconds.
 const MILLISECOND_WORK: usize = 128 << 10;
 
 /// The remaining work of a script.
 pub(super) struct Budget {
     steps: Cell<usize>,
+    /// The steps at the last check of the depth.
+    depth_checked: Cell<usize>,
     bytes: Cell<usize>,
     clock: Deadline,
     /// The time of the last check, and the longest gap between two checks. This gap does not count towards the
@@ -38,8 +44,8 @@ pub(super) struct Budget {
 
 impl Budget {
     pub(super) fn new(env: &Env) -> Self {
-        let (steps, bytes, times, interval, failure) = Default::default();
-        Self { steps, bytes, clock: env.deadline(TIME_MAX), times, interval, failure }
+        let (steps, depth_checked, bytes, times, interval, failure) = Default::default();
+        Self { steps, depth_checked, bytes, clock: env.deadline(TIME_MAX), times, interval, failure }
     }
 
     /// Ends the transaction with an error.
@@ -66,6 +72,12 @@ impl Budget {
             return Err(mlua::Error::runtime(failure.message()));
         } else if now.saturating_sub(longest) > TIME_MAX {
             return Err(self.exceed(&format!("{} second", TIME_MAX.as_secs())));
+        }
+        if self.steps.get() - self.depth_checked.get() >= DEPTH_STEPS {
+            self.depth_checked.set(self.steps.get());
+            if lua.inspect_stack(DEPTH_MAX, |_| ()).is_some() {
+                return Err(self.exceed(&format!("{DEPTH_MAX} nested calls")));
+            }
         }
         let interval = MEMORY_BYTES_MAX / lua.used_memory().next_power_of_two();
         let interval = u32::try_from(interval).unwrap_or(u32::MAX).clamp(2, CHECK_STEPS_MAX);

@@ -16,7 +16,6 @@ use std::sync::Arc;
 use bytes::Bytes;
 use mlua::chunk::ChunkMode;
 use mlua::{Function, Lua, LuaOptions, LuaString, MultiValue, StdLib, Table, Value};
-use parking_lot::Mutex;
 
 use super::arguments::{Args, index, refusal};
 use super::context::Context;
@@ -25,6 +24,7 @@ use super::table::find;
 use budget::{Budget, MEMORY_BYTES_MAX};
 use ringkeep_base::error::Error;
 use ringkeep_base::hex;
+use ringkeep_base::sync::Mutex;
 use ringkeep_commands::{Command as Basic, Done, Reply, Rights, Stop, takes};
 
 /// The most bytes of a script.
@@ -193,7 +193,7 @@ impl Run<'_, '_> {
 fn natives(lua: &Lua, budget: &Rc<Budget>) -> mlua::Result<Table> {
     type Native = fn(&Lua, &Budget, MultiValue) -> mlua::Result<MultiValue>;
     let table = lua.create_table_with_capacity(0, 12)?;
-    let all: [(&str, Native); 9] = [
+    let all: [(&str, Native); 8] = [
         ("check", |_, _, _| Ok(MultiValue::new())),
         ("search", patterns::search),
         ("encode", json::encode),
@@ -206,12 +206,6 @@ fn natives(lua: &Lua, budget: &Rc<Budget>) -> mlua::Result<Table> {
             budget.spend(text.as_bytes().len() / 8)?;
             lua.pack_multi(sha1_hex(&text.as_bytes()))
         }),
-        ("line", |lua, _, _| {
-            let line = |frame: &mlua::debug::Debug<'_>| {
-                frame.current_line().filter(|_| frame.source().source.as_deref() == Some(CHUNK_NAME))
-            };
-            lua.pack_multi((0..16).find_map(|level| lua.inspect_stack(level, line)?))
-        }),
     ];
     for (name, native) in all {
         let budget = Rc::clone(budget);
@@ -222,6 +216,13 @@ fn natives(lua: &Lua, budget: &Rc<Budget>) -> mlua::Result<Table> {
         table.raw_set(name, lua.create_function(checked)?)?;
     }
     table.raw_set("null", Value::NULL).map(|()| table)
+}
+
+fn current_line(lua: &Lua) -> Option<usize> {
+    let line = |frame: &mlua::debug::Debug<'_>| {
+        frame.current_line().filter(|_| frame.source().source.as_deref() == Some(CHUNK_NAME))
+    };
+    (0..16).find_map(|level| lua.inspect_stack(level, line)?)
 }
 
 /// Runs compiled code. Returns the reply, or the error of the script with its line.
@@ -237,6 +238,7 @@ fn interpret(
     let list = |items: &[Bytes]| lua.create_sequence_from(items.iter().map(LuaString::wrap));
     let (natives, protocol) = (natives(&lua, budget)?, Cell::new(false));
     natives.raw_set("seed", run.borrow().cx.shard.env.random() >> 32)?;
+    let failed_line = Cell::new(None);
     let client_resp3 = run.borrow().cx.resp3;
     lua.scope(|scope| {
         let call = scope.create_function(|lua, arguments: MultiValue| {
@@ -251,11 +253,17 @@ fn interpret(
             "setresp",
             scope.create_function(|_, version: u8| Ok(protocol.replace(version == 3)))?,
         )?;
+        // Lua calls the handler of an error again if that fails. So it has no instruction that the budget could end.
+        let handler = scope.create_function(|lua, failure: Value| {
+            failed_line.set(current_line(lua));
+            Ok(failure)
+        })?;
+        natives.raw_set("handler", handler)?;
         let start: Function = load(prelude)?.call((&natives, list(keys)?, list(arguments)?))?;
         budget.check(&lua)?;
-        Ok(match start.call::<(bool, Value, Option<usize>)>(load(script)?)? {
-            (true, value, _) => Ok(values::to_reply(&value, budget, client_resp3, 0)?),
-            (false, error, line) => Err((values::text_of(&error), line.unwrap_or(1))),
+        Ok(match start.call::<(bool, Value)>(load(script)?)? {
+            (true, value) => Ok(values::to_reply(&value, budget, client_resp3, 0)?),
+            (false, error) => Err((values::text_of(&error), failed_line.get().unwrap_or(1))),
         })
     })
 }
@@ -276,6 +284,7 @@ pub(crate) fn eval(cx: &mut Context<'_>, args: Args<'_>) -> Done {
         (Rc::new(Budget::new(cx.shard.env)), cx.name == "eval" && !source::has_no_writes(args.at(0)));
     let compiled = cx.compiled.get(args.at(0)).inspect_err(|_| drop(cx.view.work(budget.work())));
     let (prelude, script) = (cx.compiled.get(PRELUDE.as_bytes())?, compiled?);
+    cx.is_in_script = true;
     let run = RefCell::new(Run { cx, may_write, messages: Vec::new() });
     let ended = interpret(&run, &budget, [&prelude, &script], [keys, arguments]);
     let Run { cx, mut messages, .. } = run.into_inner();

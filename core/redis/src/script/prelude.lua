@@ -161,7 +161,16 @@ end
 function G.collectgarbage() return 0 end
 gcinfo = collectgarbage
 
-function G.unpack(list, first, last) return unpack(list, first and whole(first), last and whole(last)) end
+-- In Redis, a function in C has room for this many arguments and results.
+local STACK_MAX = 8000
+
+function G.unpack(...)
+  local list, first, last = ...
+  first, last = whole(first or 1), last and whole(last) or rawlen(list)
+  if last - first + 1.0 + select('#', ...) > STACK_MAX then error('too many results to unpack', 2) end
+  return unpack(list, first, last)
+end
+table.unpack = G.unpack
 
 table.getn = rawlen
 
@@ -467,15 +476,11 @@ setmetatable(G, {
   __newindex = function() error('Attempt to modify a readonly table', 2) end,
 })
 
--- Returns whether the script has ended well, its result or its error, and the line of that.
+-- Returns whether the script has ended well, and its result or its error.
 return function(script)
-  local line
-  local ok, result = xpcall(script, function(failure)
-    line = native.line()
-    return failure
-  end)
+  local ok, result = xpcall(script, native.handler)
   if ok then return true, result end
   result = caught(result)
-  if type(result) == 'table' and type(rawget(result, 'err')) == 'string' then return false, rawget(result, 'err'), line end
-  return false, 'ERR ' .. (type(result) == 'table' and 'unknown error' or tostring(text(result))), line
+  if type(result) == 'table' and type(rawget(result, 'err')) == 'string' then return false, rawget(result, 'err') end
+  return false, 'ERR ' .. (type(result) == 'table' and 'unknown error' or tostring(text(result)))
 end

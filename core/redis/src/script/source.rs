@@ -58,8 +58,11 @@ fn line_length(text: &[u8]) -> usize {
 /// The length of the long string at the start of a text, such as `[==[a]==]`.
 fn long_length(text: &[u8]) -> Option<usize> {
     let level = |text: &[u8]| text.iter().skip(1).take_while(|byte| **byte == b'=').count();
+    if text.first() != Some(&b'[') {
+        return None;
+    }
     let wanted = level(text);
-    if text.first() != Some(&b'[') || text.get(wanted + 1) != Some(&b'[') {
+    if text.get(wanted + 1) != Some(&b'[') {
         return None;
     }
     let closes = |rest: &[u8]| {

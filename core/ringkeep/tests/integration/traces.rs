@@ -5,8 +5,8 @@ use std::fmt::Debug;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 
-use parking_lot::Mutex;
 use ringkeep::{Client, Env, Node, ScanOptions};
+use ringkeep_base::sync::Mutex;
 use ringkeep_store::remote::ConnectOptions;
 use ringkeep_testing::Cluster;
 use ringkeep_wire::{Limits, TcpTransport};

@@ -8,6 +8,7 @@ use bytes::Bytes;
 use futures_util::future::{join, join_all};
 use ringkeep::{Bucket, Env, Error, ErrorKind, Node, QueueStats, ScanOptions, Settings};
 use ringkeep_base::env::WallClock;
+use ringkeep_commands::{Command, pack};
 use ringkeep_node::NodeParts;
 use ringkeep_storage::{MemoryDisk, MemoryEngine};
 use ringkeep_testing::Cluster;
@@ -210,4 +211,91 @@ async fn a_job_costs_the_same_in_a_long_queue_and_after_many_have_passed() {
     pass(5_000).await;
     let long = pass(100).await;
     assert!(short > 0 && long < 2 * short, "{long} bytes after {short}");
+}
+
+#[tokio::test(start_paused = true)]
+async fn the_callers_of_a_function_that_keeps_failing_go_on_together() {
+    let (_node, db) = alone_in(Paced::env()).await;
+    let began = Instant::now();
+    let fail = async || {
+        sleep(ms(1_000)).await;
+        Err(Error::invalid("broken"))
+    };
+    join_all((0..20).map(|_| db.get_or_set("report", fail).into_future())).await;
+    assert_eq!(began.elapsed(), ms(3_000));
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_write_or_a_delete_keeps_a_computed_value_from_being_stored() {
+    let (_node, db) = alone_in(Paced::env()).await;
+    for way in 0..4 {
+        let slow = async || {
+            sleep(ms(1_000)).await;
+            Ok(Bytes::from("old"))
+        };
+        let change = async {
+            sleep(ms(100)).await;
+            match way {
+                0 => drop(db.delete("k").await.unwrap()),
+                1 => drop(db.delete("k").if_present().await.unwrap_err()),
+                2 => drop(db.clear(ScanOptions::default()).await.unwrap()),
+                _ => drop(db.put("k", "brief").ttl(ms(10)).await.unwrap()),
+            }
+        };
+        assert_eq!(join(db.get_or_set("k", slow).into_future(), change).await.0.unwrap(), "old");
+        assert_eq!(db.get("k").await.unwrap(), None, "{way}");
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn no_answer_of_a_queue_depends_on_its_cleanup() {
+    let (_node, db) = alone_in(Paced::env()).await;
+    let mut ids = std::collections::BTreeSet::new();
+    for name in ["stats", "dead", "claim"] {
+        for number in 0..500 {
+            assert!(ids.insert(db.queue(name).push("job").await.unwrap()));
+            // A worker that never renews its lease. For 300 jobs, it is the last attempt.
+            let claim = pack([number, 1_000, 1 + number / 300, 0]);
+            db.run([Command::Claim.call([name.into(), claim, pack([0; 3])])].into()).await.unwrap();
+        }
+    }
+    sleep(ms(2_000)).await;
+    let stats = db.queue("stats").stats().await.unwrap();
+    assert_eq!((stats.waiting, stats.claimed, stats.dead), (200, 0, 300));
+    assert_eq!(db.queue("dead").dead(None, 1_000).await.unwrap().len(), 300);
+    assert!(db.queue("claim").claim().await.unwrap().is_some());
+    assert_eq!(db.delete_queue("stats", None).await.unwrap(), 500);
+    assert_eq!(db.queues(9).await.unwrap().len(), 2);
+}
+
+#[tokio::test(start_paused = true)]
+async fn close_waits_for_the_job_of_a_worker_and_ends_its_loop() {
+    let (node, db) = alone_in(Paced::env()).await;
+    let mail = db.queue("mail");
+    join_all(["a", "b"].map(|value| mail.push(value).into_future())).await;
+    let worker = async {
+        let mut done = 0;
+        while let Some(job) = mail.jobs().next().await.unwrap() {
+            sleep(ms(1_000)).await;
+            job.done().await.unwrap();
+            done += 1;
+        }
+        done
+    };
+    let close = async {
+        sleep(ms(100)).await;
+        node.close(None).await.unwrap();
+    };
+    assert_eq!(join(worker, close).await.0, 1);
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_stop_is_no_attempt_unless_the_job_stops_all_its_workers() {
+    let (_node, db) = alone_in(Paced::env()).await;
+    let mail = db.queue("mail").max_attempts(1);
+    mail.push("job").await.unwrap();
+    for _ in 0..26 {
+        mail.claim().await.unwrap().unwrap().stop().await.unwrap();
+    }
+    assert_eq!(mail.stats().await.unwrap().dead, 1);
 }

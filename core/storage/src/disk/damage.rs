@@ -17,6 +17,8 @@ use ringkeep_base::watched::Watched;
 
 /// Keys deleted in one batch.
 const REMOVED_MAX: usize = 1_024;
+/// This file in the table folder exists from a suspicion until its repair.
+const SUSPECTED: &str = "suspected";
 
 /// State of damage detection and repair.
 #[derive(Debug, Default)]
@@ -86,13 +88,33 @@ impl Shared {
             |state: &State| state.suspected || !state.found.is_empty() || state.in_vain == Some(number);
         if !self.damage.0.look(known) {
             self.damage.0.change(|state| state.suspected = true);
+            self.store_suspicion();
             self.request_merge();
+        }
+    }
+
+    /// Lets the file say whether damage is pending. Without it, only a read or the scrub finds that again.
+    fn store_suspicion(&self) {
+        let path = self.tables.folder.join(SUSPECTED);
+        if self.damage.is_pending() {
+            let _best_effort = std::fs::write(path, "");
+        } else if !self.progress().stop {
+            let _checked_again = std::fs::remove_file(path);
+        }
+    }
+
+    /// Checks the tables now, if the last run has ended before it could repair them.
+    pub(super) fn resume_suspicion(&self) {
+        if self.tables.folder.join(SUSPECTED).exists() {
+            self.suspect_damage();
+            let _repeated_in_the_background = self.salvage();
         }
     }
 
     /// Starts a check of one table.
     pub(super) fn suspect_table(&self, id: u64) {
         self.damage.0.change(|state| state.suspect = Some(id));
+        self.store_suspicion();
         self.request_merge();
     }
 
@@ -127,6 +149,7 @@ impl Shared {
                 state.count += found.len() as u64;
                 (state.found, state.reported, state.accepted) = (Arc::new(found), false, None);
             });
+            self.store_suspicion();
         }
         if self.damage.0.look(|state| state.found.is_empty()) {
             return Ok(true);
@@ -149,6 +172,7 @@ impl Shared {
             return Err(error);
         }
         self.damage.0.change(|state| state.found = Arc::default());
+        self.store_suspicion();
         Ok(true)
     }
 

@@ -6,7 +6,6 @@ use std::collections::BTreeMap;
 use std::sync::atomic::{AtomicBool, Ordering};
 
 use bytes::Bytes;
-use parking_lot::RwLock;
 
 use super::frame::{decode_range, encode_range};
 use super::ranges::Ranges;
@@ -15,6 +14,7 @@ use super::view::overlapping;
 use crate::engine::{Batch, KEY_BYTES_MAX, Lsn};
 use crate::key::{Bounds, ENGINE, after, own_bounds, prefix_bounds};
 use ringkeep_base::error::{Error, Result};
+use ringkeep_base::sync::RwLock;
 
 /// Prefix of the engine keys that store dropped ranges.
 const PREFIX: [u8; 2] = [ENGINE, b'd'];

@@ -52,7 +52,7 @@ pub(super) struct Planted {
     /// Every fdatasync fails.
     pub(super) unsyncable: std::sync::atomic::AtomicBool,
     /// Held by a test while every fdatasync hangs.
-    pub(super) hanging: parking_lot::Mutex<()>,
+    pub(super) hanging: ringkeep_base::sync::Mutex<()>,
     /// How often tables cannot be opened for lack of file descriptors.
     pub(super) exhausted: std::sync::atomic::AtomicU32,
 }

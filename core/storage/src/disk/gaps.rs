@@ -5,7 +5,7 @@ use std::collections::BTreeMap;
 use std::sync::atomic::{AtomicBool, Ordering};
 
 use bytes::Bytes;
-use parking_lot::RwLock;
+use ringkeep_base::sync::RwLock;
 
 use super::ranges::Ranges;
 use crate::engine::Operation;

@@ -6,7 +6,7 @@ use std::ops::{Bound, RangeBounds};
 use std::sync::atomic::{AtomicBool, Ordering};
 
 use bytes::Bytes;
-use parking_lot::RwLock;
+use ringkeep_base::sync::RwLock;
 
 use super::table::Entry;
 use crate::engine::Operation;

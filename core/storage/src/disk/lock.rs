@@ -12,11 +12,11 @@ use std::os::unix::fs::{MetadataExt, OpenOptionsExt};
 use std::path::Path;
 use std::time::Duration;
 
-use parking_lot::Mutex;
 use rustix::fs::{FlockOperation, fcntl_lock, flock};
 use rustix::io::Errno;
 
 use ringkeep_base::error::{Detail, Error, ErrorKind, Result};
+use ringkeep_base::sync::{Mutex, MutexGuard};
 
 /// Locked with `flock`. Contains the holder's pid as text.
 pub(super) const LOCK: &str = "LOCK";
@@ -25,8 +25,18 @@ pub(super) const OWNER: &str = "OWNER";
 /// Held while a thread takes a lock, until it has written the pid. Other threads of this process then see that
 /// the holder is alive.
 static TAKING: Mutex<()> = Mutex::new(());
-/// Time limit for that. In a forked child, the thread that held `TAKING` may not exist.
-const WRITE_TIMEOUT: Duration = Duration::from_secs(5);
+/// Time limit for that, in milliseconds. In a forked child, the thread that held `TAKING` may not exist.
+const WRITE_TIMEOUT_MS: u32 = 2_000;
+
+fn take_turn() -> Option<MutexGuard<'static, ()>> {
+    for _ in 0..WRITE_TIMEOUT_MS {
+        if let Some(turn) = TAKING.try_lock() {
+            return Some(turn);
+        }
+        std::thread::sleep(Duration::from_millis(1));
+    }
+    None
+}
 
 /// A locked directory. Dropping it releases the lock.
 #[derive(Debug)]
@@ -43,7 +53,7 @@ impl Lock {
     pub(super) fn take(path: &Path) -> Result<Self> {
         let context = || format!("data directory {} cannot be written", path.display());
         let fault = |error| Error::io(context(), error);
-        let _turn = TAKING.try_lock_for(WRITE_TIMEOUT);
+        let _turn = take_turn();
         let mut lock = open(path, LOCK).map_err(fault)?;
         let is_free = try_lock(flock(&lock, FlockOperation::NonBlockingLockExclusive)).map_err(fault)?;
         if !is_free && holder(&mut lock) == Some(std::process::id()) {

@@ -9,7 +9,6 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::time::Duration;
 
-use parking_lot::{Condvar, Mutex};
 use tokio::sync::oneshot;
 
 use super::file::{Faults, LogFile};
@@ -19,6 +18,7 @@ use super::segment::{OpenSegment, Segment};
 use super::syncing::SyncTimer;
 use crate::engine::{Batch, Lsn};
 use ringkeep_base::error::{Error, ErrorKind, Result};
+use ringkeep_base::sync::{Condvar, Mutex};
 
 /// How long a sync waits for as many waiters as the previous one had: at most one fast fdatasync.
 const GROUP_COMMIT_WAIT: Duration = Duration::from_micros(100);
@@ -107,7 +107,7 @@ impl Log {
             synced: AtomicU64::new(next.0 - 1),
             applied: AtomicU64::new(next.0 - 1),
             waiting: Mutex::default(),
-            wake: Condvar::new(),
+            wake: Condvar::default(),
             syncing: Mutex::new(()),
             sync_timer: SyncTimer::new(),
             broken: AtomicBool::new(false),
@@ -324,16 +324,21 @@ impl Log {
         waiting.wanted = 1;
         while waiting.waiters.is_empty() && !waiting.stop {
             match interval {
-                None => self.wake.wait(&mut waiting),
-                Some(interval) if self.wake.wait_for(&mut waiting, interval).timed_out() => break,
-                Some(_) => {}
+                None => waiting = self.wake.wait(waiting),
+                Some(interval) => {
+                    let is_due;
+                    (waiting, is_due) = self.wake.wait_for(waiting, interval);
+                    if is_due {
+                        break;
+                    }
+                }
             }
         }
         // Most waiters of the last sync write again at once. Starting with the first would make the others
         // wait for another fdatasync.
         if waiting.waiters.len() < before && !waiting.stop {
             waiting.wanted = before;
-            let _late = self.wake.wait_for(&mut waiting, GROUP_COMMIT_WAIT);
+            (waiting, _) = self.wake.wait_for(waiting, GROUP_COMMIT_WAIT);
         }
         waiting.wanted = waiting.waiters.len();
         !waiting.stop

@@ -11,7 +11,6 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
 use bytes::Bytes;
-use parking_lot::RwLock;
 
 use super::directory::sync_directory;
 use super::file::{Faults, LogFile};
@@ -23,6 +22,7 @@ use crate::key::{is_own, own_bounds};
 use crate::unreadable::read_damaged;
 use ringkeep_base::CollectMap;
 use ringkeep_base::error::{Error, Result};
+use ringkeep_base::sync::RwLock;
 
 /// Number of identical files.
 const FILES: u64 = 2;

@@ -58,7 +58,6 @@ use std::thread::JoinHandle;
 use std::time::Duration;
 
 use bytes::Bytes;
-use parking_lot::Mutex;
 
 use self::directory::Directory;
 use self::shared::Shared;
@@ -67,6 +66,7 @@ use ringkeep_base::account;
 use ringkeep_base::env::BoxFuture;
 use ringkeep_base::error::{Error, ErrorKind, Result};
 use ringkeep_base::settings::{Durability, Settings};
+use ringkeep_base::sync::Mutex;
 use ringkeep_base::throttle::Throttle;
 
 /// Settings of a disk engine.
@@ -97,8 +97,19 @@ impl DiskSettings {
             memtable_bytes: settings.memory().memtable,
             block_cache_bytes: settings.memory().block_cache,
             boot: boot.to_owned(),
-            table_bytes: tables::TABLE_BYTES,
+            // The filter and the index of a table are in memory while it is written.
+            table_bytes: settings.memory().block_cache.clamp(tables::TABLE_BYTES / 4, tables::TABLE_BYTES),
             faults: file::Faults::default(),
+        }
+    }
+
+    /// Keeps the log and the temporary files of a compaction from filling a small disk.
+    fn fitted_to(self, directory: &Path) -> Self {
+        let most = reserve::disk_bytes(directory) / 64;
+        Self {
+            memtable_bytes: self.memtable_bytes.min(most),
+            table_bytes: self.table_bytes.min(most),
+            ..self
         }
     }
 }
@@ -119,11 +130,13 @@ impl DiskEngine {
     /// - `Corruption` naming the damaged file, if the data cannot be recovered.
     /// - `VersionMismatch`, `Io`, `StorageFull`.
     pub fn open(path: &Path, settings: DiskSettings) -> Result<Self> {
-        let recovered = Directory::open(path).and_then(|directory| recovery::recover(directory, settings));
+        let recovered = Directory::open(path)
+            .and_then(|directory| recovery::recover(directory, settings.fitted_to(path)));
         Self::start(recovered.map_err(|error| error.during("open"))?)
     }
 
     fn start(shared: Shared) -> Result<Self> {
+        shared.resume_suspicion();
         let engine = Self { threads: Mutex::default(), shared: Arc::new(shared) };
         for (name, body) in background::BODIES {
             let shared = engine.shared.clone();
@@ -235,6 +248,11 @@ impl Engine for DiskEngine {
             // `open` refuses an incomplete checkpoint, so a leftover only costs space.
             let _stays = std::fs::remove_dir_all(directory);
         })
+    }
+
+    /// Evicted values keep their space until a compaction, which needs as much again.
+    fn room_for_caches(&self, _held: u64) -> u64 {
+        self.shared.log.reserve.spare_bytes() / 3
     }
 
     fn stats(&self) -> EngineStats {

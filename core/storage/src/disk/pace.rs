@@ -5,9 +5,8 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::{Duration, Instant};
 
-use parking_lot::Mutex;
-
 use super::shared::Shared;
+use ringkeep_base::sync::Mutex;
 use ringkeep_base::throttle::Throttle;
 
 /// Level-0 runs at which compactions no longer rest. They begin at four.

@@ -20,6 +20,12 @@ const BYTES: u64 = 16 << 20;
 /// The file takes at most 1/16 of the disk.
 const PART: u64 = 16;
 
+/// The size of the disk of a directory. Unlimited if it is unknown.
+pub(super) fn disk_bytes(path: &Path) -> u64 {
+    let bytes = statvfs(path).map_or(0, |disk| disk.f_frsize.saturating_mul(disk.f_blocks));
+    if bytes == 0 { u64::MAX } else { bytes }
+}
+
 /// The reserve of one engine.
 #[derive(Debug)]
 pub(super) struct Reserve {
@@ -31,8 +37,7 @@ pub(super) struct Reserve {
 impl Reserve {
     /// Creates the reserve in the data directory `path`, or finds that of an earlier run.
     pub(super) fn open(path: &Path) -> Self {
-        let disk = statvfs(path).map_or(0, |disk| disk.f_frsize.saturating_mul(disk.f_blocks));
-        let bytes = if disk == 0 { BYTES } else { BYTES.min(disk / PART) };
+        let bytes = BYTES.min(disk_bytes(path) / PART);
         let reserve = Self { path: path.join(RESERVE), bytes, spent: AtomicBool::new(true) };
         let _full = reserve.restore();
         reserve
@@ -61,19 +66,22 @@ impl Reserve {
             return true;
         }
         let made = fs::metadata(&self.path).is_ok_and(|file| file.len() >= self.bytes)
-            || self.has_room() && self.fill().is_ok();
+            || self.spare_bytes() > 0 && self.fill().is_ok();
         if made {
             self.spent.store(false, Ordering::Release);
         }
         made
     }
 
-    fn has_room(&self) -> bool {
-        let folder = self.path.parent().map(statvfs);
-        // If the free space is unknown, just try.
-        folder
-            .and_then(Result::ok)
-            .is_none_or(|disk| disk.f_frsize.saturating_mul(disk.f_bavail) > 2 * self.bytes)
+    /// The bytes that are free beyond those that the reserve needs to return.
+    pub(super) fn spare_bytes(&self) -> u64 {
+        self.free_bytes().saturating_sub(2 * self.bytes)
+    }
+
+    fn free_bytes(&self) -> u64 {
+        let disk =
+            self.path.parent().and_then(|folder| statvfs(folder).ok()).filter(|disk| disk.f_blocks > 0);
+        disk.map_or(u64::MAX, |disk| disk.f_frsize.saturating_mul(disk.f_bavail))
     }
 
     fn fill(&self) -> io::Result<()> {

@@ -6,7 +6,6 @@ use std::sync::atomic::{AtomicU8, AtomicU64, AtomicUsize, Ordering};
 use std::time::Duration;
 
 use bytes::Bytes;
-use parking_lot::{Condvar, Mutex, MutexGuard, RwLock};
 
 use super::DiskSettings;
 use super::damage::Damage;
@@ -24,6 +23,7 @@ use super::tables::Tables;
 use crate::engine::{Batch, Cached, EngineStats, Lost, Lsn, Opening, ScanPage, dropped};
 use crate::key::{ENGINE, is_own, own_bounds};
 use ringkeep_base::error::{Error, ErrorKind, Result};
+use ringkeep_base::sync::{Condvar, Mutex, MutexGuard, RwLock};
 
 /// Sealed memtables at which writers block: one is being flushed, one waits, one is slack.
 const SEALED_MAX: usize = 3;
@@ -114,7 +114,7 @@ impl Shared {
             flushed: AtomicU64::new(tables.persisted().0),
             tables,
             progress: Mutex::default(),
-            changed: Condvar::new(),
+            changed: Condvar::default(),
             status: AtomicU8::new(Status::Open as u8),
             directory: Mutex::new(Some(directory)),
         }
@@ -290,7 +290,9 @@ impl Shared {
                 return Err(error.clone());
             }
             self.check_open()?;
-            if self.changed.wait_for(&mut progress, STALL_TIMEOUT).timed_out() {
+            let is_stalled;
+            (progress, is_stalled) = self.changed.wait_for(progress, STALL_TIMEOUT);
+            if is_stalled {
                 let message = format!(
                     "the disk does not keep up: no memtable was flushed for {STALL_TIMEOUT:?}. Write \
                         more slowly, or check the disk"
@@ -317,7 +319,7 @@ impl Shared {
                 return Err(error.clone());
             }
             self.check_open()?;
-            self.changed.wait(&mut progress);
+            progress = self.changed.wait(progress);
         }
         Ok(())
     }
@@ -406,9 +408,9 @@ impl Shared {
 
     /// Sleeps for this duration, or until the state changes.
     pub(super) fn rest(&self, duration: Duration) {
-        let mut progress = self.progress.lock();
+        let progress = self.progress.lock();
         if !progress.stop {
-            self.changed.wait_for(&mut progress, duration);
+            drop(self.changed.wait_for(progress, duration));
         }
     }
 
@@ -421,7 +423,7 @@ impl Shared {
     pub(super) fn wait_for_sealed(&self) -> bool {
         let mut progress = self.progress.lock();
         while !progress.stop && !self.has_sealed() {
-            self.changed.wait(&mut progress);
+            progress = self.changed.wait(progress);
         }
         !progress.stop
     }
@@ -429,8 +431,8 @@ impl Shared {
     /// Blocks until a compaction is requested, at most for this duration. Returns false if the engine stops.
     pub(super) fn wait_for_merge_request(&self, longest: Duration) -> bool {
         let mut progress = self.progress.lock();
-        self.changed.wait_while_for(
-            &mut progress,
+        progress = self.changed.wait_while_for(
+            progress,
             |progress| !progress.stop && !progress.merge_requested,
             longest,
         );

@@ -22,6 +22,16 @@ use ringkeep_base::error::{Error, Result};
 /// Maximum number of open table files, and at most a quarter of the files that the process may open. macOS allows
 /// only 256 by default.
 const DESCRIPTORS: u64 = 256;
+/// The size of a block, unless keys are long.
+const BLOCK_BYTES: u64 = 4 << 10;
+/// A block has at least the size of this many keys. The index has a key for each block.
+const BLOCK_KEYS: u64 = 32;
+/// A table ends early if its keys are too long for its blocks, once its index has this size.
+const INDEX_BYTES: u64 = 64 << 10;
+/// A smaller cache has no room for the whole filters and indexes of tables.
+const LARGE_CACHE_BYTES: u64 = 32 << 20;
+/// Tables keep their filters and indexes outside the cache while they have at most this many times its size.
+const PINNED_FACTOR: u64 = 8;
 
 /// An open table file.
 pub(super) struct Sstable {
@@ -30,6 +40,16 @@ pub(super) struct Sstable {
     pub(super) garbage: AtomicU64,
     /// Whether the values that its tombstones delete count as garbage of the older tables.
     pub(super) is_counted: AtomicBool,
+    /// The size of all tables whose index stays in memory, if this is one.
+    pinned: Option<Arc<AtomicU64>>,
+}
+
+impl Drop for Sstable {
+    fn drop(&mut self) {
+        if let Some(pinned) = &self.pinned {
+            pinned.fetch_sub(self.bytes(), Ordering::Relaxed);
+        }
+    }
 }
 
 /// A key with its hash for Bloom filters.
@@ -97,6 +117,9 @@ pub(super) struct TableFiles {
     folder: PathBuf,
     cache: Arc<Cache>,
     descriptors: Arc<DescriptorTable>,
+    pinned: Arc<AtomicU64>,
+    /// The size of blocks that would have suited the last table.
+    block_bytes: AtomicU64,
     /// The next number. None is used twice: the last reader of a removed table deletes the file of its number.
     pub(super) next: AtomicU64,
 }
@@ -109,6 +132,8 @@ impl TableFiles {
             folder,
             cache: Arc::new(Cache::with_capacity_bytes(cache_bytes)),
             descriptors: Arc::new(DescriptorTable::new(descriptors)),
+            pinned: Arc::default(),
+            block_bytes: BLOCK_BYTES.into(),
             next: AtomicU64::new(0),
         }
     }
@@ -126,14 +151,19 @@ impl TableFiles {
     pub(super) fn open(&self, listed: &Listed, depth: u8) -> Result<Arc<Sstable>> {
         let (path, checksum) = (self.path(listed.id), Checksum::from_raw(listed.checksum));
         let (cache, descriptors) = (Arc::clone(&self.cache), Some(Arc::clone(&self.descriptors)));
-        let table = match Table::recover(path, checksum, 0, 0, cache, descriptors, depth == 0, depth <= 1) {
+        let pins = depth <= 1 && self.pinned.load(Ordering::Relaxed) < PINNED_FACTOR * self.cache.capacity();
+        let table = match Table::recover(path, checksum, 0, 0, cache, descriptors, pins && depth == 0, pins) {
             Err(lsm_tree::Error::Io(error)) if error.kind() == IoErrorKind::NotFound => {
                 return Err(Error::corrupt(format!("table {} is missing", listed.id)));
             }
             opened => opened.map_err(table_error)?,
         };
         let is_counted = listed.is_counted || table.tombstone_count() == 0;
-        Ok(Arc::new(Sstable { table, garbage: listed.garbage.into(), is_counted: is_counted.into() }))
+        if pins {
+            self.pinned.fetch_add(table.metadata.file_size, Ordering::Relaxed);
+        }
+        let pinned = pins.then(|| Arc::clone(&self.pinned));
+        Ok(Arc::new(Sstable { table, garbage: listed.garbage.into(), is_counted: is_counted.into(), pinned }))
     }
 
     /// Starts a sorted run of tables with about `table_bytes` each.
@@ -147,6 +177,32 @@ struct OpenTable {
     writer: Writer,
     bytes: u64,
     tombstone_bytes: u64,
+    block_bytes: u64,
+    /// The bytes of the open block, the number of full ones, and the size of their last keys.
+    filled: u64,
+    blocks: u64,
+    index_bytes: u64,
+}
+
+impl OpenTable {
+    fn count(&mut self, key_bytes: usize, value_bytes: usize) {
+        let bytes = (key_bytes + value_bytes) as u64;
+        self.bytes += bytes;
+        self.filled += bytes;
+        if self.filled >= self.block_bytes {
+            self.filled = 0;
+            self.blocks += 1;
+            self.index_bytes += key_bytes as u64;
+        }
+    }
+
+    fn suitable_block_bytes(&self) -> u64 {
+        (BLOCK_KEYS * self.index_bytes / self.blocks.max(1)).max(BLOCK_BYTES)
+    }
+
+    fn needs_larger_blocks(&self) -> bool {
+        self.index_bytes >= INDEX_BYTES && self.suitable_block_bytes() > 2 * self.block_bytes
+    }
 }
 
 /// Writes a sorted run. If it is dropped before `finish`, its files are deleted.
@@ -168,14 +224,29 @@ impl RunWriter<'_> {
                 let id = self.files.new_id();
                 let path = self.unfinished.insert(self.files.path(id)).clone();
                 let mut writer = Writer::new(path, id, self.depth).map_err(write_error)?;
-                if self.depth >= 3 {
-                    // A large level has more filters and indexes than the cache can hold.
-                    writer = writer.use_partitioned_index().use_partitioned_filter();
+                let block_bytes = self.files.block_bytes.load(Ordering::Relaxed);
+                let size = u32::try_from(block_bytes).unwrap_or(u32::MAX);
+                writer = writer.use_data_block_size(size);
+                if self.depth >= 3
+                    || block_bytes > BLOCK_BYTES
+                    || self.files.cache.capacity() < LARGE_CACHE_BYTES
+                {
+                    // A read then loads one block of the filter, and one of the index.
+                    writer =
+                        writer.use_partitioned_index().use_partitioned_filter().use_meta_partition_size(size);
                 }
-                none.insert(OpenTable { writer, bytes: 0, tombstone_bytes: 0 })
+                none.insert(OpenTable {
+                    writer,
+                    bytes: 0,
+                    tombstone_bytes: 0,
+                    block_bytes,
+                    filled: 0,
+                    blocks: 0,
+                    index_bytes: 0,
+                })
             }
         };
-        table.bytes += (key.len() + value.as_ref().map_or(0, Bytes::len)) as u64;
+        table.count(key.len(), value.as_ref().map_or(0, Bytes::len));
         // The order of the runs says which version is the newest, so entries need no sequence numbers.
         let item = if let Some(value) = value {
             InternalValue::from_components(key, value, 0, ValueType::Value)
@@ -184,11 +255,14 @@ impl RunWriter<'_> {
             InternalValue::new_tombstone(key, 0)
         };
         table.writer.write(item).map_err(write_error)?;
-        if table.bytes >= self.table_bytes { self.end_table() } else { Ok(()) }
+        if table.bytes >= self.table_bytes || table.needs_larger_blocks() { self.end_table() } else { Ok(()) }
     }
 
     fn end_table(&mut self) -> Result<()> {
         let Some(table) = self.open.take() else { return Ok(()) };
+        if table.blocks > 0 {
+            self.files.block_bytes.store(table.suitable_block_bytes(), Ordering::Relaxed);
+        }
         if let Some((id, checksum)) = table.writer.finish().map_err(write_error)? {
             let listed = Listed { garbage: table.tombstone_bytes, ..Listed::new(id, checksum.into_u128()) };
             self.tables.push(self.files.open(&listed, self.depth)?);

@@ -7,8 +7,6 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
 
-use parking_lot::{Mutex, RwLock};
-
 use super::compaction::{Compaction, depth};
 use super::directory::sync_directory;
 use super::list::List;
@@ -19,6 +17,7 @@ use super::table::Entry;
 use super::view::{LEVELS, Run, View, without};
 use crate::engine::{Lost, Lsn};
 use ringkeep_base::error::{Error, ErrorKind, Result};
+use ringkeep_base::sync::{Mutex, RwLock};
 
 /// Target size of a table file.
 pub(super) const TABLE_BYTES: u64 = 32 << 20;

@@ -3,11 +3,11 @@
 use std::collections::VecDeque;
 use std::time::Duration;
 
-use parking_lot::Mutex;
 use tokio::sync::Notify;
 
 use ringkeep_base::env::Env;
 use ringkeep_base::error::{Error, Result};
+use ringkeep_base::sync::Mutex;
 
 /// A queue with any number of readers. Its writer limits its size.
 #[derive(Debug)]

@@ -5,7 +5,6 @@ use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::time::Duration;
 
 use bytes::Bytes;
-use parking_lot::RwLock;
 
 use super::Change;
 use super::watch::PATIENCE;
@@ -13,6 +12,7 @@ use super::watcher::Watcher;
 use crate::Bucket;
 use ringkeep_base::env::BoxFuture;
 use ringkeep_base::error::{Error, ErrorKind, Result};
+use ringkeep_base::sync::RwLock;
 use ringkeep_wire::feed::Topic;
 
 /// The default of `max_bytes`.

@@ -19,7 +19,6 @@ use std::fmt::Debug;
 use std::sync::Arc;
 
 use bytes::Bytes;
-use parking_lot::Mutex;
 use tokio::sync::Notify;
 use tokio::time::Instant;
 
@@ -32,6 +31,7 @@ pub use mirror::{Mirror, MirrorOptions};
 use ringkeep_base::env::{Deadline, Env};
 use ringkeep_base::error::{Error, ErrorKind, Result};
 use ringkeep_base::ids::{BucketId, PartitionId, Time};
+use ringkeep_base::sync::Mutex;
 use ringkeep_peers::Followers;
 use ringkeep_ring::Topology;
 use ringkeep_wire::feed::Topic;

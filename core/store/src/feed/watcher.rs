@@ -9,7 +9,6 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use futures_util::future::join_all;
-use parking_lot::Mutex;
 use tokio::sync::Notify;
 use tokio::task::coop::consume_budget;
 use tokio::time::Instant;
@@ -26,6 +25,7 @@ use ringkeep_base::env::Deadline;
 use ringkeep_base::error::{Error, ErrorKind, Result};
 use ringkeep_base::ids::{Actor, Dot, Time};
 use ringkeep_base::planted;
+use ringkeep_base::sync::Mutex;
 use ringkeep_causality::{Record, encoding};
 use ringkeep_commands::{Command, FoundValue};
 use ringkeep_peers::{Caller, ReadRequest, ScanRequest, Scanned, gone};

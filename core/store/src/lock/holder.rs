@@ -1,22 +1,23 @@
 //! Sends the requests that take, renew and end a lock or the claim of a job.
 
 use std::collections::BTreeMap;
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Weak};
 use std::time::Duration;
 
 use bytes::Bytes;
 use futures_util::future::join_all;
-use parking_lot::Mutex;
 
 use super::life::{Life, Next, Reply, Request, Status};
 use crate::bucket::Bucket;
-use crate::options::milliseconds;
+use crate::options::{WriteOptions, expiry, milliseconds};
 use crate::strong::{no_reply, numbers, transact};
 use crate::version::Version;
 use crate::waiters::Waiter;
-use ringkeep_base::Backoff;
 use ringkeep_base::env::{BoxFuture, Deadline, Env};
 use ringkeep_base::error::{Detail, Error, ErrorKind, Result};
+use ringkeep_base::sync::Mutex;
+use ringkeep_base::{Backoff, inner};
 use ringkeep_commands::{self as commands, Call, Command, Ending, Expiry, LOCK_MARK, pack};
 use ringkeep_peers::{Caller, TransactRequest};
 use ringkeep_ring::shard::ShardId;
@@ -25,7 +26,11 @@ use ringkeep_ring::shard::ShardId;
 const BACKOFF: Backoff = Backoff::from_ms(20, 200);
 /// The least timeout of a repeated request, and the longest of one in the background.
 const TIMEOUTS: (Duration, Duration) = (Duration::from_secs(1), Duration::from_secs(5));
+/// How often a closing store looks whether its work has ended.
+const DRAIN_INTERVAL: Duration = Duration::from_millis(10);
 const FOREIGN: &str = "another value was stored under its key";
+
+type GoesOn<'a> = &'a (dyn Fn(Option<&Bytes>) -> bool + Sync);
 
 /// The thing that is held.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
@@ -72,23 +77,64 @@ struct Progress {
     ending: Option<(Ending, u64)>,
     /// Whether the leader has confirmed that ending.
     is_finished: bool,
+    /// Whether a request for it got no answer.
+    may_be_finished: bool,
+    /// Whether the application works under it, so that `close` must not give it to another process.
+    is_running: bool,
 }
 
-/// The locks and claims of a store that are being acquired, held or released. `None` once the store closes.
+/// The locks and claims of a store that are being acquired, held or released.
 #[derive(Debug)]
-pub(crate) struct Locks(Mutex<Option<BTreeMap<u64, Weak<Holder>>>>);
+pub(crate) struct Locks {
+    /// `None` once the store is closed.
+    holders: Mutex<Option<BTreeMap<u64, Weak<Holder>>>>,
+    /// Whether new claims are refused.
+    is_closing: AtomicBool,
+}
 
 impl Locks {
     pub(crate) fn new() -> Self {
-        Self(Mutex::new(Some(BTreeMap::new())))
+        Self { holders: Mutex::new(Some(BTreeMap::new())), is_closing: AtomicBool::new(false) }
     }
 
-    /// Releases all of them, as far as the cluster can be reached, and refuses new ones.
+    fn all(&self) -> Vec<Arc<Holder>> {
+        self.holders.lock().iter().flat_map(BTreeMap::values).filter_map(Weak::upgrade).collect()
+    }
+
+    /// Refuses new claims, and ends those that wait. Returns whether the application still works under any holder.
+    pub(crate) fn begin_close(&self) -> bool {
+        self.is_closing.store(true, Ordering::SeqCst);
+        let mut has_work = false;
+        for holder in self.all() {
+            if holder.is_running() {
+                has_work = true;
+            } else if holder.is_job() {
+                holder.end(None);
+            }
+        }
+        has_work
+    }
+
+    /// Waits until that work has ended, or the time is over.
+    pub(crate) async fn drain(&self, env: &Env, time: Duration) {
+        let deadline = env.deadline(time);
+        while self.begin_close() && !deadline.passed() {
+            env.sleep(DRAIN_INTERVAL).await;
+        }
+    }
+
+    /// Releases all of them, as far as the cluster can be reached, and refuses new ones. If their work still runs,
+    /// others get them only after their ttl.
     pub(crate) async fn close(&self, deadline: Deadline) {
-        let holders = self.0.lock().take().unwrap_or_default();
-        let holders: Vec<_> = holders.values().filter_map(Weak::upgrade).collect();
+        let holders = self.holders.lock().take().unwrap_or_default();
+        let mut holders: Vec<_> = holders.values().filter_map(Weak::upgrade).collect();
+        for holder in
+            holders.extract_if(.., |one| !one.is_job() && one.is_running() && !one.life.lock().has_ended())
+        {
+            holder.abandon();
+        }
         for holder in &holders {
-            holder.end(None);
+            holder.end(holder.is_running().then_some((Ending::Stopped, milliseconds(holder.ttl))));
         }
         let release = async |holder: &Arc<Holder>| {
             while holder.send(deadline).await.is_ok_and(|sent| sent) {}
@@ -110,14 +156,32 @@ impl Guard {
         let (progress, turn, ended) = Default::default();
         let holder =
             Arc::new(Holder { bucket, key, subject, id, value, ttl, life, progress, waiter, turn, ended });
-        let added =
-            holder.bucket.store.locks.0.lock().as_mut().map(|all| all.insert(id, Arc::downgrade(&holder)));
-        added.map(|_| Self(holder)).ok_or_else(closed)
+        let added = holder
+            .bucket
+            .store
+            .locks
+            .holders
+            .lock()
+            .as_mut()
+            .map(|all| all.insert(id, Arc::downgrade(&holder)));
+        if added.is_none() || holder.is_job() && holder.is_closing() {
+            return Err(closed());
+        }
+        Ok(Self(holder))
     }
 
     /// Tries until the wait is over. Returns the fence, or the refusal if others have the lock or there is no job.
     pub(crate) async fn acquire(&self, wait: Option<Duration>) -> Result<Result<Version>> {
-        let acquired = self.0.acquire(wait).await?;
+        self.acquire_while(wait, &|_| true).await
+    }
+
+    /// Like `acquire`, but only waits if `goes_on` agrees. That gets the value of the other holder, if there is one.
+    pub(crate) async fn acquire_while(
+        &self,
+        wait: Option<Duration>,
+        goes_on: GoesOn<'_>,
+    ) -> Result<Result<Version>> {
+        let acquired = self.0.acquire(wait, goes_on).await?;
         if acquired.is_ok() {
             self.0.start_maintenance();
         }
@@ -125,8 +189,35 @@ impl Guard {
     }
 
     /// Takes the replies with the claimed job. From now on, its attempt counts.
-    pub(crate) fn deliver(&self) -> Option<[commands::Reply; 2]> {
-        self.0.progress.lock().undelivered.take()
+    pub(crate) fn deliver(&self) -> Result<[commands::Reply; 2]> {
+        let mut progress = self.0.progress.lock();
+        if self.0.is_closing() {
+            return Err(closed());
+        }
+        progress.is_running = true;
+        progress.undelivered.take().ok_or_else(no_reply)
+    }
+
+    /// Lets `close` wait for the release.
+    pub(crate) fn begin_work(&self) {
+        self.0.progress.lock().is_running = true;
+    }
+
+    /// The value by which the leader knows this holder.
+    pub(crate) fn value(&self) -> &Bytes {
+        &self.0.value
+    }
+
+    /// Stores the value that this holder has computed, which also releases its lock.
+    pub(crate) async fn fill(&self, value: Bytes, options: &WriteOptions) -> Result<()> {
+        let holder = &self.0;
+        let Some(key) = inner::name(&holder.key).filter(|_| holder.life.lock().stored().is_some()) else {
+            return Ok(());
+        };
+        let call = Command::Fill.call([holder.key.slice_ref(key), value, holder.value.clone()]);
+        holder.bucket.command(Call { expiry: expiry(options.ttl), ..call }, options).await?;
+        holder.abandon();
+        Ok(())
     }
 
     pub(crate) fn check(&self) -> Result<()> {
@@ -142,6 +233,7 @@ impl Guard {
     /// Stops the renewals. The background task sends the ending.
     pub(crate) fn end(&self, ending: Ending, delay_ms: u64) {
         self.0.end(Some((ending, delay_ms)));
+        self.0.progress.lock().is_running = false;
     }
 
     /// Like `end`, but waits for the leader.
@@ -153,17 +245,24 @@ impl Guard {
         while matches!(sent, Ok(true)) && holder.life.lock().stored().is_some() {
             sent = holder.send(deadline).await;
         }
-        if first.is_none() && ending == Ending::Done {
+        let (was_running, is_finished, may_be_finished) = {
+            let mut progress = holder.progress.lock();
+            (std::mem::take(&mut progress.is_running), progress.is_finished, progress.may_be_finished)
+        };
+        if ending == Ending::Done && first.is_none_or(|(first, _)| first == Ending::Stopped && was_running) {
             // The store has given the job back when it closed.
             return Err(closed());
         }
-        let (is_job, is_finished) =
-            (matches!(holder.subject, Subject::Job { .. }), holder.progress.lock().is_finished);
+        let is_job = holder.is_job();
         match holder.status() {
             // No other worker can have had the job, although this one was not sure.
             Status::Lost(_) if is_job && is_finished => Ok(()),
-            Status::Lost(reason) => Err(holder.lost(reason)),
-            // The lease was gone. An earlier request that got no answer may have ended it.
+            // A request that got no answer may have ended the lease.
+            _ if sent.is_ok() && is_job && !is_finished && may_be_finished => {
+                let text = "the claim has ended, but the answer was lost: the job may be delivered again";
+                Err(Error::new(ErrorKind::Timeout, text).maybe_applied_if(true))
+            }
+            Status::Lost(reason) => Err(holder.lost(reason).maybe_applied_if(is_job && sent.is_err())),
             _ if sent.is_ok() && is_job && !is_finished => Err(holder.lost("it has ended")),
             _ => sent.map(drop).map_err(|error| error.maybe_applied_if(true)),
         }
@@ -173,6 +272,7 @@ impl Guard {
 impl Drop for Guard {
     fn drop(&mut self) {
         self.0.end(None);
+        self.0.progress.lock().is_running = false;
         if self.0.waiter.has_place() || self.0.turn.try_lock().is_err() || self.0.has_request() {
             self.0.start_maintenance();
         }
@@ -182,6 +282,23 @@ impl Drop for Guard {
 impl Holder {
     fn env(&self) -> &Env {
         self.bucket.env()
+    }
+
+    fn is_job(&self) -> bool {
+        matches!(self.subject, Subject::Job { .. })
+    }
+
+    fn is_closing(&self) -> bool {
+        self.bucket.store.locks.is_closing.load(Ordering::SeqCst)
+    }
+
+    fn is_running(&self) -> bool {
+        self.progress.lock().is_running
+    }
+
+    fn abandon(&self) {
+        self.life.lock().abandon(self.env().uptime());
+        self.ended.notify_one();
     }
 
     fn status(&self) -> Status {
@@ -216,7 +333,11 @@ impl Holder {
         progress.ending
     }
 
-    async fn acquire(self: &Arc<Self>, wait: Option<Duration>) -> Result<Result<Version>> {
+    async fn acquire(
+        self: &Arc<Self>,
+        wait: Option<Duration>,
+        goes_on: GoesOn<'_>,
+    ) -> Result<Result<Version>> {
         let (env, timeout) = (self.env(), self.bucket.store.timeout());
         let (waiting, mut attempt) = (env.deadline(wait.unwrap_or(self.ttl)), env.deadline(timeout));
         let (mut is_patient, mut backoff) = (wait.is_some(), BACKOFF);
@@ -238,7 +359,11 @@ impl Holder {
                 }
                 (_, _, Ok(_)) => {}
                 (_, _, Err(refusal)) if refusal.kind() == ErrorKind::ConditionFailed => {
-                    if is_last {
+                    let other = match refusal.detail() {
+                        Detail::ConditionFailed { found: Some((other, _)), .. } => Some(other),
+                        _ => None,
+                    };
+                    if is_last || !goes_on(other) {
                         return Ok(Err(refusal));
                     }
                     (is_patient, backoff) = (true, BACKOFF);
@@ -292,6 +417,9 @@ impl Holder {
             let Some(request) = holder.life.lock().request(sent) else { return Ok(false) };
             let result = holder.call(&request, deadline).await;
             let reply = holder.reply(&result);
+            if let (Request::Delete(_), Reply::Failed { maybe_applied: true, .. }) = (&request, &reply) {
+                holder.progress.lock().may_be_finished = true;
+            }
             holder.life.lock().reply(&request, sent, reply.clone(), holder.env().uptime());
             match (result, reply, request) {
                 (_, Reply::Gone(FOREIGN), Request::Take) => Err(Error::invalid(
@@ -355,6 +483,7 @@ impl Holder {
         let message = TransactRequest { caller: Caller::EventLoop, ..message };
         let (reply, version) = transact(&self.bucket, &resolved, message).await?.last()?;
         match (request, reply) {
+            (Request::Take, commands::Reply::Null) => return Ok(None),
             (Request::Take, commands::Reply::Array(replies)) => {
                 match <[_; 2]>::try_from(replies).map_err(|_| no_reply())? {
                     job @ [commands::Reply::Bulk(_), _] => {
@@ -416,7 +545,7 @@ impl Holder {
 
 impl Drop for Holder {
     fn drop(&mut self) {
-        if let Some(holders) = &mut *self.bucket.store.locks.0.lock() {
+        if let Some(holders) = &mut *self.bucket.store.locks.holders.lock() {
             holders.remove(&self.id);
         }
     }

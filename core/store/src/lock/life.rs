@@ -135,6 +135,16 @@ impl Life {
         self.due = now;
     }
 
+    /// Stops the holder, and leaves its key as it is.
+    pub(super) fn abandon(&mut self, now: Duration) {
+        self.end(now);
+        if let Phase::Ended { cleanup_until, .. } = &mut self.phase {
+            *cleanup_until = now;
+        }
+        self.stored = None;
+        self.unanswered.clear();
+    }
+
     pub(super) fn next(&mut self, now: Duration) -> Next {
         match (self.request(now), self.phase) {
             (None, Phase::Ended { .. }) => Next::Finish,
@@ -166,6 +176,8 @@ impl Life {
         self.status(now);
         let backoff = std::mem::replace(&mut self.backoff, BACKOFF);
         match (request, reply) {
+            // The leader has only cleaned up its queue.
+            (Request::Take, Reply::Done(None)) => {}
             (Request::Take | Request::Renew(_), Reply::Done(version)) => self.stored_at(version, sent, now),
             (Request::Delete(_), Reply::Done(_)) => self.stored = None,
             (Request::Cancel(_), Reply::Done(canceled)) => {

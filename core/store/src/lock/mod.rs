@@ -6,6 +6,7 @@
 //! The [fence](Lock::fence) can: it rises with every holder, and a resource that refuses smaller fences than it has seen is safe
 //! (Kleppmann, "How to do distributed locking", 2016).
 
+mod computing;
 mod holder;
 mod life;
 
@@ -15,20 +16,18 @@ use std::time::Duration;
 use bytes::Bytes;
 
 use super::bucket::Bucket;
-use super::options::{ReadOptions, Ttl, WriteOptions};
 use super::version::Version;
-use crate::Condition;
+pub(crate) use computing::Computations;
+pub use computing::{Cached, GetOrSet};
 pub(crate) use holder::{Guard, Locks, Subject};
 use ringkeep_base::env::BoxFuture;
-use ringkeep_base::error::{Error, ErrorKind, Result};
-use ringkeep_commands::{Ending, Inner};
+use ringkeep_base::error::{Error, Result};
+use ringkeep_commands::Ending;
 
 /// Default TTL.
 const TTL: Duration = Duration::from_secs(10);
 /// Minimum TTL. A renewal takes a round trip, and a short pause must not cost the lock.
 const TTL_MIN: Duration = Duration::from_millis(100);
-/// How long `get_or_set` waits for another process by default.
-const COMPUTE_WAIT: Duration = Duration::from_secs(60);
 
 /// See [`Bucket::lock`].
 #[derive(Debug)]
@@ -47,68 +46,11 @@ pub struct Lock {
     fence: Version,
 }
 
-/// See [`Bucket::get_or_set`].
-#[derive(Debug)]
-pub struct GetOrSet<F> {
-    bucket: Bucket,
-    key: Bytes,
-    compute: F,
-    ttl: Option<Ttl>,
-    wait: Option<Duration>,
-}
-
-/// The first half of [`Bucket::get_or_set`].
-#[doc(hidden)]
-#[derive(Debug)]
-pub enum Cached {
-    /// The key has this value.
-    Value(Bytes),
-    /// The caller computes and stores the value, and then releases this lock.
-    Missing(Lock),
-}
-
 impl Bucket {
     /// Takes a lock, and waits if another process holds it. Waiters get it in the order of their arrival. Only in
     /// strong buckets.
     pub fn lock(&self, key: impl Into<Bytes>) -> Acquire {
         Acquire { bucket: self.clone(), key: key.into(), ttl: TTL, wait: None, permits: 1 }
-    }
-
-    /// Returns the value of a key. If there is none, one process runs `compute` and stores the result, and the others
-    /// wait for it. If that process fails or dies, the next one computes. A value that is put meanwhile is newer, and
-    /// stays. Only in strong buckets.
-    pub fn get_or_set<F, C>(&self, key: impl Into<Bytes>, compute: F) -> GetOrSet<F>
-    where
-        F: FnOnce() -> C + Send + 'static,
-        C: Future<Output = Result<Bytes>> + Send,
-    {
-        GetOrSet { bucket: self.clone(), key: key.into(), compute, ttl: None, wait: None }
-    }
-
-    /// Returns the value of a key, or the right to compute it. Only for the crates of Ringkeep.
-    ///
-    /// # Errors
-    /// `Timeout` if another process still computes after `wait`. Otherwise as for a write.
-    #[doc(hidden)]
-    pub async fn get_or_lock(&self, key: impl Into<Bytes>, wait: Option<Duration>) -> Result<Cached> {
-        let key = key.into();
-        let get =
-            || self.get(key.clone()).options(ReadOptions { event_loop: true, ..ReadOptions::default() });
-        let run = async {
-            let (inner, wait) = (Inner::Computing.key(&key, [])?, wait.unwrap_or(COMPUTE_WAIT));
-            if let Some(value) = get().await? {
-                return Ok(Cached::Value(value));
-            }
-            let guard = Guard::new(self.clone(), inner, TTL, Subject::Lock { permits: 1 })?;
-            let fence = guard.acquire(Some(wait)).await?;
-            let text = "another process is still computing the value: try again, or raise wait";
-            match (get().await?, fence) {
-                (Some(value), _) => Ok(Cached::Value(value)),
-                (None, Ok(fence)) => Ok(Cached::Missing(Lock { guard, fence })),
-                (None, Err(_)) => Err(Error::new(ErrorKind::Timeout, text)),
-            }
-        };
-        run.await.map_err(|error: Error| error.during("get_or_set"))
     }
 }
 
@@ -139,7 +81,8 @@ impl Acquire {
         self
     }
 
-    /// Makes the lock a semaphore, which this many may hold at once: 1 to 1,024. All must give the same number.
+    /// Makes the lock a semaphore, which this many may hold at once: 1 to 1,024. All present holders count, whichever
+    /// number they have given.
     #[must_use]
     pub fn permits(mut self, permits: u32) -> Self {
         self.permits = permits;
@@ -163,59 +106,18 @@ impl IntoFuture for Acquire {
     }
 }
 
-impl<F> GetOrSet<F> {
-    /// Sets the time to live of a computed value. Zero means that it never expires.
-    #[must_use]
-    pub fn ttl(mut self, ttl: Duration) -> Self {
-        self.ttl = Some(if ttl.is_zero() { Ttl::Never } else { Ttl::After(ttl) });
-        self
-    }
-
-    /// Sets how long to wait for another process that computes the value. Default 60 s.
-    #[must_use]
-    pub fn wait(mut self, wait: Duration) -> Self {
-        self.wait = Some(wait);
-        self
-    }
-}
-
-impl<F, C> IntoFuture for GetOrSet<F>
-where
-    F: FnOnce() -> C + Send + 'static,
-    C: Future<Output = Result<Bytes>> + Send,
-{
-    type Output = Result<Bytes>;
-    type IntoFuture = BoxFuture<'static, Self::Output>;
-    fn into_future(self) -> Self::IntoFuture {
-        let Self { bucket, key, compute, ttl, wait } = self;
-        Box::pin(async move {
-            // Dropping the lock releases it.
-            let _lock = match bucket.get_or_lock(key.clone(), wait).await? {
-                Cached::Value(value) => return Ok(value),
-                Cached::Missing(lock) => lock,
-            };
-            let value = compute().await?;
-            let stored = bucket.put(key, value.clone()).options(WriteOptions {
-                ttl,
-                condition: Some(Condition::Absent),
-                ..WriteOptions::default()
-            });
-            match stored.await {
-                Err(error) if error.kind() != ErrorKind::ConditionFailed => {
-                    Err(error.with_request(None).during("get_or_set"))
-                }
-                _ => Ok(value),
-            }
-        })
-    }
-}
-
 impl Lock {
     /// Returns the fencing token, which is greater for each later holder. Pass it to the protected
     /// resource, which can then refuse requests of earlier holders.
     #[must_use]
     pub fn fence(&self) -> Version {
         self.fence
+    }
+
+    /// Notes that a block of the application runs under this lock, so that `close` waits for it. Only for the bindings.
+    #[doc(hidden)]
+    pub fn begin_block(&self) {
+        self.guard.begin_work();
     }
 
     /// Checks that this process still holds the lock.

@@ -12,7 +12,6 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
 use bytes::Bytes;
-use parking_lot::Mutex;
 
 use crate::{Backend, Defaults, MemberStatus, Readiness, Status, Store};
 use ringkeep_base::AccessLevel;
@@ -20,6 +19,7 @@ use ringkeep_base::env::{BoxFuture, Deadline, Env};
 use ringkeep_base::error::{Error, ErrorKind, Result};
 use ringkeep_base::ids::{Epoch, NodeNumber, Time};
 use ringkeep_base::settings::Settings;
+use ringkeep_base::sync::Mutex;
 use ringkeep_peers::{
     AdminOperation, EventsPage, EventsRequest, ExplainRequest, Explanation, Introduce, JobId, JobWatch,
     Peers, Pool, ReadRequest, Router, ScanRequest, Scanned, TopologySource, TransactRequest, TransactResults,

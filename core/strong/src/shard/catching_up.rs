@@ -139,7 +139,8 @@ impl State {
         self.written = Some(engine.apply(batch)?);
         self.changed.add(void);
         self.outcomes.replace(&backlog);
-        backlog.trim(|_, _| false);
+        backlog.bytes_max = self.backlog.bytes_max;
+        backlog.trim(Time(0), |_, _| false);
         (self.hard_state, self.backlog, self.committed) = (hard_state, backlog, Time(0));
         self.sections.clear();
         self.checkpoints.clear();

@@ -114,7 +114,7 @@ impl State {
             self.outcomes.note(info);
             self.backlog.push(info.clone());
         }
-        self.backlog.trim(|_, _| false);
+        self.backlog.trim(self.known_version(), |_, _| false);
     }
 }
 

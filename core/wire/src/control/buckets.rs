@@ -44,6 +44,8 @@ pub struct Bucket {
     pub colocated: bool,
     #[prost(bool, tag = "16")]
     pub scripts: bool,
+    #[prost(uint64, optional, tag = "17")]
+    pub max_bytes: Option<u64>,
     #[prost(oneof = "bucket::N", tags = "3, 4")]
     pub n: Option<bucket::N>,
 }
@@ -124,6 +126,7 @@ impl From<&BucketSettings> for Bucket {
             strong: bucket.kind == Kind::Strong,
             colocated: bucket.colocated,
             scripts: bucket.scripts,
+            max_bytes: bucket.max_bytes,
             local_reads: bucket.local_reads,
             has_had_local_reads: bucket.has_had_local_reads,
         }
@@ -155,6 +158,7 @@ impl TryFrom<Bucket> for BucketSettings {
             ttl_ms: message.ttl_ms,
             colocated: message.colocated,
             scripts: message.scripts,
+            max_bytes: message.max_bytes,
             local_reads: message.local_reads,
             has_had_local_reads: message.has_had_local_reads || message.local_reads,
             changed: super::epoch(message.changed),

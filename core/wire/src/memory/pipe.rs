@@ -7,7 +7,6 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::{BufMut, BytesMut};
-use parking_lot::Mutex;
 use tokio::sync::Notify;
 use tokio::time::Instant;
 
@@ -17,6 +16,7 @@ use crate::hello::FIRST_BYTES_MAX;
 use crate::transport::{Duplex, FrameReceiver, FrameSender};
 use ringkeep_base::env::BoxFuture;
 use ringkeep_base::error::{Error, ErrorKind, Result};
+use ringkeep_base::sync::Mutex;
 
 struct Pipe {
     net: Arc<Net>,

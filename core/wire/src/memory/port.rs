@@ -3,13 +3,13 @@
 use std::collections::VecDeque;
 use std::sync::Arc;
 
-use parking_lot::Mutex;
 use tokio::sync::Notify;
 
 use super::Net;
 use crate::transport::{Arriving, Duplex, Listener};
 use ringkeep_base::env::BoxFuture;
 use ringkeep_base::error::Result;
+use ringkeep_base::sync::Mutex;
 
 #[derive(Default)]
 pub(super) struct Port {

@@ -8,7 +8,6 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
-use parking_lot::{Mutex, MutexGuard};
 use tokio::io::{AsyncWriteExt, WriteHalf};
 use tokio::sync::Notify;
 use tokio::task;
@@ -22,6 +21,7 @@ use ringkeep_base::account::{Account, Charge};
 use ringkeep_base::env::Env;
 use ringkeep_base::error::{Error, ErrorKind, Result};
 use ringkeep_base::latch::Latch;
+use ringkeep_base::sync::{Mutex, MutexGuard};
 
 /// From this size on, the second part of a body is written in place instead of copied.
 const COPIED_BYTES_MAX: usize = 16 << 10;

@@ -4,7 +4,6 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
-use parking_lot::Mutex;
 
 use super::{Connection, Handler, Hello, Limits, Request, Response, Role, Transport, serve};
 use ringkeep_base::VersionRange;
@@ -13,6 +12,7 @@ use ringkeep_base::env::{BoxFuture, Deadline, Env, SystemClock};
 use ringkeep_base::error::{Error, ErrorKind, Result};
 use ringkeep_base::ids::ClusterId;
 use ringkeep_base::settings::Settings;
+use ringkeep_base::sync::Mutex;
 
 mod connection;
 mod control_samples;

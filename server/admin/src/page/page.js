@@ -148,6 +148,13 @@ async function events() {
   find('event-rows').replaceChildren(...list.reverse().map(line))
 }
 
+async function caches() {
+  const { hits, misses, evictions, bytes } = await ask('/api/v1/caches')
+  const figures = [hits, misses, evictions, bytes]
+  find('caches').hidden = figures.every((figure) => figure === 0)
+  find('cache-row').replaceChildren(...figures.map((figure) => element('td', { class: 'figure' }, amount(figure))))
+}
+
 async function queues() {
   const figure = (text) => element('td', { class: 'figure' }, text)
   const line = ({ bucket, name, waiting, claimed, dead, age_ms: age }) =>
@@ -223,6 +230,7 @@ async function every(pause, act) {
 every(SECOND, look)
 every(SECOND, changes)
 every(2 * SECOND, events)
+every(2 * SECOND, caches)
 every(5 * SECOND, queues)
 every(5 * SECOND, follow)
 every(5 * SECOND, lead)

@@ -2,6 +2,8 @@
 //! with a ttl. Beside the usual faults, answers to clients get lost, and clocks step in both directions, also
 //! across a restart. Afterwards the clocks are right, and everything must work again.
 
+mod caches;
+mod collections;
 mod locks;
 mod values;
 mod waiting;
@@ -18,6 +20,7 @@ use crate::checkers::Violation;
 use crate::cluster::{ClientHost, Plan, host};
 use crate::faults::{Extent, Fault, Jump, Timed, schedule};
 use crate::run::settle;
+pub use collections::{NO_PAGE_LEAKS, POPPED_ONCE, WAITERS_WAKE};
 pub use locks::{LOCK_IS_FREED, LOST_IS_FINAL, ONE_HOLDER};
 pub use values::{COUNTS_ONCE, EXPIRES_ON_TIME, SNAPSHOT, WORKS_AGAIN};
 pub use waiting::{IN_ORDER, NO_JOB_IS_LOST, ONE_CLAIM, PERMITS, RATE};
@@ -48,25 +51,46 @@ struct Run<'a> {
     locks: locks::Holders,
     values: values::Written,
     waiting: Mutex<waiting::Seen>,
+    elements: Mutex<collections::Elements>,
     report: Mutex<Report>,
+}
+
+#[derive(Clone, Copy)]
+enum Workload {
+    Values,
+    Waiting,
+    Collections,
+    Caches,
 }
 
 /// Runs a seed on this thread, in simulated time.
 #[must_use]
 pub fn run(seed: u64) -> Report {
-    run_with(seed, false)
+    run_with(seed, Workload::Values)
 }
 
 /// Like `run`, with queues, a semaphore, a rate limit and a line of waiters.
 #[must_use]
 pub fn run_waiting(seed: u64) -> Report {
-    run_with(seed, true)
+    run_with(seed, Workload::Waiting)
 }
 
-fn run_with(seed: u64, waits: bool) -> Report {
+/// Like `run`, with the lists and sorted sets of Redis, blocking pops, and the freeing of pages.
+#[must_use]
+pub fn run_collections(seed: u64) -> Report {
+    run_with(seed, Workload::Collections)
+}
+
+/// Like `run_waiting`, in a bucket that evicts, beside clients that fill it.
+#[must_use]
+pub fn run_caches(seed: u64) -> Report {
+    run_with(seed, Workload::Caches)
+}
+
+fn run_with(seed: u64, workload: Workload) -> Report {
     World::run(Plan::new(seed, 3, Durability::Sync), async |world| {
         let report = Mutex::new(Report { succeeded: 0, log: Vec::new(), violations: Vec::new() });
-        let clients = start(&world).await.expect("no fault is active");
+        let clients = start(&world, workload).await.expect("no fault is active");
         let run = Run {
             world: &world,
             began_ms: world.stopwatch.elapsed_ms(),
@@ -74,64 +98,83 @@ fn run_with(seed: u64, waits: bool) -> Report {
             locks: locks::Holders::default(),
             values: values::Written::default(),
             waiting: Mutex::default(),
+            elements: Mutex::default(),
             report,
         };
-        run.simulate(&clients, waits).await;
+        run.simulate(&clients, workload).await;
         Report { log: world.recorder.book().log, ..run.report.into_inner() }
     })
 }
 
-async fn start(world: &World) -> Result<Vec<ClientHost>> {
+async fn start(world: &World, workload: Workload) -> Result<Vec<ClientHost>> {
     world.cluster.start_all().await?;
-    let settings = BucketSettings { kind: Kind::Strong, ..BucketSettings::named(BUCKET, Replicas::Count(3)) };
+    if let Workload::Collections = workload {
+        world.cluster.node(0).require_redis().await?;
+    }
+    let max_bytes = matches!(workload, Workload::Caches).then_some(caches::MAX_BYTES);
+    let settings =
+        BucketSettings { kind: Kind::Strong, max_bytes, ..BucketSettings::named(BUCKET, Replicas::Count(3)) };
     world.cluster.node(0).create_bucket(settings).await?;
     join_all(CLIENTS.map(|client| world.cluster.outside(client))).await.into_iter().collect()
 }
 
 impl Run<'_> {
-    async fn simulate(&self, clients: &[ClientHost], waits: bool) {
+    async fn simulate(&self, clients: &[ClientHost], workload: Workload) {
         let cluster = &self.world.cluster;
         let buckets: Vec<Bucket> = clients.iter().map(|client| client.store.bucket(BUCKET)).collect();
         let work = buckets.iter().map(async |bucket| {
-            if waits {
-                return self.wait_for_things(bucket).await;
+            match workload {
+                Workload::Waiting => return self.wait_for_things(bucket).await,
+                Workload::Collections => return self.use_collections(bucket).await,
+                Workload::Caches => {
+                    return join(self.wait_for_things(bucket), self.use_cache(bucket)).await.0;
+                }
+                Workload::Values => {}
             }
             let locks = join(self.compete(bucket), self.abandon_locks(bucket));
             let values = join(self.transfer(bucket), join(self.count(bucket), self.use_ttls(bucket)));
             join(locks, values).await;
         });
-        let faults = join(self.disturb(), self.lose_answers());
+        let faults = join(self.disturb(workload), self.lose_answers());
         join(join_all(work), join(faults, self.watch_holders())).await;
         self.note("heal");
         cluster.numbers().for_each(|node| cluster.apply(&Fault::Skew { node, ahead_ms: 0 }));
         let unsettled = settle(self.world).await;
         self.report.lock().violations.extend(unsettled);
-        if waits {
-            return self.check_waiting(&buckets).await;
+        match workload {
+            Workload::Waiting => return self.check_waiting(&buckets).await,
+            Workload::Collections => return self.check_collections(&buckets[1]).await,
+            Workload::Caches => {
+                self.check_cache(&buckets[1]).await;
+                return self.check_waiting(&buckets).await;
+            }
+            Workload::Values => {}
         }
         let bucket = cluster.node(0).bucket(BUCKET);
         self.check_values(&bucket).await;
         self.check_locks(&bucket).await;
     }
 
-    async fn disturb(&self) {
+    async fn disturb(&self, workload: Workload) {
+        let harms_disks = matches!(workload, Workload::Collections);
+        let seed = self.world.plan.seed;
         let extent = Extent {
             nodes: 3,
             duration_ms: DURATION_MS,
             down_max: 1,
             crashes_max: 2,
             wipes_max: 0,
-            damages_max: 0,
+            damages_max: (harms_disks && seed % 4 == 2).into(),
             replaces: false,
             leaves_max: 0,
             regions: 1,
-            blackouts_max: 0,
+            blackouts_max: (harms_disks && seed % 4 == 3).into(),
             pause_ms_max: 3_000,
             skew_ms_max: 0,
             jump: Jump::None,
             gap_ms_max: 1_500,
         };
-        let mut faults = schedule(self.world.plan.seed, extent);
+        let mut faults = schedule(seed, extent);
         faults.retain(|timed| !matches!(timed.fault, Fault::Skew { .. }));
         faults.extend(self.clock_steps());
         faults.sort_by_key(|timed| timed.at_ms);

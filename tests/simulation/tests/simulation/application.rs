@@ -9,8 +9,9 @@ use ringkeep_base::planted::Bug;
 use ringkeep_base::settings::Durability;
 use ringkeep_simulation::World;
 use ringkeep_simulation::application::{
-    COUNTS_ONCE, EXPIRES_ON_TIME, IN_ORDER, LOCK_IS_FREED, LOST_IS_FINAL, ONE_CLAIM, ONE_HOLDER, RATE,
-    Report, SNAPSHOT, WORKS_AGAIN, run, run_waiting,
+    COUNTS_ONCE, EXPIRES_ON_TIME, IN_ORDER, LOCK_IS_FREED, LOST_IS_FINAL, NO_PAGE_LEAKS, ONE_CLAIM,
+    ONE_HOLDER, POPPED_ONCE, RATE, Report, SNAPSHOT, WAITERS_WAKE, WORKS_AGAIN, run, run_caches,
+    run_collections, run_waiting,
 };
 use ringkeep_simulation::cluster::Plan;
 use ringkeep_simulation::faults::Fault;
@@ -44,6 +45,28 @@ fn locks_retries_transactions_and_expiry_keep_their_promises() {
 #[test]
 fn queues_semaphores_rate_limits_and_waiters_keep_their_promises() {
     all_seeds_pass(run_waiting, seeds(15, 60));
+}
+
+#[test]
+fn a_cache_stays_bounded_and_keeps_its_queues_locks_and_limits() {
+    all_seeds_pass(run_caches, seeds(8, 60));
+}
+
+#[test]
+fn the_collections_of_redis_keep_their_elements_and_free_their_pages() {
+    all_seeds_pass(run_collections, seeds(12, 100));
+}
+
+#[test]
+fn random_faults_reveal_planted_bugs_in_collections() {
+    for (bug, promise) in [
+        (Bug::WokenPopsKeepElements, POPPED_ONCE),
+        (Bug::PoppedMembersStay, POPPED_ONCE),
+        (Bug::PushesWakeNobody, WAITERS_WAKE),
+        (Bug::PagesLeak, NO_PAGE_LEAKS),
+    ] {
+        is_caught(bug, |seed| run_collections(seed).violations.iter().any(|found| found.promise == promise));
+    }
 }
 
 #[expect(clippy::print_stdout, reason = "the harness shows the log of a seed")]

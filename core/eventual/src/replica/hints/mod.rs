@@ -15,7 +15,6 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 
 use bytes::Bytes;
-use parking_lot::Mutex;
 use tokio::sync::Notify;
 
 pub use ledger::{Hint, HintLimits, Noted};
@@ -26,6 +25,7 @@ use ringkeep_base::events::{EventKind, Events};
 use ringkeep_base::ids::{BucketId, NodeNumber, PartitionId};
 use ringkeep_base::planted;
 use ringkeep_base::settings::Settings;
+use ringkeep_base::sync::Mutex;
 use ringkeep_storage::key::{HINTS, after, hint_key, prefix_bounds, split_hint_key};
 use ringkeep_storage::{Batch, Engine};
 

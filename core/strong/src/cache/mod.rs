@@ -1,0 +1,143 @@
+//! Buckets with `max_bytes`. Each batch stores the `usage` of its shard, reads note their `recency` in memory, and the
+//! `evictor` deletes the oldest values of a sample, as Redis does. See decision 0062.
+
+mod evictor;
+mod recency;
+mod usage;
+
+use std::collections::BTreeMap;
+use std::sync::Arc;
+use std::sync::atomic::{AtomicU64, Ordering};
+
+use tokio::sync::Notify;
+
+use crate::StrongDeps;
+use crate::execute::WriteSet;
+pub(crate) use evictor::Evictor;
+use recency::Recency;
+use ringkeep_base::env::Deadline;
+use ringkeep_base::error::Result;
+use ringkeep_base::ids::BucketId;
+use ringkeep_base::sync::Mutex;
+use ringkeep_commands::{Call, Command, Reply};
+use ringkeep_ring::shard::ShardId;
+use ringkeep_ring::token;
+
+/// The bytes that a cache may take between two passes of the evictor: at least, and at most.
+const ALLOWANCE_MIN: u64 = 4 << 10;
+const ALLOWANCE_MAX: u64 = 2 << 20;
+
+/// The writes to one cache that the evictor has not made room for.
+#[derive(Debug)]
+struct Inflow {
+    bytes: u64,
+    /// More bytes than these wake the evictor, and twice as many let writers wait.
+    allowance: u64,
+}
+
+impl Default for Inflow {
+    fn default() -> Self {
+        Self { bytes: 0, allowance: ALLOWANCE_MIN }
+    }
+}
+
+/// The use of the caches on this node.
+#[derive(Debug)]
+pub struct Caches {
+    deps: Arc<StrongDeps>,
+    recency: Mutex<Recency>,
+    inflows: Mutex<BTreeMap<BucketId, Inflow>>,
+    pass_wanted: Notify,
+    pass_ended: Notify,
+    hits: AtomicU64,
+    misses: AtomicU64,
+    evictions: AtomicU64,
+    bytes: AtomicU64,
+}
+
+impl Caches {
+    pub(crate) fn new(deps: &Arc<StrongDeps>, memory_bytes: usize) -> Self {
+        Self {
+            deps: Arc::clone(deps),
+            recency: Mutex::new(Recency::new(memory_bytes)),
+            inflows: Mutex::default(),
+            pass_wanted: Notify::new(),
+            pass_ended: Notify::new(),
+            hits: AtomicU64::new(0),
+            misses: AtomicU64::new(0),
+            evictions: AtomicU64::new(0),
+            bytes: AtomicU64::new(0),
+        }
+    }
+
+    /// Notes that this node has answered a read of a cache.
+    pub fn note_read(&self, bucket: BucketId, key: &[u8], is_hit: bool) {
+        if is_hit {
+            self.hits.fetch_add(1, Ordering::Relaxed);
+            self.note_use(bucket, key);
+        } else {
+            self.misses.fetch_add(1, Ordering::Relaxed);
+        }
+    }
+
+    fn note_use(&self, bucket: BucketId, key: &[u8]) {
+        self.recency.lock().note(token(bucket, key), self.deps.env.unix_ms());
+    }
+
+    /// Notes the reads among the commands of a transaction.
+    pub(crate) fn note_reads(&self, bucket: BucketId, calls: &[Call], replies: &[Reply]) {
+        for (call, reply) in calls.iter().zip(replies) {
+            match (call.command, reply) {
+                (Command::Get | Command::GetEx, _) => {
+                    self.note_read(bucket, call.key(), *reply != Reply::Null);
+                }
+                (Command::MGet, Reply::Array(values)) => {
+                    for (key, value) in call.keys().zip(values) {
+                        self.note_read(bucket, key, *value != Reply::Null);
+                    }
+                }
+                (
+                    Command::ExtensionRead | Command::ExtensionWrite | Command::GetRange | Command::Touch,
+                    _,
+                ) => {
+                    call.keys().for_each(|key| self.note_use(bucket, key));
+                }
+                _ => {}
+            }
+        }
+    }
+
+    /// Adds the new size of a shard to the changes of a transaction.
+    pub(crate) fn count(&self, id: ShardId, generation: u64, changes: &mut WriteSet) -> Result<()> {
+        let written = usage::count(id, generation, changes, self.deps.engine())?;
+        let mut inflows = self.inflows.lock();
+        let inflow = inflows.entry(id.bucket).or_default();
+        inflow.bytes += written;
+        if written > 0 && inflow.bytes > inflow.allowance {
+            self.pass_wanted.notify_one();
+        }
+        Ok(())
+    }
+
+    /// Slows a writer down to the pace of the evictor, for at most half of its time.
+    pub(crate) async fn wait_for_room(&self, bucket: BucketId, deadline: Deadline) {
+        let patience = self.deps.env.deadline(deadline.remaining() / 2);
+        loop {
+            let ended = self.pass_ended.notified();
+            let has_room = self.inflows.lock().get(&bucket).is_none_or(|one| one.bytes <= 2 * one.allowance);
+            if has_room || patience.limit(ended).await.is_err() {
+                return;
+            }
+        }
+    }
+
+    pub(crate) fn metrics(&self) -> [(&'static str, u64); 4] {
+        [
+            ("cache_hits", &self.hits),
+            ("cache_misses", &self.misses),
+            ("cache_evictions", &self.evictions),
+            ("cache_bytes", &self.bytes),
+        ]
+        .map(|(name, number)| (name, number.load(Ordering::Relaxed)))
+    }
+}

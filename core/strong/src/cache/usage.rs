@@ -1,0 +1,91 @@
+//! The size of a shard that evicts. It is an inner record, which each batch brings up to date, so a new leader counts
+//! nothing. Only the values from before `max_bytes` was set are counted once, in key order.
+
+use bytes::Bytes;
+
+use crate::execute::WriteSet;
+use crate::keys;
+use crate::record::Record;
+use ringkeep_base::error::{Error, Result};
+use ringkeep_base::ids::Time;
+use ringkeep_base::inner::is_inner;
+use ringkeep_commands::Inner;
+use ringkeep_ring::shard::ShardId;
+use ringkeep_storage::Engine;
+use ringkeep_storage::key::after;
+
+/// The most records that one batch counts.
+const PAGE_KEYS: usize = 1_024;
+
+#[derive(Clone, PartialEq, Eq, Debug)]
+pub(super) struct Usage {
+    pub(super) bytes: u64,
+    /// The first key that is not counted yet.
+    pub(super) uncounted: Option<Bytes>,
+}
+
+/// The bytes with which a record counts. Locks, queues and rate limits have none, and are never evicted.
+pub(super) fn size(key: &[u8], record: &Record) -> u64 {
+    let is_lock = record.expiry.is_some_and(|expiry| expiry.countdown.is_some());
+    if is_lock || !may_count(key) { 0 } else { (key.len() + record.value.len()) as u64 }
+}
+
+fn may_count(key: &[u8]) -> bool {
+    !is_inner(key) || Inner::Page.has(key)
+}
+
+fn usage_key() -> Result<Bytes> {
+    Inner::Usage.key(b"", [])
+}
+
+impl Usage {
+    pub(super) fn load(id: ShardId, generation: u64, engine: &dyn Engine) -> Result<Self> {
+        let Some(Record { value, .. }) = keys::read(id, generation, &usage_key()?, engine)? else {
+            return Ok(Self { bytes: 0, uncounted: Some(Bytes::new()) });
+        };
+        let (bytes, key) =
+            value.split_first_chunk().ok_or_else(|| Error::corrupt("the size of a cache is damaged"))?;
+        Ok(Self {
+            bytes: u64::from_be_bytes(*bytes),
+            uncounted: (!key.is_empty()).then(|| value.slice_ref(key)),
+        })
+    }
+
+    fn record(&self) -> Record {
+        let value = [&self.bytes.to_be_bytes(), self.uncounted.as_deref().unwrap_or_default()].concat();
+        Record { version: Time(0), expiry: None, value: value.into() }
+    }
+}
+
+/// Adds the new size of a shard to the changes of a transaction. Returns the bytes that these write.
+pub(super) fn count(
+    id: ShardId,
+    generation: u64,
+    changes: &mut WriteSet,
+    engine: &dyn Engine,
+) -> Result<u64> {
+    let own_key = usage_key()?;
+    let before = Usage::load(id, generation, engine)?;
+    let mut usage = before.clone();
+    if let Some(from) = usage.uncounted.take() {
+        let (records, more) =
+            keys::scan(id, generation, [&from, &Inner::Anchor.prefix()], PAGE_KEYS, engine)?;
+        usage.bytes += records.iter().map(|(key, record)| size(key, record)).sum::<u64>();
+        usage.uncounted = records.last().filter(|_| more).map(|(key, _)| after(key));
+    }
+    let mut written = 0;
+    for (key, record) in &changes.0 {
+        if may_count(key) && usage.uncounted.as_ref().is_none_or(|first| key < first) {
+            let old = keys::read(id, generation, key, engine)?.map_or(0, |record| size(key, &record));
+            let new = record.as_ref().map_or(0, |record| size(key, record));
+            usage.bytes = (usage.bytes + new).saturating_sub(old);
+            written += new;
+        }
+    }
+    if usage != before
+        && let Err(at) = changes.find(&own_key)
+    {
+        changes.0.insert(at, (own_key, Some(usage.record())));
+    }
+    Ok(written)
+}

@@ -1,0 +1,124 @@
+"""Buckets that evict, and the memory of a node."""
+
+from __future__ import annotations
+
+import os
+import subprocess
+import sys
+import time
+from collections.abc import Callable
+from pathlib import Path
+
+import pytest
+import ringkeep
+from conftest import TIMEOUT, Run
+
+PAGE = bytes(10_000)
+
+
+def until(holds: Callable[[], bool]) -> None:
+    deadline = time.monotonic() + TIMEOUT
+    while not holds():
+        assert time.monotonic() < deadline
+        time.sleep(0.05)
+
+
+def size(bucket: ringkeep.Bucket[bytes]) -> int:
+    return sum(len(key) + len(value) for key, value in bucket.scan())
+
+
+@pytest.mark.parametrize("colocated", [False, True])
+def test_a_cache_keeps_the_values_that_are_used_and_all_locks_queues_and_limits(colocated: bool) -> None:
+    with ringkeep.open(timeout_ms=60_000) as db:
+        db.cluster.create_bucket("pages", max_bytes=2_000_000, colocated=colocated)
+        pages = db.bucket("pages")
+        db["session"], pages["hot"] = "Ada", PAGE
+        pages.queue("mail").push(PAGE)
+        assert pages.rate_limit("user", 1, 3600)
+        with pages.lock("lock", ttl=600):
+            for number in range(1000):
+                pages[f"page:{number}"] = PAGE
+                assert pages.get("hot")
+        until(lambda: db.metrics()["cache_bytes"] == size(pages) <= 2_000_000)
+        assert size(pages) > 1_800_000 and pages.get("page:999") and not pages.get("page:0")
+        assert db["session"] and pages.queue("mail").stats().waiting == 1 and not pages.rate_limit("user", 1, 3600)
+        metrics = db.metrics()
+        assert (metrics["cache_hits"], metrics["cache_misses"]) == (1001, 1)
+        assert metrics["cache_evictions"] == 1001 - pages.count()
+
+
+def test_max_bytes_counts_earlier_values_and_those_of_a_backup(tmp_path: Path) -> None:
+    with ringkeep.open(partitions=8, timeout_ms=60_000) as db:
+        db.cluster.create_bucket("pages")
+        pages = db.bucket("pages")
+        pages.put_many((str(number), PAGE) for number in range(2000))
+        db.cluster.alter_bucket("pages", max_bytes=1_000_000)
+        until(lambda: 900_000 < db.metrics()["cache_bytes"] == size(pages) <= 1_000_000)
+        db.cluster.backup_file(tmp_path / "backup").wait()
+    with ringkeep.open(timeout_ms=60_000) as db:
+        db.cluster.restore_file(tmp_path / "backup").wait()
+        until(lambda: 900_000 < db.metrics()["cache_bytes"] == size(db.bucket("pages")))
+
+
+def test_a_cache_makes_room_before_the_memory_is_full() -> None:
+    with ringkeep.open(memory_bytes=64 << 20, timeout_ms=60_000) as db:
+        db.cluster.create_bucket("pages", max_bytes=1 << 40)
+        for number in range(8000):
+            db.bucket("pages").put(str(number), PAGE)
+        db["session"] = "Ada"
+        assert db.bucket("pages").count() > 500
+
+
+FULL_DISK = """
+import os, sys
+from ringkeep.django import RingkeepCache
+cache = RingkeepCache(sys.argv[1], {})
+cache.set("django.contrib.sessions.cache1", "Ada", None)
+for number in range(4000):
+    cache.set(number, os.urandom(50_000))
+assert cache.get(3999) and cache.get("django.contrib.sessions.cache1")
+"""
+
+
+def test_the_cache_of_django_makes_room_before_the_disk_is_full_and_keeps_its_sessions(tmp_path: Path) -> None:
+    if subprocess.run("unshare --mount true", shell=True, capture_output=True).returncode != 0:
+        pytest.skip("the tests with a full disk need root")
+    script = 'mount -t tmpfs -o size=128m disk "$2" && exec "$0" -c "$1" "$2/data"'
+    command = ["unshare", "--mount", "sh", "-c", script, sys.executable, FULL_DISK, str(tmp_path)]
+    subprocess.run(command, check=True, env=os.environ | {"RINGKEEP_TIMEOUT_MS": "60000"})
+
+
+linux = pytest.mark.skipif(sys.platform != "linux", reason="only Linux counts the memory and the reads of a process")
+
+
+@linux
+@pytest.mark.parametrize("kind", ["strong", "eventual"])
+def test_long_keys_and_large_values_stay_within_memory_bytes(run: Run, tmp_path: Path, kind: str) -> None:
+    code = """
+        import os, sys, ringkeep
+        def mebibytes(field):
+            return next(int(line.split()[1]) for line in open("/proc/self/status") if line.startswith(field)) / 1024
+        before = mebibytes("RssAnon")
+        db = ringkeep.open(sys.argv[1], memory_bytes=64 << 20, kind=sys.argv[2], timeout_ms=60_000)
+        for count, key, value in (100, b"", bytes(1 << 20)), (16_000, os.urandom(3000), b"v"):
+            for number in range(count):
+                db.put(b"%d" % number + key, value)
+        print(mebibytes("VmHWM") - mebibytes("RssFile") - before)
+    """
+    assert float(run(code, str(tmp_path), kind).stdout) <= 80
+
+
+@linux
+def test_a_scan_reads_each_large_value_only_a_few_times(run: Run, tmp_path: Path) -> None:
+    code = """
+        import sys, ringkeep
+        def read():
+            return int(open("/proc/self/io").readline().split()[1])
+        db = ringkeep.open(sys.argv[1], memory_bytes=64 << 20, timeout_ms=60_000)
+        for number in range(400):
+            db.put(str(number), bytes(250_000))
+        before = read()
+        assert db.count() == 400
+        print(read() - before)
+    """
+    assert int(run(code, str(tmp_path)).stdout) < 25 * 400 * 250_000

@@ -1,0 +1,63 @@
+"""The Redis port of a node in this process: limits of scripts, blocking pops, and buckets that evict."""
+
+from __future__ import annotations
+
+import time
+from collections.abc import Iterator
+from pathlib import Path
+
+import pytest
+import redis
+import ringkeep
+from conftest import TIMEOUT, Run, free_port
+
+
+@pytest.fixture
+def port() -> int:
+    return free_port()
+
+
+@pytest.fixture
+def node(port: int) -> Iterator[ringkeep.Node]:
+    with ringkeep.open(config={"redis": {"listen": f"127.0.0.1:{port}"}}, timeout_ms=60_000) as node:
+        yield node
+
+
+@pytest.fixture
+def client(node: ringkeep.Node, port: int) -> redis.Redis:
+    return redis.Redis("127.0.0.1", port, socket_timeout=TIMEOUT, protocol=2)
+
+
+def test_a_deep_recursion_and_a_long_invalid_script_are_refused(client: redis.Redis) -> None:
+    with pytest.raises(redis.ResponseError, match="exceeded its limit"):
+        client.eval("local function walk(n) while n == 150000 do end return 1 + walk(n + 1) end return walk(1)", 0)
+    with pytest.raises(redis.ResponseError, match="compiling"):
+        client.script_load("=" * 1_000_000)
+
+
+def test_a_blocked_pop_of_several_elements_gets_no_batch_with_a_hole(client: redis.Redis) -> None:
+    first, second = (client.connection_pool.get_connection() for _ in range(2))
+    for key in "abcde":
+        first.send_command("BLMPOP", 0, 1, key, "LEFT", "COUNT", 4)
+        time.sleep(0.1)
+        second.send_command("BLPOP", key, 0)
+        time.sleep(0.1)
+        client.rpush(key, *"12345")
+        assert b"".join(first.read_response()[1]) in b"12345" and second.read_response()
+
+
+def test_a_database_with_max_bytes_evicts_collections_with_their_pages(node: ringkeep.Node, client: redis.Redis) -> None:
+    client.set("first", 1)
+    [name] = (bucket.name for bucket in node.cluster.buckets() if bucket.colocated)
+    node.cluster.alter_bucket(name, max_bytes=500_000)
+    for number in range(100):
+        client.rpush(f"list:{number}", *[bytes(500)] * 100)
+    deadline = time.monotonic() + TIMEOUT
+    while not 3 <= client.dbsize() <= 10:
+        assert time.monotonic() < deadline
+        time.sleep(0.1)
+
+
+def test_a_process_that_runs_a_node_without_its_redis_port_says_so(run: Run, tmp_path: Path, port: int) -> None:
+    ringkeep.open(tmp_path, attach=True, config={"redis": {"listen": f"127.0.0.1:{port}"}}).close()
+    assert "the Redis port is closed" in run("import ringkeep, sys; ringkeep.from_env(sys.argv[1])", str(tmp_path)).stderr
