@@ -22,7 +22,7 @@ def patient(monkeypatch: pytest.MonkeyPatch, tmp_path: Path) -> None:
     monkeypatch.chdir(tmp_path)
 
 
-@pytest.mark.parametrize("store", ["from_env('data')", "connect(node.address, timeout=60)"], ids=["node", "client"])
+@pytest.mark.parametrize("store", ["from_env('data')", "connect(f'ringkeep://{node.address}', timeout=60)"])
 def test_the_workers_of_multiprocessing_use_inherited_handles(run: Run, store: str) -> None:
     run(
         f"""
@@ -85,7 +85,10 @@ def wsgi(environ, start_response):
 
 folders = {"data_folder_in": "broker", "data_folder_out": "broker"}
 app = celery.Celery(broker="filesystem://", broker_transport_options=folders)
-count = app.task(name="count")(lambda: db.incr("count"))
+
+@app.task(name="count")
+def count():
+    return db.incr("count")
 """
 
 

@@ -23,7 +23,7 @@ def node() -> Iterator[ringkeep.Node]:
 def test_a_loop_outlasts_an_outage_and_close_waits_for_its_job(tmp_path: Path) -> None:
     address = f"127.0.0.1:{free_port()}"
     with ringkeep.open(tmp_path, listen=address, create=True):
-        db = ringkeep.connect(address)
+        db = ringkeep.connect(f"ringkeep://{address}")
     began = threading.Event()
 
     def work() -> None:
@@ -47,7 +47,7 @@ def test_a_loop_outlasts_an_outage_and_close_waits_for_its_job(tmp_path: Path) -
 
 def test_work_that_outlasts_close_keeps_its_job_and_its_lock(node: ringkeep.Node) -> None:
     node.queue("mail").push("job")
-    db = ringkeep.connect(str(node.address), timeout=TIMEOUT)
+    db = ringkeep.connect(f"ringkeep://{node.address}", timeout=TIMEOUT)
     job = db.queue("mail", max_attempts=1).claim(lease=3600)
     assert job
     with pytest.raises(ringkeep.errors.Closed), job, db.lock("lock", ttl=3600):

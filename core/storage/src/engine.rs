@@ -11,7 +11,6 @@ use bytes::{Bytes, BytesMut};
 use smallvec::SmallVec;
 
 use crate::key::{Bounds, DATA, STRONG, is_own};
-use ringkeep_base::account::Scope;
 use ringkeep_base::env::BoxFuture;
 use ringkeep_base::error::{Error, Result};
 use ringkeep_base::settings::Durability;
@@ -196,26 +195,28 @@ impl ScanPage {
         self.items.iter().map(|(key, value)| key.len() + value.len()).sum()
     }
 
-    /// Returns the items, but only the keys of values above a size. For callers that hold pages of many
-    /// ranges and may need few of their items.
-    #[must_use]
-    pub fn without_values_above(self, bytes_max: usize) -> Vec<(Bytes, Option<Bytes>)> {
+    /// Leaves out the values above a size. Copies the rest, because a slice keeps its whole block in memory.
+    pub(crate) fn without_values_above(self, bytes_max: usize) -> SmallPage {
         let is_small = |value: &Bytes| value.len() <= bytes_max;
-        // A slice keeps its whole block in memory. So copy what may share a block with a large value. A client
-        // could also choose a page that ends just before one.
-        let copies = Scope::current().is_some() || !self.items.iter().all(|(_, value)| is_small(value));
         let size = |(key, value): &(Bytes, Bytes)| key.len() + if is_small(value) { value.len() } else { 0 };
-        let mut buffer = BytesMut::with_capacity(if copies { self.items.iter().map(size).sum() } else { 0 });
-        let mut kept = |bytes: Bytes| {
-            if !copies {
-                return bytes;
-            }
+        let mut buffer = BytesMut::with_capacity(self.items.iter().map(size).sum());
+        let mut copy = |bytes: Bytes| {
             buffer.extend_from_slice(&bytes);
             buffer.split().freeze()
         };
         let items = self.items.into_iter();
-        items.map(|(key, value)| (kept(key), Some(value).filter(is_small).map(&mut kept))).collect()
+        let items = items.map(|(key, value)| (copy(key), Some(value).filter(is_small).map(&mut copy)));
+        SmallPage { items: items.collect(), more: self.more }
     }
+}
+
+/// One page of `Engine::scan_small`.
+#[derive(Debug)]
+pub struct SmallPage {
+    /// The keys in order, each with its value if that is small.
+    pub items: Vec<(Bytes, Option<Bytes>)>,
+    /// Whether the range may contain more items after this page.
+    pub more: bool,
 }
 
 /// The keys and values that a range had at one moment, in key order.
@@ -383,6 +384,15 @@ pub trait Engine: Send + Sync + fmt::Debug {
     /// # Errors
     /// The same as for `get`.
     fn scan(&self, from: &[u8], to: &[u8], items_max: usize, bytes_max: usize) -> Result<ScanPage>;
+
+    /// Like `scan`, but returns only the key of a value above `bytes_max`. For callers that hold pages of many
+    /// ranges and may need few of their items.
+    ///
+    /// # Errors
+    /// The same as for `get`.
+    fn scan_small(&self, from: &[u8], to: &[u8], items_max: usize, bytes_max: usize) -> Result<SmallPage> {
+        Ok(self.scan(from, to, items_max, bytes_max)?.without_values_above(bytes_max))
+    }
 
     /// Takes a snapshot of the user data with `from <= key < to`. The caller prevents writes to this range during
     /// the call. The snapshot holds the entries that are in memory, and keeps the table files of the others.

@@ -20,7 +20,7 @@ use ringkeep_commands::collections::is_anchor;
 use ringkeep_commands::{Command, KEYS_MAX, pack};
 use ringkeep_peers::{current, gone};
 use ringkeep_ring::Topology;
-use ringkeep_ring::shard::{Position, ShardId, Term};
+use ringkeep_ring::shard::{ShardId, Term};
 use ringkeep_storage::key::{after, prefix_bounds};
 use ringkeep_storage::{NextKeys, refill};
 use ringkeep_wire::listing::{Listed, Listing, share};
@@ -34,27 +34,8 @@ const COLLECTED_MAX: u64 = 512;
 /// Number of keys that are read before other tasks get a turn, in about a millisecond.
 const PIECE_ITEMS: usize = 1_024;
 
-/// The work of one search in the engine. Even if it finds nothing, it may read a block with a large value.
+/// The work of one search in the engine. Even if it finds nothing, it may read a block of each run.
 const SEEK_WORK: usize = 256 << 10;
-
-/// A search that has found a large value, or nothing. Each page of a scan would otherwise read that block again.
-#[derive(Debug)]
-pub(crate) struct Seek {
-    position: Position,
-    /// Engine keys: the range, and the first key in it.
-    from: Bytes,
-    end: Bytes,
-    found: Option<Bytes>,
-}
-
-impl Seek {
-    fn answers(&self, position: Position, from: &Bytes, end: &Bytes) -> bool {
-        self.position == position
-            && self.end == end
-            && self.from <= from
-            && self.found.as_ref().is_none_or(|key| from <= key)
-    }
-}
 
 /// The read position in one shard.
 struct Cursor {
@@ -224,28 +205,14 @@ impl Leader {
         if cursor.ready.is_empty()
             && let Some(from) = cursor.next.take()
         {
-            let mut state = cursor.shard.state.lock();
-            let position = state.backlog.position();
-            if let Some(seek) =
-                state.last_seek.as_ref().filter(|seek| seek.answers(position, &from, &cursor.end))
-            {
-                let Some(key) = seek.found.clone() else { return Ok(None) };
-                cursor.next = Some(after(&key));
-                cursor.ready.push((Bytes::new(), None));
-                return Ok(Some(keys::user_key(key)));
-            }
-            let page = self.deps.engine().scan(&from, &cursor.end, items(cursor.taken), bytes_max)?;
-            if state.leading.is_some() && page.items.first().is_none_or(|(_, value)| value.len() > bytes_max)
-            {
-                let found = page.items.first().map(|(key, _)| Bytes::copy_from_slice(key));
-                state.last_seek = Some(Box::new(Seek { position, from, end: cursor.end.clone(), found }));
-            }
+            let state = cursor.shard.state.lock();
+            let page = self.deps.engine().scan_small(&from, &cursor.end, items(cursor.taken), bytes_max)?;
             drop(state);
             cursor.next = page.items.last().filter(|_| page.more).map(|(key, _)| after(key));
             account::work(SEEK_WORK);
             cursor.taken += page.items.len();
             cursor.ready.reserve(page.items.len());
-            for (key, bytes) in page.without_values_above(bytes_max).into_iter().rev() {
+            for (key, bytes) in page.items.into_iter().rev() {
                 account::hold(ITEM_BYTES + key.len() + bytes.as_ref().map_or(0, Bytes::len))?;
                 cursor.ready.push((keys::user_key(key), bytes.as_ref().map(Record::decode).transpose()?));
             }

@@ -16,7 +16,6 @@ use super::elect::FoundLeader;
 use super::keys::{self, HardState};
 use super::leading::Leading;
 use super::leases::{HeldLease, Holders};
-use super::list::Seek;
 use super::outcomes::{Outcomes, ShardOutcomes};
 use super::record::Record;
 use ringkeep_base::error::{Error, ErrorKind, Result};
@@ -69,7 +68,6 @@ pub(crate) struct State {
     pub(crate) term_lsn: Option<Lsn>,
     /// The last engine batch with data from a leader. Answers wait for it according to the durability setting.
     pub(crate) written: Option<Lsn>,
-    pub(crate) last_seek: Option<Box<Seek>>,
     /// Whether the replica was deleted. If the node needs one again, it creates a new replica.
     dropped: bool,
 }
@@ -122,7 +120,6 @@ impl Shard {
             checkpoints: BTreeMap::new(),
             term_lsn: None,
             written: None,
-            last_seek: None,
             dropped: false,
         };
         let (state, electing) = (Mutex::new(state), tokio::sync::Mutex::new(None));

@@ -35,6 +35,10 @@ pub struct MemoryShares {
     pub backlogs: u64,
     /// The times at which the values of caches were read.
     pub recency: u64,
+    /// The deleted keys of eventual buckets that wait for their collection.
+    pub collection: u64,
+    /// The Merkle trees of one eventual bucket.
+    pub trees: u64,
     /// The messages that wait for one other node. Most of their bytes belong to requests, too.
     pub peer: u64,
 }
@@ -66,6 +70,8 @@ impl Settings {
             outcomes: (sixteenth / 4).max(MIB),
             backlogs: sixteenth.max(4 * MIB),
             recency: sixteenth / 4,
+            collection: sixteenth.max(MIB),
+            trees: sixteenth,
             peer: (2 * sixteenth).max(16 * MIB),
         }
     }

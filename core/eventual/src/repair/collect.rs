@@ -9,6 +9,8 @@ use std::collections::{BTreeMap, VecDeque};
 use std::sync::Arc;
 use std::time::Duration;
 
+use bytes::Bytes;
+
 use super::gc_participant::{GcParticipant, GcReplies, keep_confirmed};
 use crate::Context;
 use crate::replica::{PageQuery, ReplicaItem};
@@ -30,8 +32,6 @@ const PAGE_ITEMS: usize = 128;
 const PAGE_BYTES: usize = 256 << 10;
 /// Keys confirmed together: enough to share one disk sync, few enough not to delay other requests.
 const BATCH: usize = 256;
-/// Most keys that wait for collection; they take some tens of megabytes.
-const PENDING_MAX: usize = 1 << 18;
 /// Bounds, in milliseconds, of the delay before unconfirmed keys are tried again.
 const RETRY_MS: (u64, u64) = (1_000, 60_000);
 
@@ -54,7 +54,12 @@ struct Confirmed {
     /// The nodes that may hold the keys. If they change, the confirmations are void.
     holder_set: HolderSet,
     request: GcRequest,
+    /// The memory of the keys.
+    bytes: usize,
 }
+
+/// The last key that a scan has read.
+type Cursor = (BucketId, Bytes);
 
 #[derive(Debug, Default)]
 struct State {
@@ -62,7 +67,7 @@ struct State {
     pending: VecDeque<Confirmed>,
     /// The position where the scan of a partition stopped, and when the part before it has something to
     /// collect.
-    stopped: BTreeMap<PartitionId, (Option<ReplicaItem>, u64)>,
+    stopped: BTreeMap<PartitionId, (Option<Cursor>, u64)>,
     /// Unavailable members, with the number of partitions where they block collection.
     waits_for: BTreeMap<NodeNumber, u32>,
     /// Keys that some owners have collected and others not yet.
@@ -143,13 +148,18 @@ impl Collector {
             for node in &away {
                 *waits_for.entry(*node).or_insert(0) += 1;
             }
-            let full = self.collected().pending >= PENDING_MAX as u64;
-            if away.is_empty() && !full {
+            if away.is_empty() && !self.is_full() {
                 self.look_through(&topology, partition, &mut waits_for).await;
             }
         }
         self.order_due().await;
         self.state.lock().waits_for = waits_for;
+    }
+
+    /// Whether the keys that wait for collection have used up their memory.
+    fn is_full(&self) -> bool {
+        let bytes: usize = self.state.lock().pending.iter().map(|confirmed| confirmed.bytes).sum();
+        bytes as u64 >= self.context.settings.memory().collection
     }
 
     fn is_here(&self, node: NodeNumber) -> bool {
@@ -189,7 +199,9 @@ impl Collector {
         let mut stopped = false;
         loop {
             let began = self.context.env.now();
-            let Ok(page) = self.context.replica.page(&page_after(partition, after.as_ref())) else {
+            let Ok(page) =
+                self.context.replica.page(&PageQuery::of(partition, after.clone(), PAGE_ITEMS, PAGE_BYTES))
+            else {
                 // The copy is damaged or the engine closed; try again much later.
                 due_ms = due_ms.min(self.context.env.unix_ms() + RETRY_MS.1);
                 break;
@@ -209,8 +221,13 @@ impl Collector {
                 self.state.lock().stopped.insert(partition, (after, due_ms));
                 break;
             }
-            after = page.items.into_iter().next_back();
+            after = page.items.last().map(|item| (item.bucket, Bytes::copy_from_slice(&item.key)));
             if !page.more || after.is_none() {
+                break;
+            }
+            if self.is_full() {
+                self.state.lock().stopped.insert(partition, (after, due_ms));
+                due_ms = self.context.env.unix_ms();
                 break;
             }
         }
@@ -249,7 +266,8 @@ impl Collector {
                 *due_ms = now_ms.saturating_add(ahead_ms).min(*due_ms);
                 continue;
             }
-            let key = item.key.clone();
+            // A slice would keep its whole page in memory.
+            let key = Bytes::copy_from_slice(&item.key);
             let settled = SettledItem { key, hash: record.hash().0, truncate: collect == Collect::Truncate };
             match found.last_mut().filter(|(bucket, batch)| *bucket == item.bucket && batch.len() < BATCH) {
                 Some((_, batch)) => batch.push(settled),
@@ -303,7 +321,8 @@ impl Collector {
         let past = Time::from_unix_ms(past.unix_ms().saturating_add(behind_ms));
         planted!(CollectWithoutWaiting => let past = Time::default());
         let holder_set = topology.replica_set(partition, bucket_settings).holder_set();
-        self.state.lock().pending.push_back(Confirmed { past, holder_set, request });
+        let bytes = request.items.iter().map(|item| 2 * size_of::<SettledItem>() + item.key.len()).sum();
+        self.state.lock().pending.push_back(Confirmed { past, holder_set, request, bytes });
         Ok(())
     }
 
@@ -426,9 +445,4 @@ impl Collector {
     fn peer_timeout_ms(&self) -> u64 {
         u64::try_from(self.peer_timeout.as_millis()).unwrap_or(u64::MAX)
     }
-}
-
-fn page_after(partition: PartitionId, after: Option<&ReplicaItem>) -> PageQuery {
-    let after = after.map(|item| (item.bucket, item.key.clone()));
-    PageQuery::of(partition, after, PAGE_ITEMS, PAGE_BYTES)
 }

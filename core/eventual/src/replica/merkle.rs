@@ -78,6 +78,12 @@ impl Tree {
         (BITS_MIN..BITS_MAX).find(|bits| keys <= LEAF_KEYS_BUILT << bits).unwrap_or(BITS_MAX)
     }
 
+    /// The depth of the largest tree that fits into this much memory.
+    #[must_use]
+    pub fn bits_within(bytes: u64) -> u8 {
+        (BITS_MIN..=BITS_MAX).rfind(|bits| (size_of::<u128>() as u64) << bits <= bytes).unwrap_or(BITS_MIN)
+    }
+
     /// The depth in bits.
     #[must_use]
     pub fn bits(&self) -> u8 {
@@ -131,13 +137,13 @@ impl Tree {
 
     /// Whether it has too few leaves for its keys.
     #[must_use]
-    pub fn crowded(&self) -> bool {
-        self.bits < BITS_MAX && self.keys > LEAF_KEYS_MAX << self.bits
+    pub fn crowded(&self, bits_max: u8) -> bool {
+        self.bits < bits_max && self.keys > LEAF_KEYS_MAX << self.bits
     }
 
     /// Merges leaves until their number suits the keys.
-    pub fn fit(&mut self) {
-        while self.bits > BITS_MIN && self.keys <= LEAF_KEYS_BUILT << (self.bits - 1) {
+    pub fn fit(&mut self, bits_max: u8) {
+        while self.bits > Self::bits_for(self.keys).min(bits_max) {
             self.bits -= 1;
             let upper = self.leaves.split_off(1 << self.bits);
             for (leaf, other) in self.leaves.iter_mut().zip(upper) {
@@ -300,13 +306,13 @@ mod tests {
         let all: Vec<_> = (0..5_000_u16).map(|number| (number, Some(u64::from(number)))).collect();
         let (mut tree, _) = replay(16, &all);
         let (mut shallow, _) = replay(BITS_MIN, &all);
-        assert!(shallow.crowded() && !tree.crowded());
-        tree.fit();
+        assert!(shallow.crowded(BITS_MAX) && !tree.crowded(BITS_MAX));
+        tree.fit(BITS_MAX);
         let per_leaf = tree.keys() >> tree.bits();
         assert!((4..=8).contains(&per_leaf), "{per_leaf} keys a leaf");
         assert_eq!(tree.total(), shallow.total());
         assert!(descend(&tree, &shallow).is_empty());
-        shallow.fit();
+        shallow.fit(BITS_MAX);
         assert_eq!(shallow.bits(), BITS_MIN);
     }
 

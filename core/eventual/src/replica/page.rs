@@ -173,7 +173,7 @@ impl Replica {
     }
 }
 
-/// The work of one search in the engine. Even if it finds nothing, it may read a block with a large value.
+/// The work of one search in the engine. Even if it finds nothing, it may read a block of each run.
 const SEEK_WORK: usize = 256 << 10;
 
 /// A page while it is read. Each copy has its keys in order, and the page merges them.
@@ -372,13 +372,13 @@ impl Source {
     fn next_key(&mut self, replica: &Replica) -> Result<Option<Bytes>> {
         if self.items.is_empty() && !self.exhausted {
             let (items_max, bytes_max) = self.chunk;
-            let page = replica.engine.scan(&self.from, &self.to, items_max, bytes_max)?;
+            let page = replica.engine.scan_small(&self.from, &self.to, items_max, bytes_max)?;
             if let Some((last, _)) = page.items.last() {
                 self.from = after(last);
             }
             account::work(SEEK_WORK);
             self.exhausted = !page.more || page.items.is_empty();
-            for (key, record) in page.without_values_above(bytes_max) {
+            for (key, record) in page.items {
                 account::hold(ITEM_BYTES + key.len() + record.as_ref().map_or(0, Bytes::len))?;
                 self.items.push_back((split_data_key(&key)?, record));
             }

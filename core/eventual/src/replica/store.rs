@@ -40,6 +40,8 @@ pub struct Limits {
     pub version_vector_entries_max: usize,
     /// Most bytes of all fallback copies.
     pub fallback_bytes_max: u64,
+    /// Most bytes of the Merkle trees of one bucket.
+    pub tree_bytes_max: u64,
     /// Milliseconds after which a record in flight is refused as stale.
     pub record_age_max_ms: u64,
     /// Milliseconds by which a peer's clock may be ahead and still raise this node's.
@@ -59,6 +61,7 @@ impl Limits {
             },
             version_vector_entries_max: settings.limits.version_vector_entries as usize,
             fallback_bytes_max: settings.limits.fallback_bytes,
+            tree_bytes_max: settings.memory().trees,
             record_age_max_ms: settings.limits.record_age_ms,
             clock_skew_max_ms: settings.limits.clock_skew_ms,
             peer_timeout: Duration::from_millis(settings.timeouts.peer_ms),
@@ -165,7 +168,7 @@ impl Replica {
             clock: RecordClock::new(env.clone(), hlc, &limits),
             locks: KeyLocks::new(),
             unsynced: Unsynced::new(Arc::clone(&engine)),
-            trees: Trees::new(partitions, Arc::clone(&copies), stored),
+            trees: Trees::new(partitions, limits.tree_bytes_max, Arc::clone(&copies), stored),
             gc_schedule: GcSchedule::new(env.clone(), partitions),
             sessions: None,
             engine,

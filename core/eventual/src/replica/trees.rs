@@ -12,7 +12,7 @@ use tokio::sync::Notify;
 
 use super::copies::Copies;
 use super::copies::CopyState;
-use super::merkle::{BITS_MIN, Region, Tree, short};
+use super::merkle::{BITS_MAX, BITS_MIN, Region, Tree, short};
 use super::page::PageQuery;
 use super::store::Replica;
 use ringkeep_base::CollectMap;
@@ -37,6 +37,8 @@ pub(super) type Forest = BTreeMap<BucketId, Tree>;
 pub struct Trees {
     copies: Arc<Copies>,
     slots: Vec<Slot>,
+    /// Trees grow no deeper. Their leaves then get more keys.
+    bits_max: u8,
     /// Set when the trees are stored. Later writes are refused, as the stored trees would miss them.
     sealed: AtomicBool,
     built: AtomicU64,
@@ -96,6 +98,7 @@ impl Trees {
     /// Creates the trees of existing copies from those that were stored. The others are unknown.
     pub(super) fn new(
         partitions: u32,
+        bytes_max: u64,
         copies: Arc<Copies>,
         mut stored: BTreeMap<PartitionId, (CopyNumber, Forest)>,
     ) -> Self {
@@ -110,6 +113,7 @@ impl Trees {
         Self {
             copies,
             slots,
+            bits_max: Tree::bits_within(bytes_max / u64::from(partitions.max(1))),
             sealed: AtomicBool::new(false),
             built: AtomicU64::new(0),
             wanted: Notify::new(),
@@ -140,8 +144,11 @@ impl Trees {
         let mut state = slot.state.lock();
         state.meet(change.generation);
         let followed = state.follow(change).unwrap_or(false);
-        let crowded =
-            state.ready.as_ref().and_then(|ready| ready.get(&change.bucket)).is_some_and(Tree::crowded);
+        let crowded = state
+            .ready
+            .as_ref()
+            .and_then(|ready| ready.get(&change.bucket))
+            .is_some_and(|tree| tree.crowded(self.bits_max));
         if !followed {
             (state.ready, state.build) = (None, None);
         }
@@ -278,7 +285,7 @@ impl Trees {
             let (Some(copy), Some(slot)) = (*held, self.slot(*partition)) else { return false };
             let mut state = slot.state.lock();
             state.meet(copy.generation);
-            state.ready.as_ref().is_none_or(|ready| ready.values().any(Tree::crowded))
+            state.ready.as_ref().is_none_or(|ready| ready.values().any(|tree| tree.crowded(self.bits_max)))
         };
         self.copies.all().into_iter().filter(wanted).map(|(partition, _)| partition).collect()
     }
@@ -341,7 +348,9 @@ impl Replica {
         if let Some(mut state) = self.trees.ready(partition, open.state)
             && let Some(forest) = &mut state.ready
         {
-            forest.entry(bucket).or_insert_with(|| Tree::new(Tree::bits_for(keys).min(BUILD_BITS)));
+            forest
+                .entry(bucket)
+                .or_insert_with(|| Tree::new(Tree::bits_for(keys).min(BUILD_BITS).min(self.trees.bits_max)));
         }
     }
 
@@ -373,7 +382,7 @@ impl Replica {
             state.build = Some(build);
             return Ok(Some(bytes));
         }
-        build.forest.values_mut().for_each(Tree::fit);
+        build.forest.values_mut().for_each(|tree| tree.fit(self.trees.bits_max));
         state.ready = Some(build.forest);
         self.trees.built.fetch_add(1, Ordering::Relaxed);
         Ok(None)
@@ -417,7 +426,7 @@ impl Build {
         if self.cursor.as_ref().is_some_and(|(last, _)| *last != bucket)
             && let Some(done) = self.cursor.as_ref().and_then(|(last, _)| self.forest.get_mut(last))
         {
-            done.fit();
+            done.fit(BITS_MAX);
         }
         let tree = self.forest.entry(bucket).or_insert_with(|| {
             let keys = known.and_then(|known| known.get(&bucket)).map_or(0, Tree::keys);

@@ -154,12 +154,16 @@ impl Compaction {
         let above = if has_garbage { view.all.split_at(self.target + 1).1 } else { &[] };
         let mut newer = Newer { runs: without(above, &self.ids()), entries: None };
         let mut writer = files.writer(depth(self.target, base(view, table_bytes)), table_bytes);
-        while let Some((key, value)) = entries.next()? {
+        while let Some(entry) = entries.next_start()? {
             if !go_on() {
                 return Ok(None);
             }
-            if !newer.contains(&key)? && (value.is_some() || self.needs_tombstone(view, &key)?) {
-                writer.write((key, value))?;
+            let key = &entry.key.user_key;
+            if !newer.contains(key)? && (!entry.is_tombstone() || self.needs_tombstone(view, key)?) {
+                writer.write_entry(entry)?;
+                while let Some(chunk) = entries.next_chunk()? {
+                    writer.write_entry(chunk)?;
+                }
             }
         }
         let tables = writer.finish()?;
@@ -177,7 +181,7 @@ impl Compaction {
     /// Whether an older run may contain a key. Only a rewrite has the time to look it up.
     fn needs_tombstone(&self, view: &View, key: &[u8]) -> Result<bool> {
         for table in view.below(self.target).iter().filter_map(|run| table_for(run, key)) {
-            if self.kind != Kind::Rewrite || table.get(Hashed::new(key))?.is_some() {
+            if self.kind != Kind::Rewrite || table.first_entry(Hashed::new(key))?.is_some() {
                 return Ok(true);
             }
         }
@@ -197,7 +201,7 @@ impl Newer {
         if let Some(entries) = &mut self.entries {
             for _ in 0..SKIPPED_MAX {
                 match entries.peek()? {
-                    Some(next) if next < key => drop(entries.next()?),
+                    Some(next) if next < key => entries.skip()?,
                     next => return Ok(next == Some(key)),
                 }
             }

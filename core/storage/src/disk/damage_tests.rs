@@ -443,3 +443,33 @@ fn a_file_that_cannot_be_read_counts_as_damaged() {
     let broken = std::io::Error::from_raw_os_error(5);
     assert_eq!(table_error(lsm_tree::Error::Io(broken)).kind(), ErrorKind::Corruption);
 }
+
+#[test]
+fn a_large_value_is_whole_or_lost_and_a_restart_remembers_its_damage() {
+    let large = |number| Bytes::from(value(number).repeat(6_000));
+    let sample = Sample::after(|engine| {
+        let mut batch = Batch::new();
+        (0..3).for_each(|number| batch.put(key(number), large(number)));
+        (3..COUNT).for_each(|number| batch.delete(key(number)));
+        engine.apply(batch).unwrap();
+        engine.flush().unwrap();
+        engine.close().unwrap();
+    });
+    let tables = files(&sample.whole.join("tables/tables"));
+    let table = tables.iter().max_by_key(|file| fs::metadata(file).unwrap().len()).unwrap();
+    // The first, a middle and the last chunk of the second value.
+    for offset in [213_000, 300_000, 419_000] {
+        let path = sample.with(table, |bytes| bytes[offset] ^= 1);
+        let engine = open(path).unwrap();
+        assert_eq!(engine.get(&key(1)).unwrap_err().kind(), ErrorKind::Corruption);
+        drop(engine);
+
+        let engine = open(path).unwrap();
+        let reported = wait(engine.damaged());
+        assert_eq!([0, 1, 2].map(|number| names(&reported, number)), [false, true, false]);
+        wait(engine.accept_damage(Older::Shown)).unwrap();
+        compact_all(&engine).unwrap();
+        let page = engine.scan(&[1], &[2], 100, usize::MAX).unwrap();
+        assert!(page.items == [0, 2].map(|number| (key(number), large(number))));
+    }
+}

@@ -167,7 +167,7 @@ impl Shared {
         let (mut entries, mut batch) = (self.entries(&drop.next, to, STEP_ENTRIES)?, Batch::new());
         let mut last = None;
         for read in 0..STEP_ENTRIES {
-            last = entries.next((read, STEP_ENTRIES - read))?;
+            last = entries.next_start((read, STEP_ENTRIES - read))?;
             match &last {
                 // A slice would keep its block in memory.
                 Some((key, Some(_))) => batch.delete(Bytes::copy_from_slice(key)),

@@ -9,7 +9,7 @@ use super::dropped::Dropped;
 use super::table::{Entry, MemoryTable, hash};
 
 /// Entries read from the memtable at a time.
-const CHUNK: usize = 1_024;
+const CHUNK: usize = 256;
 
 /// Iterator over the entries to flush.
 pub(super) struct Entries<'a> {

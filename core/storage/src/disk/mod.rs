@@ -3,6 +3,7 @@
 //! returned: the engine reports the file and the lost keys, and keeps serving the rest.
 
 mod background;
+mod chunks;
 mod compaction;
 mod damage;
 #[cfg(test)]
@@ -60,8 +61,9 @@ use std::time::Duration;
 use bytes::Bytes;
 
 use self::directory::Directory;
+use self::scan::PageLimits;
 use self::shared::Shared;
-use super::engine::{Batch, Cached, Engine, EngineStats, Lost, Lsn, Older, Opening, ScanPage};
+use super::engine::{Batch, Cached, Engine, EngineStats, Lost, Lsn, Older, Opening, ScanPage, SmallPage};
 use ringkeep_base::account;
 use ringkeep_base::env::BoxFuture;
 use ringkeep_base::error::{Error, ErrorKind, Result};
@@ -209,8 +211,19 @@ impl Engine for DiskEngine {
     }
 
     fn scan(&self, from: &[u8], to: &[u8], items_max: usize, bytes_max: usize) -> Result<ScanPage> {
-        account::read_disk(|| self.shared.scan(from, to, items_max, bytes_max))
-            .inspect(|page| account::work(page.byte_len()))
+        let limits = PageLimits { items_max, bytes_max, value_bytes_max: usize::MAX };
+        let (page, _) = account::read_disk(|| self.shared.scan(from, to, limits))?;
+        account::work(page.byte_len());
+        Ok(page)
+    }
+
+    fn scan_small(&self, from: &[u8], to: &[u8], items_max: usize, bytes_max: usize) -> Result<SmallPage> {
+        let limits = PageLimits { items_max, bytes_max, value_bytes_max: bytes_max };
+        let (page, unread) = account::read_disk(|| self.shared.scan(from, to, limits))?;
+        account::work(page.byte_len());
+        let mut page = page.without_values_above(bytes_max);
+        page.items.extend(unread.map(|key| (Bytes::copy_from_slice(&key), None)));
+        Ok(page)
     }
 
     fn snapshot(&self, from: &[u8], to: &[u8]) -> Result<crate::engine::Snapshot> {

@@ -4,6 +4,7 @@
 
 use std::sync::atomic::Ordering;
 
+use super::chunks;
 use super::shared::Shared;
 use super::sstable::{Hashed, table_error};
 use super::view::{View, table_for};
@@ -35,10 +36,13 @@ impl Shared {
             }
             let key = Hashed::new(&item.key.user_key);
             for older in view.below(index).iter().rev().filter_map(|run| table_for(run, key.0)) {
-                match older.get(key)? {
+                match older.first_entry(key)? {
                     // That tombstone has counted the versions below it.
                     Some(item) if item.is_tombstone() => break,
-                    Some(item) => found.push((older, (key.0.len() + item.value.len()) as u64)),
+                    Some(item) => {
+                        let bytes = key.0.len() + item.value.len() + chunks::bytes_after(&item);
+                        found.push((older, bytes as u64));
+                    }
                     None => {}
                 }
             }

@@ -2,13 +2,12 @@
 //! Simpler than the merge of `lsm-tree`, which also supports reads of old snapshots.
 
 use bytes::Bytes;
-use lsm_tree::{InternalValue, UserKey};
+use lsm_tree::InternalValue;
 
+use super::chunks;
 use super::sstable::table_error;
+use super::table::Entry;
 use ringkeep_base::error::Result;
-
-/// After a value of this size, a scan reads the next block only if it needs it. That block may be as large.
-pub(super) const LARGE_BYTES: usize = 1 << 20;
 
 /// An entry as `lsm-tree` returns it.
 pub(super) type Item = lsm_tree::Result<InternalValue>;
@@ -24,8 +23,8 @@ pub(super) struct Runs {
     /// Newest first.
     runs: Vec<Run>,
     to: Vec<u8>,
-    /// The key of the large value that was returned last, while the runs still stand at it.
-    returned: Option<UserKey>,
+    /// The run whose head was returned last, if that is a chunk. The runs still stand at its key.
+    returned: Option<usize>,
 }
 
 impl Runs {
@@ -52,7 +51,8 @@ impl Runs {
     }
 
     fn pass_returned(&mut self) -> Result<()> {
-        let Some(key) = self.returned.take() else { return Ok(()) };
+        let Some(key) = self.returned_chunk().map(|chunk| chunk.key.user_key.clone()) else { return Ok(()) };
+        self.returned = None;
         for run in self.runs.iter_mut().filter(|run| run.key() == Some(&key)) {
             run.advance(&self.to)?;
         }
@@ -60,8 +60,50 @@ impl Runs {
         Ok(())
     }
 
+    fn returned_chunk(&self) -> Option<&InternalValue> {
+        self.runs[self.returned?].head.as_ref()
+    }
+
     /// Returns the next key with its newest value.
-    pub(super) fn next(&mut self) -> Result<Option<(Bytes, Option<Bytes>)>> {
+    pub(super) fn next(&mut self) -> Result<Option<Entry>> {
+        let Some((key, start)) = self.next_start()?.map(into_entry) else { return Ok(None) };
+        Ok(Some((key, start.map(|start| self.complete(start)).transpose()?)))
+    }
+
+    /// The bytes of the last value that were not returned yet.
+    pub(super) fn unread_bytes(&self) -> usize {
+        self.returned_chunk().map_or(0, chunks::bytes_after)
+    }
+
+    /// Returns the whole value whose start was returned last.
+    pub(super) fn complete(&mut self, start: Bytes) -> Result<Bytes> {
+        if self.unread_bytes() == 0 {
+            return Ok(start);
+        }
+        let mut value = Vec::with_capacity(start.len() + self.unread_bytes());
+        value.extend_from_slice(&start);
+        while let Some(chunk) = self.next_chunk()? {
+            value.extend_from_slice(&chunk.value);
+        }
+        Ok(value.into())
+    }
+
+    /// Returns the next chunk of the last value.
+    pub(super) fn next_chunk(&mut self) -> Result<Option<InternalValue>> {
+        let Some(number) = self.returned.filter(|_| self.unread_bytes() > 0) else { return Ok(None) };
+        let Run { head: Some(head), rest } = &mut self.runs[number] else { return Ok(None) };
+        *head = chunks::expect_next(head, rest.next().transpose().map_err(table_error)?)?;
+        Ok(Some(head.clone()))
+    }
+
+    /// Passes the next key.
+    pub(super) fn skip(&mut self) -> Result<()> {
+        self.next_start()?;
+        self.pass_returned()
+    }
+
+    /// Returns the newest entry of the next key. Of a large value, that is the first chunk.
+    pub(super) fn next_start(&mut self) -> Result<Option<InternalValue>> {
         self.pass_returned()?;
         let Some(mut newest) = self.runs.first().map(|_| 0) else { return Ok(None) };
         let mut shared = false;
@@ -74,9 +116,9 @@ impl Runs {
             }
         }
         let Some(run) = self.runs.get_mut(newest) else { return Ok(None) };
-        if let Some(item) = run.head.as_ref().filter(|item| item.value.len() >= LARGE_BYTES) {
-            self.returned = Some(item.key.user_key.clone());
-            return Ok(Some((item.key.user_key.clone().into(), Some(item.value.clone().into()))));
+        if let Some(item) = run.head.as_ref().filter(|item| chunks::bytes_after(item) > 0) {
+            self.returned = Some(newest);
+            return Ok(Some(item.clone()));
         }
         let item = run.advance(&self.to)?;
         let ended = run.head.is_none();
@@ -90,11 +132,13 @@ impl Runs {
         if ended || shared {
             self.runs.retain(|run| run.head.is_some());
         }
-        Ok(item.map(|item| {
-            let value = (!item.is_tombstone()).then(|| item.value.into());
-            (item.key.user_key.into(), value)
-        }))
+        Ok(item)
     }
+}
+
+pub(super) fn into_entry(item: InternalValue) -> Entry {
+    let value = (!item.is_tombstone()).then(|| item.value.into());
+    (item.key.user_key.into(), value)
 }
 
 impl Run {
@@ -104,7 +148,8 @@ impl Run {
 
     /// Returns the current entry and loads the next one, if its key is below `to`.
     fn advance(&mut self, to: &[u8]) -> Result<Option<InternalValue>> {
-        let next = self.rest.next().transpose().map_err(table_error)?;
+        let next = self.rest.find(|item| item.as_ref().map_or(true, chunks::is_first));
+        let next = next.transpose().map_err(table_error)?;
         Ok(std::mem::replace(&mut self.head, next.filter(|item| &*item.key.user_key < to)))
     }
 }

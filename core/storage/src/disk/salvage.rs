@@ -14,6 +14,7 @@ use lsm_tree::table::{Scanner, Writer};
 use lsm_tree::{Cache, Checksum, CompressionType, InternalValue, Table};
 use xxhash_rust::xxh3::{Xxh3, xxh3_128};
 
+use super::chunks;
 use super::list::{List, Listed};
 use super::manifest::FILES;
 use super::sstable::{table_error, write_error};
@@ -172,15 +173,26 @@ fn write(
     let _none = fs::remove_file(&draft);
     let mut writer = Writer::new(draft.clone(), id, 0).map_err(write_error)?;
     let (mut ranges, mut from, mut passed) = (Vec::new(), whole.from, 0);
+    // The chunks of one value. It is lost if any of them is.
+    let mut value: Vec<InternalValue> = Vec::new();
     for item in items {
         match item.map_err(table_error) {
             Ok(item) => {
+                if chunks::is_first(&item) {
+                    value.clear();
+                } else if !value.last().is_some_and(|last| chunks::continues(last, &item)) {
+                    continue;
+                }
+                value.push(item.clone());
+                if chunks::bytes_after(&item) > 0 {
+                    continue;
+                }
                 let key = &item.key.user_key;
                 if passed > 0 {
                     ranges.push(Bounds { from: from.clone(), to: Bytes::copy_from_slice(key) });
                 }
                 (from, passed) = (after(key), 0);
-                writer.write(item).map_err(write_error)?;
+                value.drain(..).try_for_each(|chunk| writer.write(chunk)).map_err(write_error)?;
             }
             Err(error) if error.kind() == ErrorKind::Corruption && passed < PASSED_MAX => passed += 1,
             Err(error) if error.kind() == ErrorKind::Corruption => break,

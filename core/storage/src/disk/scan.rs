@@ -6,7 +6,7 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 
-use super::runs::{LARGE_BYTES, Runs};
+use super::runs::{Runs, into_entry};
 use super::shared::Shared;
 use super::table::{Entry, MemoryTable};
 use crate::engine::{ScanPage, Snapshot};
@@ -19,6 +19,14 @@ use ringkeep_base::error::Result;
 const CHUNK: (usize, usize) = (8, 256);
 /// Tombstones in a row that make a gap: before the first item of a page, and after it. A gap costs two seeks.
 const GAP: (usize, usize) = (16, 256);
+
+/// Where a page ends.
+#[derive(Clone, Copy)]
+pub(super) struct PageLimits {
+    pub(super) items_max: usize,
+    pub(super) bytes_max: usize,
+    pub(super) value_bytes_max: usize,
+}
 
 /// A memtable that is read in chunks, to lock its index only briefly.
 struct Source {
@@ -66,8 +74,15 @@ pub(super) struct Merge<'a> {
 }
 
 impl Merge<'_> {
-    /// The next entry. `filled` has the number of items in the page, and the room for more.
-    pub(super) fn next(&mut self, filled: (usize, usize)) -> Result<Option<(Bytes, Option<Bytes>)>> {
+    /// The next entry with its whole value.
+    fn next(&mut self) -> Result<Option<Entry>> {
+        let Some((key, start)) = self.next_start((0, 1))? else { return Ok(None) };
+        Ok(Some((key, start.map(|start| self.tables.complete(start)).transpose()?)))
+    }
+
+    /// The next entry, perhaps with only the start of its value. `filled` has the number of items in the page, and
+    /// the room for more.
+    pub(super) fn next_start(&mut self, filled: (usize, usize)) -> Result<Option<Entry>> {
         let mut least: Option<&Bytes> = None;
         for source in &mut self.memory {
             if let Some((key, _)) = source.peek(self.to, filled)
@@ -78,10 +93,10 @@ impl Merge<'_> {
         }
         #[cfg(test)]
         super::size_tests::ENTRIES_READ.with(|count| count.set(count.get() + 1));
-        let Some(least) = least.cloned() else { return self.tables.next() };
+        let Some(least) = least.cloned() else { return Ok(self.tables.next_start()?.map(into_entry)) };
         match self.tables.peek()?.map(|key| key.cmp(&least[..])) {
-            Some(std::cmp::Ordering::Less) => return self.tables.next(),
-            Some(std::cmp::Ordering::Equal) => drop(self.tables.next()?),
+            Some(std::cmp::Ordering::Less) => return Ok(self.tables.next_start()?.map(into_entry)),
+            Some(std::cmp::Ordering::Equal) => self.tables.skip()?,
             _ => {}
         }
         let mut newest = None;
@@ -131,7 +146,7 @@ impl Shared {
         }
         let (mut entries, shared) = (Merge { to: &[], memory, tables }, Arc::downgrade(self));
         let next = move || {
-            let entry = entries.next((0, 1));
+            let entry = entries.next();
             match shared.upgrade() {
                 Some(shared) => shared.noting(entry).transpose(),
                 None => entry.transpose(),
@@ -142,14 +157,14 @@ impl Shared {
         })))
     }
 
-    /// Returns a page of a scan.
+    /// Returns a page of a scan. If it ends before a value above `value_bytes_max`, returns that key, too.
     pub(super) fn page(
         &self,
         from: &[u8],
         to: &[u8],
-        items_max: usize,
-        bytes_max: usize,
-    ) -> Result<ScanPage> {
+        limits: PageLimits,
+    ) -> Result<(ScanPage, Option<Bytes>)> {
+        let PageLimits { items_max, bytes_max, value_bytes_max } = limits;
         let mut page = ScanPage { items: Vec::with_capacity(items_max.min(CHUNK.1)), more: false };
         let (mut bytes, mut jumped) = (0, None::<Bytes>);
         'seek: loop {
@@ -158,12 +173,14 @@ impl Shared {
             let skipped = self.gaps.skip(start);
             let from = skipped.as_deref().unwrap_or(start);
             if from >= to {
-                return Ok(page);
+                return Ok((page, None));
             }
             // Before the entries: a range is forgotten once newer entries than these delete its keys.
             let dropped = self.dropped.within(from, to);
             let (mut entries, mut tombstones) = (self.entries(from, to, items_max - page.items.len())?, 0);
-            while let Some((key, value)) = entries.next((page.items.len(), items_max - page.items.len()))? {
+            while let Some((key, value)) =
+                entries.next_start((page.items.len(), items_max - page.items.len()))?
+            {
                 if let Some(end) = dropped.end_of(&key) {
                     jumped = Some(end.clone());
                     continue 'seek;
@@ -181,15 +198,15 @@ impl Shared {
                     page.more = true;
                     break;
                 }
-                (bytes, tombstones) = (bytes + key.len() + value.len(), 0);
-                page.more =
-                    value.len() >= LARGE_BYTES && (bytes >= bytes_max || page.items.len() + 1 >= items_max);
-                page.items.push((key, value));
-                if page.more {
-                    break;
+                if value.len() + entries.tables.unread_bytes() > value_bytes_max {
+                    page.more = true;
+                    return Ok((page, Some(key)));
                 }
+                let value = entries.tables.complete(value)?;
+                (bytes, tombstones) = (bytes + key.len() + value.len(), 0);
+                page.items.push((key, value));
             }
-            return Ok(page);
+            return Ok((page, None));
         }
     }
 
@@ -202,7 +219,7 @@ impl Shared {
         let (mut last, mut found) = (None, None);
         'seek: while end < to {
             let mut entries = self.entries(&end, to, GAP.0)?;
-            while let Some((key, value)) = entries.next((0, 1))? {
+            while let Some((key, value)) = entries.next_start((0, 1))? {
                 if value.is_some() {
                     found = Some(key);
                     break;

@@ -17,6 +17,7 @@ use super::log::{Log, is_disk_failure};
 use super::metadata::NodeMetadata;
 use super::pace::Pace;
 use super::reading::Reading;
+use super::scan::PageLimits;
 use super::stack::Stack;
 use super::table::MemoryTable;
 use super::tables::Tables;
@@ -191,25 +192,21 @@ impl Shared {
         &self,
         from: &[u8],
         to: &[u8],
-        items_max: usize,
-        bytes_max: usize,
-    ) -> Result<ScanPage> {
+        limits: PageLimits,
+    ) -> Result<(ScanPage, Option<Bytes>)> {
         self.check_open()?;
         let to = to.min(&[ENGINE]);
-        if from >= to || items_max == 0 {
-            return Ok(ScanPage { items: Vec::new(), more: from < to });
+        if from >= to || limits.items_max == 0 {
+            return Ok((ScanPage { items: Vec::new(), more: from < to }, None));
         }
         let own = own_bounds();
-        let mut page = self.metadata.page(from, to.min(&own.to), items_max, bytes_max);
+        let mut page = self.metadata.page(from, to.min(&own.to), limits.items_max, limits.bytes_max);
         if !page.items.is_empty() {
             page.more |= to > &own.to[..];
-            return Ok(page);
+            return Ok((page, None));
         }
         let from = if is_own(from) { &own.to[..] } else { from };
-        if from >= to {
-            return Ok(page);
-        }
-        self.noting(self.page(from, to, items_max, bytes_max))
+        self.noting(self.page(from, to, limits))
     }
 
     /// The memtables, newest first, for ordered reads.
@@ -265,7 +262,7 @@ impl Shared {
         self.log.rotate()?;
         stack.active.cover(self.log.applied());
         stack.seal();
-        self.sealed.store(stack.sealed.len(), Ordering::Release);
+        self.sealed.store(stack.sealed_weight(self.settings.memtable_bytes), Ordering::Release);
         self.adjust_pace();
         Ok(())
     }
@@ -350,7 +347,7 @@ impl Shared {
         let flushed = {
             let mut stack = self.stack.write();
             let flushed = stack.sealed.pop_front();
-            self.sealed.store(stack.sealed.len(), Ordering::Release);
+            self.sealed.store(stack.sealed_weight(self.settings.memtable_bytes), Ordering::Release);
             flushed
         };
         self.flushed.fetch_max(last.0, Ordering::AcqRel);

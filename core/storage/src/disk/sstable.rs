@@ -10,9 +10,10 @@ use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use bytes::Bytes;
 use lsm_tree::table::Writer;
 use lsm_tree::table::filter::standard_bloom;
-use lsm_tree::{Cache, Checksum, DescriptorTable, InternalValue, Table, ValueType};
+use lsm_tree::{Cache, Checksum, DescriptorTable, InternalValue, Table};
 use rustix::process::{Resource, getrlimit};
 
+use super::chunks;
 use super::list::Listed;
 use super::runs::Item;
 use super::table::Entry;
@@ -87,8 +88,25 @@ impl Sstable {
         self.is_counted.load(Ordering::Acquire)
     }
 
-    /// Returns the value or tombstone of a key.
-    pub(super) fn get(&self, Hashed(key, hash): Hashed<'_>) -> Result<Option<InternalValue>> {
+    /// Returns the value that begins with an entry. It is a copy: a slice would keep its whole block in memory.
+    pub(super) fn value_of(&self, mut entry: InternalValue) -> Result<Bytes> {
+        let mut value = Vec::with_capacity(entry.value.len() + chunks::bytes_after(&entry));
+        value.extend_from_slice(&entry.value);
+        if chunks::bytes_after(&entry) == 0 {
+            return Ok(value.into());
+        }
+        let mut entries = self.table.range(entry.key.user_key.clone()..);
+        let mut read = || entries.next().transpose().map_err(table_error);
+        let _first = read()?;
+        while chunks::bytes_after(&entry) > 0 {
+            entry = chunks::expect_next(&entry, read()?)?;
+            value.extend_from_slice(&entry.value);
+        }
+        Ok(value.into())
+    }
+
+    /// Returns the tombstone of a key, or the start of its value.
+    pub(super) fn first_entry(&self, Hashed(key, hash): Hashed<'_>) -> Result<Option<InternalValue>> {
         self.table.get(key, u64::MAX, hash).map_err(table_error)
     }
 
@@ -216,8 +234,16 @@ pub(super) struct RunWriter<'a> {
 }
 
 impl RunWriter<'_> {
-    /// Adds an entry after all earlier ones.
+    /// Adds a key after all earlier ones.
     pub(super) fn write(&mut self, (key, value): Entry) -> Result<()> {
+        match value {
+            Some(value) => chunks::split(key, value).try_for_each(|chunk| self.write_entry(chunk)),
+            None => self.write_entry(InternalValue::new_tombstone(key, 0)),
+        }
+    }
+
+    /// Adds a tombstone, a small value or a chunk. A table has all chunks of its values.
+    pub(super) fn write_entry(&mut self, entry: InternalValue) -> Result<()> {
         let table = match &mut self.open {
             Some(table) => table,
             none => {
@@ -246,16 +272,14 @@ impl RunWriter<'_> {
                 })
             }
         };
-        table.count(key.len(), value.as_ref().map_or(0, Bytes::len));
-        // The order of the runs says which version is the newest, so entries need no sequence numbers.
-        let item = if let Some(value) = value {
-            InternalValue::from_components(key, value, 0, ValueType::Value)
-        } else {
-            table.tombstone_bytes += key.len() as u64;
-            InternalValue::new_tombstone(key, 0)
-        };
-        table.writer.write(item).map_err(write_error)?;
-        if table.bytes >= self.table_bytes || table.needs_larger_blocks() { self.end_table() } else { Ok(()) }
+        table.count(entry.key.user_key.len(), entry.value.len());
+        if entry.is_tombstone() {
+            table.tombstone_bytes += entry.key.user_key.len() as u64;
+        }
+        let ends_key = chunks::bytes_after(&entry) == 0;
+        table.writer.write(entry).map_err(write_error)?;
+        let is_full = table.bytes >= self.table_bytes || table.needs_larger_blocks();
+        if ends_key && is_full { self.end_table() } else { Ok(()) }
     }
 
     fn end_table(&mut self) -> Result<()> {

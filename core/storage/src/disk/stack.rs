@@ -7,6 +7,9 @@ use bytes::Bytes;
 
 use super::table::{MemoryTable, hash};
 
+/// The size of a memtable with the smallest `memory_bytes` that is a bound.
+const WEIGHED_BYTES_MIN: u64 = 4 << 20;
+
 /// All memtables.
 #[derive(Debug)]
 pub(super) struct Stack {
@@ -35,6 +38,13 @@ impl Stack {
     pub(super) fn seal(&mut self) {
         let sealed = std::mem::replace(&mut self.active, Arc::new(MemoryTable::new()));
         self.sealed.push_back(sealed);
+    }
+
+    /// The number of sealed memtables. One that a large batch has overfilled counts as several.
+    pub(super) fn sealed_weight(&self, memtable_bytes: u64) -> usize {
+        let unit = memtable_bytes.max(WEIGHED_BYTES_MIN);
+        let weight: u64 = self.sealed.iter().map(|table| (table.bytes() / unit).max(1)).sum();
+        usize::try_from(weight).unwrap_or(usize::MAX)
     }
 
     /// Total memory use in bytes.

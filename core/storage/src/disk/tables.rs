@@ -237,6 +237,5 @@ fn load(folder: &Path, files: &TableFiles) -> Result<View> {
         all.push(run.map_err(|error| in_folder(error, folder))?);
     }
     files.next.store(list.next_table, Ordering::Release);
-    // In a list that `lsm-tree` wrote, only the entries have the numbers of their batches.
     Ok(View::new(all, list.number, list.flushed))
 }

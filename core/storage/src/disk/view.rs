@@ -97,12 +97,8 @@ impl View {
     pub(super) fn get(&self, key: &[u8]) -> Result<Option<Bytes>> {
         let hashed = Hashed::new(key);
         for table in self.all.iter().rev().filter_map(|run| table_for(run, key)) {
-            if let Some(item) = table.get(hashed)? {
-                let value: Option<Bytes> = (!item.is_tombstone()).then(|| item.value.into());
-                // A slice keeps its whole block in memory, and a small value may share a block with one of 8 MiB.
-                return Ok(
-                    value.map(|one| if one.len() < 16 << 10 { Bytes::copy_from_slice(&one) } else { one })
-                );
+            if let Some(entry) = table.first_entry(hashed)? {
+                return (!entry.is_tombstone()).then(|| table.value_of(entry)).transpose();
             }
         }
         Ok(None)

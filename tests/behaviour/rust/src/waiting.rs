@@ -14,7 +14,7 @@ use crate::world::World;
 
 /// The steps of this module.
 #[rustfmt::skip]
-pub(crate) const STEPS: [&str; 19] = [
+pub(crate) const STEPS: [&str; 20] = [
     "get_or_set", "rate_limit", "push", "claim", "check_claim", "done", "give_back", "queue_stats", "dead_jobs",
     "retry_job", "discard_job", "delete_queue", "watch_keys", "subscribe", "publish", "next", "close_feed", "mirror",
     "mirror_get", "mirror_sync",
@@ -138,7 +138,9 @@ async fn about_queues(handles: &mut Handles, bucket: &Bucket, step: &Step) -> Re
         }
         "retry_job" => queue.retry(named(&handles.claims, step, "claim")?.id()).await.map(counted),
         "discard_job" => queue.discard(named(&handles.claims, step, "claim")?.id()).await.map(counted),
-        "delete_queue" => bucket.delete_queue(step.bytes("queue")?, None).await.map(|count| Gave::Count(count.into())),
+        "delete_queue" => {
+            bucket.delete_queue(step.bytes("queue")?, None).await.map(|count| Gave::Count(count.into()))
+        }
         op => return Err(format!("{op} has no argument queue")),
     })
 }

@@ -1,0 +1,54 @@
+//! Tables store a large value as several entries with the same key. So all blocks are small: a merge holds a block of
+//! each run, and a search reads the block of a neighbour. The sequence number of a chunk is twice the number of bytes
+//! that follow it, plus one unless it is the first.
+
+use bytes::Bytes;
+use lsm_tree::{InternalValue, ValueType};
+
+use ringkeep_base::error::{Error, Result};
+
+/// A value up to this size is one entry.
+const WHOLE_BYTES_MAX: usize = 32 << 10;
+/// The first chunk is small, because searches read it.
+const FIRST_BYTES: usize = 4 << 10;
+const CHUNK_BYTES: usize = 64 << 10;
+
+/// The entries of a value.
+pub(super) fn split(key: Bytes, mut value: Bytes) -> impl Iterator<Item = InternalValue> {
+    let mut is_first = true;
+    std::iter::from_fn(move || {
+        let length = match is_first {
+            true if value.len() <= WHOLE_BYTES_MAX => value.len(),
+            true => FIRST_BYTES,
+            false if value.is_empty() => return None,
+            false => CHUNK_BYTES.min(value.len()),
+        };
+        let chunk = value.split_to(length);
+        let number = 2 * value.len() as u64 + u64::from(!is_first);
+        is_first = false;
+        Some(InternalValue::from_components(key.clone(), chunk, number, ValueType::Value))
+    })
+}
+
+/// Whether an entry is a tombstone, a whole value, or the start of one.
+pub(super) fn is_first(entry: &InternalValue) -> bool {
+    entry.key.seqno.is_multiple_of(2)
+}
+
+/// The bytes of the value that follow an entry.
+pub(super) fn bytes_after(entry: &InternalValue) -> usize {
+    u32::try_from(entry.key.seqno / 2).unwrap_or(u32::MAX) as usize
+}
+
+/// Whether `next` is the chunk that follows `entry`.
+pub(super) fn continues(entry: &InternalValue, next: &InternalValue) -> bool {
+    !is_first(next)
+        && next.key.user_key == entry.key.user_key
+        && next.value.len() + bytes_after(next) == bytes_after(entry)
+}
+
+/// Checks that `next` is the chunk that follows `entry`.
+pub(super) fn expect_next(entry: &InternalValue, next: Option<InternalValue>) -> Result<InternalValue> {
+    next.filter(|next| continues(entry, next))
+        .ok_or_else(|| Error::corrupt("a table is damaged: a value lacks one of its chunks"))
+}
