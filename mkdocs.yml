@@ -60,6 +60,7 @@ nav:
   - Development:
       - Architecture: ARCHITECTURE.md
       - Contributing: CONTRIBUTING.md
+      - Gaps in the tests: docs/GAPS.md
       - Changelog: CHANGELOG.md
       - Decisions: docs/decisions/README.md
       - Formats: docs/FORMATS.md

@@ -2,7 +2,7 @@
 
 import ringkeep
 
-# Each worker runs this line, and all of them share one node. Do not use gunicorn's --preload.
+# Each worker runs this line, and all of them share one node.
 db = ringkeep.from_env("data")
 
 

@@ -10,11 +10,10 @@ sent = set()
 
 
 def work(mail):
-    while len(sent) < 20:  # a real worker runs for ever
-        if job := mail.claim(wait=1):
-            with job:  # done at the end; an exception gives the job back
-                time.sleep(0.4)  # send the mail here
-                sent.add(job.value["to"])
+    for job in mail.jobs(wait=1):  # a real worker has no wait, and runs until its store closes
+        with job:  # done at the end; an exception gives the job back
+            time.sleep(0.4)  # send the mail here
+            sent.add(job.value["to"])
 
 
 with ringkeep.connect(sys.argv[1]) as db:

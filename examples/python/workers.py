@@ -10,7 +10,6 @@ import os
 
 import ringkeep
 
-# Every worker must open the store after the fork, so do not use `--preload`.
 db = ringkeep.open(os.environ.get("DATA", "data"), attach=True)
 
 

@@ -109,16 +109,17 @@ def test_long_keys_and_large_values_stay_within_memory_bytes(run: Run, tmp_path:
 
 
 @linux
-def test_a_scan_reads_each_large_value_only_a_few_times(run: Run, tmp_path: Path) -> None:
+@pytest.mark.parametrize("kind", ["strong", "eventual"])
+def test_a_scan_reads_each_large_value_only_a_few_times(run: Run, tmp_path: Path, kind: str) -> None:
     code = """
         import sys, ringkeep
         def read():
             return int(open("/proc/self/io").readline().split()[1])
-        db = ringkeep.open(sys.argv[1], memory_bytes=64 << 20, timeout_ms=60_000)
+        db = ringkeep.open(sys.argv[1], memory_bytes=64 << 20, kind=sys.argv[2], timeout_ms=60_000)
         for number in range(400):
             db.put(str(number), bytes(250_000))
         before = read()
         assert db.count() == 400
         print(read() - before)
     """
-    assert int(run(code, str(tmp_path)).stdout) < 25 * 400 * 250_000
+    assert int(run(code, str(tmp_path), kind).stdout) < 25 * 400 * 250_000

@@ -61,3 +61,28 @@ def test_a_database_with_max_bytes_evicts_collections_with_their_pages(node: rin
 def test_a_process_that_runs_a_node_without_its_redis_port_says_so(run: Run, tmp_path: Path, port: int) -> None:
     ringkeep.open(tmp_path, attach=True, config={"redis": {"listen": f"127.0.0.1:{port}"}}).close()
     assert "the Redis port is closed" in run("import ringkeep, sys; ringkeep.from_env(sys.argv[1])", str(tmp_path)).stderr
+
+
+def test_a_loaded_script_is_known_to_a_port_that_opens_later(tmp_path: Path) -> None:
+    port = free_port()
+    config = {"redis": {"listen": f"127.0.0.1:{port}"}}
+    with ringkeep.open(tmp_path, config=config, timeout_ms=60_000):
+        hashes = [redis.Redis("127.0.0.1", port).script_load(f"return {number}") for number in range(4)]
+    with ringkeep.open(tmp_path, config=config, timeout_ms=60_000):
+        client = redis.Redis("127.0.0.1", port)
+        assert client.script_exists(hashes[0], "0" * 40) == [True, False]
+        assert client.evalsha(hashes[1], 0) == 1
+        assert client.pipeline().evalsha(hashes[2], 0).execute() == [2]
+        client.script_flush()
+        assert client.script_exists(*hashes) == [False] * 4
+
+
+def test_put_and_delete_refuse_a_collection_of_a_sharded_bucket(port: int) -> None:
+    with ringkeep.open(config={"redis": {"listen": f"127.0.0.1:{port}", "bucket": "default"}}, timeout_ms=60_000) as db:
+        client = redis.Redis("127.0.0.1", port)
+        client.rpush("list", "a")
+        with pytest.raises(ringkeep.InvalidArgument):
+            db.put("list", "b")
+        with pytest.raises(ringkeep.InvalidArgument):
+            db.delete("list")
+        assert client.lrange("list", 0, -1) == [b"a"]

@@ -342,3 +342,31 @@ def test_a_repeated_aio_call_that_cannot_begin_keeps_its_request(timeout: float 
                     assert (failed.value.maybe_applied, failed.value.request) == (retry is not None, retry)
 
     asyncio.run(main())
+
+
+def test_the_request_of_an_update_repeats_no_call_on_another_key() -> None:
+    with Cluster(3) as cluster:
+        db = cluster.nodes[0]
+        # Node 0 must lead, so that it stores the write without a majority.
+        for groups in ([0, 1], [2]), ([0, 2], [1]):
+            cluster.partition(*groups)
+            db.put("{t}a", "0", timeout=60)
+
+        def append(value: bytes | None) -> bytes:
+            return (value or b"") + b"1"
+
+        def split_and_append(value: bytes | None) -> bytes:
+            cluster.partition([0], [1], [2])
+            return append(value)
+
+        with pytest.raises(errors.Error) as failed:
+            db.update("{t}a", split_and_append)
+        request = failed.value.request
+        assert request
+        cluster.heal()
+        for _ in range(2):
+            assert db.update("{t}a", append, retry=request, timeout=60) == b"01"
+        with pytest.raises(errors.InvalidArgument, match="another call"):
+            db.update("{t}b", append, retry=request)
+        with pytest.raises(errors.InvalidArgument, match="another call"):
+            db.transaction(lambda transaction: transaction.put("{t}a", "2"), retry=request)

@@ -26,6 +26,7 @@ pub use jobs::{ask_about_job, ask_member, cancel_job, find_job, follow, job_repo
 pub use peers::{HealthObservation, Observer, Peers};
 pub use pool::{Check, Introduce, Pool};
 pub use request::{Caller, ReadRequest, ScanRequest, Scanned, ScannedPage, WriteRequest, Written};
+pub use retry::Naming;
 pub use ringkeep_ring::AdminOperation;
 pub use router::{Router, gone};
 pub use source::TopologySource;

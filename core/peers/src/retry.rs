@@ -10,10 +10,25 @@ use std::hash::{DefaultHasher, Hash, Hasher};
 use super::transactions::TransactRequest;
 use ringkeep_base::error::{Error, Result};
 use ringkeep_base::ids::{PartitionId, Time};
+use ringkeep_commands::{Call, Command};
 use ringkeep_wire::strong::{RequestId, Transaction};
 
 /// The bits of a checksum that contain the partition, if the request is replaceable.
 const PARTITION: u64 = 0xffff;
+/// The bits that contain a hash of the key, with `Naming::Key`.
+const KEY: u64 = 0xff_ffff << 16;
+
+/// What the name of a request covers, and so what its repetition must share with it. Unless that is the commands, the
+/// request is *replaceable*: it can be canceled, and then be repeated with other commands.
+#[derive(Clone, Copy, PartialEq, Eq, Hash, Debug)]
+pub enum Naming {
+    /// All commands.
+    Commands,
+    /// The only key, as in an `update`.
+    Key,
+    /// The partition, as in a `transaction`.
+    Partition,
+}
 
 /// Returns the name of a request: five hexadecimal numbers, at most 68 characters.
 pub(super) fn name(request: &TransactRequest, transaction: &Transaction) -> String {
@@ -29,8 +44,8 @@ pub(super) fn partition(name: &str) -> PartitionId {
     PartitionId(u16::try_from(last.unwrap_or_default() & PARTITION).unwrap_or_default())
 }
 
-/// Gives a transaction the id and the time in a name. It must have the bucket of the one that was named, and its
-/// partition or commands.
+/// Gives a transaction the id and the time in a name. It must have the bucket of the one that was named, and what
+/// its [`Naming`] says.
 ///
 /// # Errors
 /// `InvalidArgument` for the name of another request, or a damaged one.
@@ -41,7 +56,10 @@ pub(super) fn restore(name: &str, request: &TransactRequest, transaction: &mut T
     {
         (transaction.id, transaction.seen) =
             (RequestId { token: 0, client: *client, slot, number }, Time(*seen));
-        if checksum(request, transaction) == *sum {
+        // A cancellation has no key. The read that follows it has.
+        let is_cancellation = transaction.calls.iter().any(|call| call.command == Command::Cancel);
+        let unknown = if is_cancellation && request.naming == Naming::Key { KEY } else { 0 };
+        if checksum(request, transaction) | unknown == *sum | unknown {
             (transaction.again, transaction.seen) =
                 (request.canceled.is_none(), request.canceled.unwrap_or(Time(*seen)));
             return Ok(());
@@ -51,13 +69,20 @@ pub(super) fn restore(name: &str, request: &TransactRequest, transaction: &mut T
 }
 
 fn checksum(request: &TransactRequest, Transaction { partition, id, seen, calls, .. }: &Transaction) -> u64 {
-    let mut hasher = DefaultHasher::new();
-    if !request.is_replaceable {
-        (request.bucket, calls, id, seen).hash(&mut hasher);
-        return hasher.finish();
+    if request.naming == Naming::Commands {
+        return hash((request.bucket, calls, id, seen));
     }
-    (request.bucket, partition, id, seen).hash(&mut hasher);
-    hasher.finish() & !PARTITION | u64::from(partition.0)
+    let mut sum = hash((request.bucket, request.naming, partition, id, seen));
+    if request.naming == Naming::Key {
+        sum = sum & !KEY | hash(calls.first().map(Call::key)) & KEY;
+    }
+    sum & !PARTITION | u64::from(partition.0)
+}
+
+fn hash(value: impl Hash) -> u64 {
+    let mut hasher = DefaultHasher::new();
+    value.hash(&mut hasher);
+    hasher.finish()
 }
 
 #[cfg(test)]
@@ -65,7 +90,6 @@ mod tests {
     use super::*;
     use ringkeep_base::env::Env;
     use ringkeep_base::ids::{BucketId, TraceId};
-    use ringkeep_commands::Call;
     use ringkeep_ring::shard::ShardId;
 
     fn delete(bucket: u32, partition: u16, key: &'static str) -> TransactRequest {
@@ -103,7 +127,7 @@ mod tests {
     #[tokio::test]
     async fn the_name_of_a_replaceable_request_allows_other_commands() {
         let commit = |bucket, partition, key| TransactRequest {
-            is_replaceable: true,
+            naming: Naming::Partition,
             ..delete(bucket, partition, key)
         };
         let id = RequestId { token: 0, client: 1, slot: 2, number: 3 };

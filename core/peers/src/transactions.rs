@@ -11,7 +11,7 @@ use tokio::sync::Semaphore;
 
 use super::failures::Failures;
 use super::request::Caller;
-use super::retry;
+use super::retry::{self, Naming};
 use super::router::{REFUSALS_MAX, Router, behind, gone, timeout_ms, unexpected, unreachable_member};
 use super::source::current;
 use ringkeep_base::Backoff;
@@ -60,9 +60,8 @@ pub struct TransactRequest {
     pub is_forwarded: bool,
     /// The name of the request that the only transaction repeats, from [`Error::request`].
     pub retry: Option<String>,
-    /// Whether the name of the request covers its partition instead of its commands. Such a request can be
-    /// canceled, and then be repeated with other commands, as an `update` is.
-    pub is_replaceable: bool,
+    /// What the name of the request covers.
+    pub naming: Naming,
     /// The version at which the repeated request was canceled, if this one has other commands.
     pub canceled: Option<Time>,
     /// Whether any replica may answer, possibly without the latest writes. Only for reads.
@@ -113,7 +112,7 @@ impl TransactRequest {
             transactions,
             is_forwarded: false,
             retry: None,
-            is_replaceable: false,
+            naming: Naming::Commands,
             canceled: None,
             stale: false,
             reply_bytes_max: u32::MAX,
@@ -149,7 +148,7 @@ impl TransactRequest {
         let shard = ShardId { partition: retry::partition(&name), bucket };
         Self {
             retry: Some(name),
-            is_replaceable: true,
+            naming: Naming::Partition,
             ..Self::new(shard, [Command::Cancel.call([])], deadline, trace)
         }
     }

@@ -19,7 +19,7 @@ use ringkeep_base::ids::Time;
 use ringkeep_base::planted;
 use ringkeep_base::sync::{Mutex, MutexGuard};
 use ringkeep_commands::{Call, Command, Expected, FoundValue, pack};
-use ringkeep_peers::{Caller, TransactRequest};
+use ringkeep_peers::{Caller, Naming, TransactRequest};
 use ringkeep_ring::hash::tag;
 
 /// Pauses after conflicts with other transactions.
@@ -205,6 +205,11 @@ impl Transaction {
         Self { operation, ..self }
     }
 
+    /// What a repetition must share with this call. Its function may lead to other commands.
+    fn naming(&self) -> Naming {
+        if self.operation == "update" { Naming::Key } else { Naming::Partition }
+    }
+
     /// Runs `steps` until its changes take effect.
     async fn repeat<T>(&mut self, mut steps: impl AsyncFnMut(&mut Self) -> Result<T>) -> Result<T> {
         loop {
@@ -232,7 +237,7 @@ impl Transaction {
         let resolved = self.bucket.resolve_or_wait(self.deadline).await?;
         let trace = self.bucket.env().trace();
         let cancel = TransactRequest::cancel(resolved.id, request, self.deadline, trace);
-        let cancel = TransactRequest { caller: Caller::EventLoop, ..cancel };
+        let cancel = TransactRequest { naming: self.naming(), caller: Caller::EventLoop, ..cancel };
         let canceled = transact(&self.bucket, &resolved, cancel).await?.version;
         self.repeated.lock().canceled = canceled;
         Ok(canceled.is_some())
@@ -343,9 +348,8 @@ impl Transaction {
         let Repeated { request: retry, canceled } = self.repeated.lock().clone();
         let (canceled, new) =
             (canceled.map(Version::time), resolved.request(&self.bucket, calls, self.deadline));
-        // A repeated call may have other commands, but its keys are in the same partition.
         let request =
-            TransactRequest { is_replaceable: true, retry, canceled, caller: Caller::EventLoop, ..new };
+            TransactRequest { naming: self.naming(), retry, canceled, caller: Caller::EventLoop, ..new };
         transact(&self.bucket, &resolved, request).await?.into_found()
     }
 

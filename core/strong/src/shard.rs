@@ -62,6 +62,7 @@ pub(crate) struct State {
     /// The progress of the replica while it is partial. Otherwise empty.
     sections: Vec<Section>,
     reported: Option<catching_up::Reported>,
+    sweeps: catching_up::Sweeps,
     /// The locks that this leader knows, each with the uptime in milliseconds of its next checkpoint.
     pub(crate) checkpoints: BTreeMap<Bytes, u64>,
     /// The engine batch with the last promised term. Answers wait until it is on disk.
@@ -117,6 +118,7 @@ impl Shard {
             changed,
             is_current: false,
             reported: None,
+            sweeps: catching_up::Sweeps::default(),
             checkpoints: BTreeMap::new(),
             term_lsn: None,
             written: None,

@@ -170,7 +170,7 @@ const OWN: [Command; 39] = [
     apart("ringkeep.read", 2, Keys::First, false, siblings::read),
     apart("ringkeep.resolve", 4, Keys::First, true, siblings::resolve),
     apart("scan", -2, Keys::Everything, false, scan::scan),
-    Command { writes: true, ..now("script", -2, scripts::script) },
+    Command { writes: true, ..alone("script", -2, Keys::None, scripts::script) },
     now("select", 2, Session::select),
     subscription("subscribe", -2, channels::subscribe),
     now("time", 1, Session::time),

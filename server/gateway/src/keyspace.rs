@@ -13,6 +13,8 @@ use super::cursors::Cursors;
 
 /// Maximum size of a reply, and of the values that one command or transaction reads.
 const REPLY_BYTES_MAX: usize = 64 << 20;
+/// The bucket in which the ports share their scripts.
+const BUCKET_SCRIPTS: &str = "redis-scripts";
 
 /// The properties of a bucket that decide how its commands run.
 #[derive(Clone, Copy, Debug)]
@@ -48,6 +50,11 @@ impl Keyspace {
     /// The keyspace of a database.
     pub(super) fn database(&self, index: usize) -> Self {
         Self { bucket: self.databases.get(index).unwrap_or(&self.bucket).clone(), ..self.clone() }
+    }
+
+    /// The keyspace with the scripts of `SCRIPT LOAD`, by their hashes.
+    pub(super) fn scripts(&self) -> Self {
+        Self { bucket: self.store.bucket(BUCKET_SCRIPTS), ..self.clone() }
     }
 
     /// Maximum size of a reply. The values and their encoding must both fit into the account. A reader can still
@@ -102,14 +109,16 @@ impl Keyspace {
 
     async fn create(&self) -> Result<Rules> {
         let mut created = Ok(());
-        if self.fetch_rules().await?.is_none() && self.databases.len() > 1 {
+        let is_database = self.name() != BUCKET_SCRIPTS;
+        if self.fetch_rules().await?.is_none() && (self.databases.len() > 1 || !is_database) {
             let n =
                 self.store.topology().and_then(|known| Some(known.bucket_named(BUCKET_DEFAULT)?.n.clone()));
             let plain = BucketSettings { name: self.name().to_owned(), ..BucketSettings::default() };
             let n = n.unwrap_or_else(|| plain.n.clone());
+            let max_bytes = (!is_database).then_some(super::scripts::BYTES_MAX as u64);
+            let settings = BucketSettings { n, colocated: true, scripts: is_database, max_bytes, ..plain };
             // Another node may create it at the same moment.
-            created =
-                self.store.create_bucket(BucketSettings { n, colocated: true, scripts: true, ..plain }).await;
+            created = self.store.create_bucket(settings).await;
         }
         let missing = || {
             Error::new(

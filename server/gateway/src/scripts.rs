@@ -1,9 +1,10 @@
 //! `EVAL`, `EVALSHA` and `SCRIPT`. The port remembers scripts in memory, and sends the source with each call. So a new
-//! leader needs to know nothing. After `NOSCRIPT`, clients send the script again.
+//! leader needs to know nothing. `SCRIPT LOAD` also stores a script in a bucket, where the other ports find it.
 
 use std::collections::{BTreeMap, VecDeque};
 
 use bytes::Bytes;
+use ringkeep::{Error, ScanOptions};
 use ringkeep_base::account::{self, ITEM_BYTES};
 use ringkeep_base::env::BoxFuture;
 use ringkeep_base::sync::Mutex;
@@ -20,7 +21,9 @@ use super::request::Request;
 use super::session::Session;
 
 /// The most bytes of the scripts that a port remembers. It forgets the oldest ones first.
-const BYTES_MAX: usize = 16 << 20;
+pub(super) const BYTES_MAX: usize = 16 << 20;
+/// The length of a script's hash.
+const HASH_BYTES: usize = 40;
 
 /// The scripts that a port knows.
 #[derive(Default, Debug)]
@@ -35,7 +38,7 @@ struct Known {
 
 impl Scripts {
     fn get(&self, hash: &[u8]) -> Option<Bytes> {
-        self.0.lock().by_hash.get(&hash.get(..41).unwrap_or(hash).to_ascii_lowercase()).cloned()
+        self.0.lock().by_hash.get(&hash.get(..=HASH_BYTES).unwrap_or(hash).to_ascii_lowercase()).cloned()
     }
 
     /// Remembers a script if it is valid. Returns its hash.
@@ -58,6 +61,46 @@ impl Scripts {
             known.bytes -= 2 * ITEM_BYTES + known.by_hash.remove(&oldest).map_or(0, |source| source.len());
         }
         Ok(hash)
+    }
+
+    /// Whether a script is known. Learns it if another port has stored it.
+    async fn fetch(&self, keyspace: &Keyspace, hash: &[u8]) -> bool {
+        if hash.len() == HASH_BYTES
+            && self.get(hash).is_none()
+            && let Ok(Some(source)) = keyspace.scripts().get(hash.to_ascii_lowercase()).await
+        {
+            // This computes the hash again, so a writer of the bucket cannot replace a script.
+            let _unknown_if_invalid = self.load(&source);
+        }
+        self.get(hash).is_some()
+    }
+
+    /// `SCRIPT LOAD`.
+    async fn share(&self, keyspace: &Keyspace, source: &[u8]) -> Result<Reply, Reply> {
+        let hash = self.load(source)?;
+        let store = async {
+            keyspace.scripts().rules().await?;
+            keyspace.scripts().put(hash.clone(), Bytes::copy_from_slice(source)).await
+        };
+        // A full cluster must still run the scripts that empty it. The other ports then answer `NOSCRIPT`.
+        let _shared = store.await;
+        Ok(Reply::bulk(hash))
+    }
+
+    /// `SCRIPT FLUSH`. Other ports keep what they remember.
+    async fn flush(&self, keyspace: &Keyspace) -> Result<Reply, Error> {
+        if keyspace.scripts().fetch_rules().await?.is_some() {
+            keyspace.scripts().clear(ScanOptions::default()).await?;
+        }
+        *self.0.lock() = Known::default();
+        Ok(Reply::Ok)
+    }
+}
+
+/// Learns the script that a request names by its hash, if any.
+pub(super) async fn prepare(session: &Session, keyspace: &Keyspace, request: &Request) {
+    if argument(request, 0).get(..7).is_some_and(|name| name.eq_ignore_ascii_case(b"evalsha")) {
+        session.shared.scripts.fetch(keyspace, &argument(request, 1)).await;
     }
 }
 
@@ -96,23 +139,39 @@ pub(super) fn eval<'a>(
     let run = async move {
         let keys = ringkeep_commands::Keys::LaterCounted.among(request.get(1..).unwrap_or_default());
         let key = shard_key(keyspace.strong_rules("EVAL").await?.colocated, keys)?;
+        prepare(session, keyspace, request).await;
         let reply = keyspace.run([call(session, request, key)?].into()).await?.pop().unwrap_or(Reply::Null);
         Ok(finish(session, keyspace, reply).await)
     };
     Box::pin(async move { run.await.unwrap_or_else(|refusal: Reply| refusal) })
 }
 
-pub(super) fn script(session: &mut Session, request: &Request) -> Reply {
-    let (subcommand, scripts) = (argument(request, 1).to_ascii_lowercase(), &session.shared.scripts);
+pub(super) fn script<'a>(
+    session: &'a mut Session,
+    keyspace: &'a Keyspace,
+    request: &'a Request,
+) -> BoxFuture<'a, Reply> {
+    Box::pin(run_subcommand(&session.shared.scripts, keyspace, request))
+}
+
+async fn run_subcommand(scripts: &Scripts, keyspace: &Keyspace, request: &Request) -> Reply {
+    let subcommand = argument(request, 1).to_ascii_lowercase();
     let is_mode = |word: &Bytes| word.eq_ignore_ascii_case(b"sync") || word.eq_ignore_ascii_case(b"async");
     match (subcommand.as_slice(), request.get(2..).unwrap_or_default()) {
-        (b"load", [source]) => scripts.load(source).map_or_else(|refusal| refusal, Reply::bulk),
-        (b"exists", hashes @ [_, ..]) => Reply::Array(
-            hashes.iter().map(|hash| Reply::Integer(scripts.get(hash).is_some().into())).collect(),
-        ),
+        (b"load", [source]) => scripts.share(keyspace, source).await.unwrap_or_else(|refusal| refusal),
+        (b"exists", hashes @ [_, ..]) => {
+            let deadline = keyspace.env().deadline(keyspace.settings().timeout());
+            let mut replies = Vec::new();
+            for hash in hashes {
+                account::turn().await;
+                let exists =
+                    scripts.get(hash).is_some() || !deadline.passed() && scripts.fetch(keyspace, hash).await;
+                replies.push(Reply::Integer(exists.into()));
+            }
+            Reply::Array(replies)
+        }
         (b"flush", modes) if modes.len() < 2 && modes.iter().all(is_mode) => {
-            *scripts.0.lock() = Known::default();
-            Reply::Ok
+            scripts.flush(keyspace).await.unwrap_or_else(Reply::from)
         }
         (b"flush", _) => Reply::error("SCRIPT FLUSH only support SYNC|ASYNC option"),
         // A script ends at its limits.

@@ -93,7 +93,7 @@ impl Queue {
         }
         let is_allowed = match command.run {
             Run::Store(_) => self.colocated && ringkeep_redis::find(command.name.as_bytes()).is_some(),
-            Run::Alone(_) => matches!(command.name, "publish" | "pubsub"),
+            Run::Alone(_) => matches!(command.name, "publish" | "pubsub" | "script"),
             Run::Subscription(_) => false,
             Run::Now(_) | Run::Keys(_) | Run::Extension(_) | Run::Script => true,
         };
@@ -266,6 +266,7 @@ async fn run_queue(session: &mut Session, keyspace: &Keyspace) -> Result<Reply> 
     let (checked, mut sent) = (calls.len(), Vec::with_capacity(queue.calls.len()));
     for queued in &queue.calls {
         account::turn().await;
+        scripts::prepare(session, keyspace, &queued.request).await;
         sent.push(queued.call(session, &key).map(|call| call.map(|call| calls.push(call))));
     }
     let calls = Calls::from(calls);

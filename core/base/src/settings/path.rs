@@ -19,7 +19,8 @@ pub fn check_path(name: &str, path: &Path) -> Result<()> {
     };
     let fault = if text.contains('\n') || text.contains("-----BEGIN") {
         "is the content of a file: give the path of the file"
-    } else if text.split_once(":/").is_some_and(|(scheme, _)| is_scheme(scheme)) {
+    } else if text.split_once(":/").is_some_and(|(scheme, _)| is_scheme(scheme)) || text.starts_with("file:")
+    {
         "is a URL: give a path on this machine"
     } else if path.starts_with("~") {
         "begins with ~, which only a shell expands: give the whole path"
@@ -37,8 +38,16 @@ mod tests {
 
     #[test]
     fn a_text_that_is_not_meant_as_a_path_is_refused() {
-        for bad in ["s3://x/y", "s3:/x/y", "file:///data", "~/data", ":memory:", "a = 1\n", "-----BEGIN KEY"]
-        {
+        for bad in [
+            "s3://x/y",
+            "s3:/x/y",
+            "file:///data",
+            "file:data",
+            "~/data",
+            ":memory:",
+            "a = 1\n",
+            "-----BEGIN KEY",
+        ] {
             assert!(check_path("path", Path::new(bad)).is_err(), "{bad}");
         }
         for good in ["data", "./s3:/x", "/srv/12:30/a", "12:30/a", "~data", "a/~"] {

@@ -32,6 +32,8 @@ const PAUSE: Duration = Duration::from_millis(10);
 const FAILURE_PAUSE: Duration = Duration::from_millis(250);
 /// Time limit for the node's answer to a check that it is there.
 const PROBE_TIMEOUT: Duration = Duration::from_secs(1);
+/// How long the process of an ephemeral node waits for the others to end, before it leaves the node to them.
+const OTHERS_END_TIME: Duration = Duration::from_secs(1);
 
 /// The path of the socket through which other processes reach the node of a data directory.
 ///
@@ -225,12 +227,27 @@ impl AttachedCore {
         Ok(())
     }
 
+    /// Ends this process's presence, and returns it if it was the last. The process of the node first waits for the
+    /// others: workers end together, and a takeover would cost the handover seconds.
+    async fn outlast_others(&self, time: Duration) -> Option<Presence> {
+        let presence = self.presence.lock().take()?;
+        let patience = self.env.deadline(time);
+        while !presence.is_last() {
+            if self.node.get().is_none() || patience.passed() {
+                return None;
+            }
+            presence.resume();
+            self.env.sleep(PAUSE).await;
+        }
+        Some(presence)
+    }
+
     /// Closes the node if it runs here. The last process of an ephemeral node also lets it leave the cluster. It
     /// takes the node over for that, if another process has just closed it. If a new process attaches meanwhile,
     /// the node stays.
     async fn close_node(&self, timeout: Duration) -> Result<()> {
         let deadline = self.env.deadline(timeout);
-        let last = self.presence.lock().take().filter(Presence::is_last);
+        let last = self.outlast_others(OTHERS_END_TIME.min(timeout / 8)).await;
         let mut node = self.node.get().cloned();
         while node.is_none() && last.is_some() && !deadline.passed() {
             match (self.open)(self.settings.clone(), Env::system(self.env.handle().clone())?).await {

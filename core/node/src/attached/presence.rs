@@ -48,6 +48,11 @@ impl Presence {
         let is_last = self.0.unlock().is_ok() && self.0.try_lock().is_ok();
         self.0.unlock().is_ok() && is_last
     }
+
+    /// Begins this presence again after `is_last`, unless another process is just asking.
+    pub(super) fn resume(&self) {
+        let _locked = self.0.try_lock_shared();
+    }
 }
 
 impl Drop for Presence {

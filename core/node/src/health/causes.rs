@@ -1,8 +1,5 @@
 //! The notes of a status about members that do not answer: the cause, and the command that ends it.
 
-use std::collections::BTreeMap;
-use std::time::Duration;
-
 use ringkeep_base::CollectMap;
 use ringkeep_base::NodeNumber;
 use ringkeep_base::settings::Settings;
@@ -14,25 +11,6 @@ use ringkeep_store::MemberInfo;
 
 /// Maximum number of members with a note of their own.
 const MEMBERS_NAMED: usize = 16;
-/// A member that is up, but has answered no request for this long, is reported.
-const UNREACHABLE_AFTER: Duration = Duration::from_secs(5);
-
-/// Describes the members that send gossip, but answer no requests of this node.
-pub(super) fn unreachable_notes(
-    members: &[MemberInfo],
-    missed: &BTreeMap<NodeNumber, Duration>,
-) -> Vec<String> {
-    let is_unreachable = |member: &&MemberInfo| {
-        member.state == "up"
-            && missed.get(&NodeNumber(member.number)).is_some_and(|time| *time >= UNREACHABLE_AFTER)
-    };
-    let note = |MemberInfo { id, number, address, .. }: &MemberInfo| {
-        format!(
-            "{id} (n{number}) runs, but cannot be reached at {address}: open that port, or correct its advertise"
-        )
-    };
-    members.iter().filter(is_unreachable).take(MEMBERS_NAMED).map(note).collect()
-}
 
 /// Describes the absent members, after what their absence prevents.
 pub(super) fn absence_notes(

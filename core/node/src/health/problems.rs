@@ -21,6 +21,8 @@ use ringkeep_strong::Lag;
 
 /// How long contact with another cluster counts as a problem. It is renewed as long as the contact continues.
 const FOREIGN_CONTACT_TTL: Duration = Duration::from_secs(30);
+/// A member that is up, but has answered no request for this long, is reported.
+const UNREACHABLE_AFTER: Duration = Duration::from_secs(5);
 
 /// A certificate with fewer days left is a problem.
 const EXPIRY_DAYS: u64 = 14;
@@ -68,11 +70,13 @@ pub(crate) enum ProblemKind {
     DiskDamaged,
     /// A node of another cluster answers at a member's address, or expects this node in its own cluster.
     TwoClusters,
+    /// A member sends gossip, but answers no requests of this node.
+    MemberUnreachable,
 }
 
 impl ProblemKind {
     /// All kinds.
-    pub(super) const ALL: [Self; 13] = [
+    pub(super) const ALL: [Self; 14] = [
         Self::DiskFull,
         Self::MemoryLow,
         Self::DiskFailing,
@@ -86,6 +90,7 @@ impl ProblemKind {
         Self::CertificateExpires,
         Self::DiskDamaged,
         Self::TwoClusters,
+        Self::MemberUnreachable,
     ];
 
     /// The name in metrics and events.
@@ -104,6 +109,7 @@ impl ProblemKind {
             Self::CertificateExpires => "certificate_expires",
             Self::DiskDamaged => "disk_damaged",
             Self::TwoClusters => "two_clusters",
+            Self::MemberUnreachable => "member_unreachable",
         }
     }
 
@@ -179,6 +185,9 @@ impl ProblemMonitor {
         }
         if let Some(topology) = self.topology.current() {
             self.add_common(&topology, &mut found);
+            found.extend(
+                self.unreachable_member(&topology).map(|text| (ProblemKind::MemberUnreachable, text)),
+            );
             let lag = self.serving.get().map(|serving| serving.strong.maintenance.lag()).unwrap_or_default();
             let hints =
                 self.serving.get().map(|serving| serving.eventual.behind(&topology)).unwrap_or_default();
@@ -210,6 +219,20 @@ impl ProblemMonitor {
             found.insert(ProblemKind::TwoClusters, text);
         }
         found
+    }
+
+    fn unreachable_member(&self, topology: &Topology) -> Option<String> {
+        let is_unreachable = |(node, time): &(NodeNumber, Duration)| {
+            *time >= UNREACHABLE_AFTER
+                && self.topology.state_of(*node) == "up"
+                && !topology.departing.contains_key(node)
+        };
+        let (number, _) = self.topology.missed().into_iter().find(is_unreachable)?;
+        let id = &topology.members.get(&number)?.id;
+        let address = self.peers.address(number)?;
+        Some(format!(
+            "{id} (n{number}) runs, but cannot be reached at {address}: open that port, or correct its advertise"
+        ))
     }
 
     /// The time that copies will take at their speed so far.

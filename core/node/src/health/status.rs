@@ -4,7 +4,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::time::Duration;
 
-use super::causes::{absence_notes, unreachable_notes};
+use super::causes::absence_notes;
 use super::deployment::{handover_note, machine_note, probation_notes, shortage_note};
 use super::problems::{ProblemKind, ProblemMonitor, refuses_writes, shared_problems};
 use crate::ephemeral::{Arrival, notice};
@@ -96,7 +96,6 @@ impl Health {
         let available = partitions_available == topology.partitions;
         let all_up = members.iter().all(|member| matches!(member.state.as_str(), "up" | "leaving"));
         let mut notes = self.problem_notes(&members);
-        notes.extend(unreachable_notes(&members, &self.topology.missed()));
         notes.extend(shortage_note(&topology, &reachable, &self.context.settings));
         let moving = topology.moving();
         let health = match (all_up && notes.is_empty() && moving == 0, available) {

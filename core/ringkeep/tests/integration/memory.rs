@@ -99,3 +99,27 @@ async fn workers_empty_a_queue_that_has_filled_its_nodes() {
         queue.push("more").await.unwrap();
     }
 }
+
+/// The new keys come first in the order of the catch-up.
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_replica_catches_up_without_room_for_its_old_and_its_new_keys_together() {
+    for partitions in [1, 8, 64] {
+        let cluster = cluster(3, Settings { partitions, ..small(Settings::default()) }).await;
+        let node = cluster.node(0).unwrap();
+        let bucket = node.default_bucket();
+        let stored = fill(&bucket, &node).await;
+        cluster.kill(2).await.unwrap();
+        bucket.clear(ringkeep::ScanOptions::default()).await.unwrap();
+        for number in 0..stored * 2 / 3 {
+            bucket.put(format!("a{number}"), vec![8; VALUE_BYTES]).await.unwrap();
+        }
+        cluster.restart(2).await.unwrap();
+        cluster.settle(TIMEOUT).await.unwrap();
+        cluster.kill(1).await.unwrap();
+        let returned = cluster.node(2).unwrap().default_bucket();
+        for number in 0..stored * 2 / 3 {
+            assert!(returned.delete(format!("a{number}")).await.is_ok());
+        }
+        assert_eq!(returned.count(ringkeep::ScanOptions::default()).await.unwrap(), 0);
+    }
+}

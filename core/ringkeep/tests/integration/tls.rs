@@ -174,6 +174,21 @@ async fn a_certificate_that_names_a_member_is_good_for_no_other() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+async fn the_certificate_of_a_removed_member_lets_no_client_in() {
+    let authority = Authority::new();
+    let shared = authority.sign("shared", MEMBER, 2200);
+    let first = member(&shared, None).await;
+    let second = member(&shared, Some(&first)).await;
+    let bound = authority.sign_for("second", &[MEMBER, &format!("{}.node.ringkeep", second.id())], 2200);
+    client(&first, bound.clone()).await.unwrap();
+    let leaving = second.start_job(ringkeep::AdminOperation::Leave { node_id: None }).await.unwrap();
+    leaving.wait(Some(crate::TIMEOUT)).await.unwrap();
+    let refused = client(&first, bound).await.unwrap_err();
+    assert_eq!(refused.kind(), ErrorKind::Unauthorized, "{refused}");
+    first.close(None).await.unwrap();
+}
+
+#[tokio::test(flavor = "multi_thread")]
 async fn a_client_without_a_valid_certificate_gets_the_reason() {
     let (authority, other) = (Authority::new(), Authority::new());
     let node = member(&authority.sign("node", MEMBER, 2200), None).await;
@@ -376,6 +391,27 @@ async fn a_token_cannot_use_the_request_ids_of_another() {
 async fn ask_for_status(connection: &Connection) -> Result<Response> {
     let status = Request::Control(control::encode(Kind::Status(proto::Status::default())));
     connection.call(&status, env().deadline(TIMEOUT)).await.and_then(Response::into_result)
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn two_tokens_leave_connections_for_members() {
+    let authority = Authority::new();
+    let tokens = authority.directory.path().join("tokens.toml");
+    fs::write(&tokens, entry("shop", "writer", "") + &entry("look", "reader", "")).unwrap();
+    let tls = TlsSettings { tokens: Some(tokens), ..authority.sign("node", MEMBER, 2200) };
+    let mut few = settings(&tls, None);
+    few.limits.connections = 32;
+    let node = Node::open(few, env()).await.unwrap();
+    let open = TlsSettings { ca: Some(authority.ca()), ..TlsSettings::default() };
+    let transport = TcpTransport::new(&env(), Limits::default()).secured_by(&open).unwrap();
+    let mut connections = Vec::new();
+    for (nonce, token) in (1..=40).zip(["shop", "look"].into_iter().cycle()) {
+        let hello = Hello { token: Some(Token::new(token).unwrap()), ..Hello::client(nonce) };
+        connections.extend(stranger::dial(&env(), &transport, &node, hello).await);
+    }
+    assert!((24..=28).contains(&connections.len()), "{}", connections.len());
+    let second = member(&tls, Some(&node)).await;
+    second.default_bucket().put("k", "v").w(2).await.unwrap();
 }
 
 #[tokio::test(flavor = "multi_thread")]

@@ -19,7 +19,7 @@ use ringkeep_base::error::{Detail, Error, ErrorKind, Result};
 use ringkeep_base::sync::Mutex;
 use ringkeep_base::{Backoff, inner};
 use ringkeep_commands::{self as commands, Call, Command, Ending, Expiry, LOCK_MARK, pack};
-use ringkeep_peers::{Caller, TransactRequest};
+use ringkeep_peers::{Caller, Naming, TransactRequest};
 use ringkeep_ring::shard::ShardId;
 
 /// Pauses between attempts while the cluster cannot be reached.
@@ -474,7 +474,7 @@ impl Holder {
             _ => {
                 let call = self.command(request).ok_or_else(|| self.refusal(None))?;
                 TransactRequest {
-                    is_replaceable: true,
+                    naming: Naming::Partition,
                     ..TransactRequest::new(shard, [call], deadline, trace)
                 }
             }

@@ -8,7 +8,7 @@ use crate::backlog::{self, Backlog};
 use crate::catch_up;
 use crate::changed::ChangedKeys;
 use crate::keys::{self, HardState};
-use ringkeep_base::error::Result;
+use ringkeep_base::error::{ErrorKind, Result};
 use ringkeep_base::ids::Time;
 use ringkeep_ring::shard::{Position, ReplicaState, ShardId, Term};
 use ringkeep_storage::engine::{Batch, Engine};
@@ -18,6 +18,29 @@ use ringkeep_wire::strong::{BatchInfo, Page, Progress, Section, Update, Updated}
 const SECTIONS_MAX: usize = 16;
 /// If the keys of a replica's uncommitted batches take more bytes, it compares all keys instead of naming them.
 const DIVERGED_BYTES_MAX: usize = 1 << 20;
+/// A full replica looks for deletes again after it has refused this many pages.
+const REFUSALS_PER_SWEEP: u32 = 32;
+
+/// A replica without room for a page *sweeps*: it lets the remaining pages pass, and stores only their deletes. Then it
+/// begins again. Otherwise it would need room for its old and its new keys together.
+#[derive(Default, Debug)]
+pub(super) struct Sweeps {
+    /// The leader's version when the last one began.
+    version: Time,
+    refusals: u32,
+}
+
+impl Sweeps {
+    /// Counts a refused page, and returns whether a sweep begins.
+    fn begins(&mut self, version: Time) -> bool {
+        let is_due = self.refusals.is_multiple_of(REFUSALS_PER_SWEEP) && version != self.version;
+        self.refusals = self.refusals.wrapping_add(1);
+        if is_due {
+            self.version = version;
+        }
+        is_due
+    }
+}
 
 /// The progress that a replica has last reported. The next page must be built from it.
 #[derive(Debug)]
@@ -26,6 +49,8 @@ pub(super) struct Reported {
     term: Term,
     position: Position,
     sections: Vec<Section>,
+    /// Whether the sections only tell how far a sweep has come.
+    is_sweep: bool,
 }
 
 impl State {
@@ -45,16 +70,27 @@ impl State {
         let position = self.backlog.position();
         let fits =
             |one: &Reported| (one.token, one.term, one.position) == (page.token, update.term, position);
-        let (mut sections, from) = match (self.reported.take().filter(fits), &page.to) {
+        let mut reported = self.reported.take().filter(fits);
+        if page.to.is_none() && reported.take_if(|reported| reported.is_sweep).is_some() {
+            self.store_deletes(id, update, engine)?;
+            return Ok(Updated::Behind { ends: self.backlog.ends() });
+        }
+        let mut is_sweep = reported.as_ref().is_some_and(|reported| reported.is_sweep);
+        let (mut sections, from) = match (reported, &page.to) {
             (Some(_), None) => return self.complete(id, update, page, engine).map(|()| Updated::Done),
             (Some(reported), Some(to)) if to.is_empty() => (reported.sections, to.clone()),
             (Some(reported), Some(to)) => {
                 let position = Position { term: update.term, version: update.version };
                 let sections = advance(reported.sections, to, position);
-                let mut batch = self.page_batch(id, update);
-                batch.put(keys::sections(id, self.hard_state.generation), Section::encode_all(&sections));
-                self.written = Some(engine.apply(batch)?);
-                self.sections.clone_from(&sections);
+                if !is_sweep && let Err(error) = self.store_page(id, &update.records, &sections, engine) {
+                    is_sweep = error.kind() == ErrorKind::StorageFull && self.sweeps.begins(update.version);
+                    if !is_sweep {
+                        return Err(error);
+                    }
+                }
+                if is_sweep {
+                    self.store_deletes(id, update, engine)?;
+                }
                 (sections, to.clone())
             }
             (None, _) if self.is_partial() => (self.sections.clone(), Bytes::new()),
@@ -72,9 +108,10 @@ impl State {
         let is_new = matches!(&*sections, [one] if one.position.is_none_or(|at| at == Position::default()));
         let digest = || catch_up::digest((id, self.hard_state.generation), from, page.urgent, engine);
         let digest = (page.compare || is_new).then(digest).transpose()?;
-        // Every change of the replica's data changes this number.
-        let token = engine.stats().applied.0 + 1;
-        self.reported = Some(Reported { token, term: update.term, position, sections: sections.clone() });
+        // Every change of the replica's data changes this number. A late page of a sweep must not pass for another.
+        let token = 2 * (engine.stats().applied.0 + 1) + u64::from(is_sweep);
+        self.reported =
+            Some(Reported { token, term: update.term, position, sections: sections.clone(), is_sweep });
         Ok(Updated::CatchingUp(Box::new(Progress { token, sections, diverged, digest })))
     }
 
@@ -91,21 +128,42 @@ impl State {
         keys().map(Bytes::copy_from_slice).collect()
     }
 
-    fn page_batch(&self, id: ShardId, update: &Update) -> Batch {
+    fn store_page(
+        &mut self,
+        id: ShardId,
+        records: &[(Bytes, Option<Bytes>)],
+        sections: &[Section],
+        engine: &dyn Engine,
+    ) -> Result<()> {
+        let mut batch = self.page_batch(id, records, engine);
+        batch.put(keys::sections(id, self.hard_state.generation), Section::encode_all(sections));
+        self.written = Some(engine.apply(batch)?);
+        self.sections = sections.to_vec();
+        Ok(())
+    }
+
+    /// Stores a page of a sweep. The keys then have no position, so the leader will compare them all.
+    fn store_deletes(&mut self, id: ShardId, update: &Update, engine: &dyn Engine) -> Result<()> {
+        let deletes: Vec<_> = update.records.iter().filter(|(_, record)| record.is_none()).cloned().collect();
+        if deletes.is_empty() {
+            return Ok(());
+        }
+        self.store_page(id, &deletes, &[Section { from: Bytes::new(), position: None }], engine)
+    }
+
+    fn page_batch(&self, id: ShardId, records: &[(Bytes, Option<Bytes>)], engine: &dyn Engine) -> Batch {
         let mut batch = Batch::new();
-        for (key, record) in &update.records {
+        for (key, record) in records {
             keys::put_record(&mut batch, id, self.hard_state.generation, key, record.clone());
         }
-        let frees =
-            update.records.iter().all(|(key, record)| ringkeep_commands::frees_space(key, record.is_none()));
-        if frees { batch.freeing_space() } else { batch }
+        if self.frees_space(id, records, engine) { batch.freeing_space() } else { batch }
     }
 
     /// Stores the last page. The replica then has all that the leader has, and continues its log.
     fn complete(&mut self, id: ShardId, update: &Update, page: &Page, engine: &dyn Engine) -> Result<()> {
         let mut backlog = Backlog::after(update.since);
         update.batches.iter().for_each(|info| backlog.push(info.clone()));
-        self.replace_log(id, backlog, self.page_batch(id, update), engine)?;
+        self.replace_log(id, backlog, self.page_batch(id, &update.records, engine), engine)?;
         page.outcomes.iter().for_each(|info| self.outcomes.note(info));
         Ok(())
     }

@@ -5,6 +5,7 @@ use bytes::Bytes;
 use super::State;
 use crate::backlog;
 use crate::keys::{self, HardState};
+use crate::replicate::bytes_of;
 use ringkeep_base::error::Result;
 use ringkeep_base::planted;
 use ringkeep_ring::shard::{Position, ReplicaState, ShardId};
@@ -67,11 +68,7 @@ impl State {
         }
         put_update(id, generation, first, update, &mut batch);
         let noted = self.note_changes(id, update.since, &update.batches, &mut batch);
-        let frees = update.uses_reserve
-            || update
-                .records
-                .iter()
-                .all(|(key, record)| ringkeep_commands::frees_space(key, record.is_none()));
+        let frees = update.uses_reserve || self.frees_space(id, &update.records, engine);
         let lsn = engine.apply(if frees { batch.freeing_space() } else { batch })?;
         self.changed.add(noted);
         for taken in self.backlog.truncate(update.since) {
@@ -79,6 +76,27 @@ impl State {
         }
         self.extended(update, lsn);
         Ok(())
+    }
+
+    /// Whether a full replica must store these records, because they delete at least as much as they add.
+    pub(super) fn frees_space(
+        &self,
+        id: ShardId,
+        records: &[(Bytes, Option<Bytes>)],
+        engine: &dyn Engine,
+    ) -> bool {
+        let adding =
+            records.iter().filter(|(key, record)| !ringkeep_commands::frees_space(key, record.is_none()));
+        let added: usize = adding.map(bytes_of).sum();
+        let mut deletes = records.iter().filter(|(_, record)| record.is_none()).peekable();
+        if added == 0 || deletes.peek().is_none() || !engine.stats().is_full {
+            return added == 0;
+        }
+        let stored = |(key, _): &(Bytes, Option<Bytes>)| {
+            let record = engine.get(&keys::record(id, self.hard_state.generation, key)).ok()??;
+            Some(bytes_of(&(key.clone(), Some(record))))
+        };
+        deletes.filter_map(stored).sum::<usize>() >= added
     }
 
     /// Whether an update needs no checks: it begins at this replica's position in the present term. Deletions

@@ -157,6 +157,26 @@ fn every_member_reports_a_replica_without_a_vote() {
     });
 }
 
+#[test]
+fn every_member_reports_one_that_can_open_no_connections() {
+    play(2, Durability::Sync, async |world, key| {
+        let World { cluster, env, .. } = world;
+        cluster.node(0).bucket("jobs").put(key, "v").await.unwrap();
+        world.settle().await;
+        for to in [0, 1] {
+            cluster.apply(&Fault::BlockDials { from: 2, to });
+        }
+        cluster.apply(&Fault::Kill { node: 2 });
+        cluster.apply(&Fault::Restart { node: 2 });
+        env.sleep(Duration::from_secs(20)).await;
+        for machine in cluster.numbers() {
+            let status = cluster.node(machine).status().await.unwrap();
+            let is_told = status.notes.iter().any(|note| note.contains("cannot be reached"));
+            assert!(is_told && status.health != "healthy", "m{machine}: {status:?}");
+        }
+    });
+}
+
 /// Two of three machines have lost their disks, and the third one is down. All have the same list of seeds.
 #[test]
 fn replacements_wait_for_their_cluster_instead_of_creating_one() {
