@@ -348,6 +348,14 @@ rk_status rk_publish_async(rk_bucket *b,
                            void *user,
                            rk_op **op);
 
+/* Deletes a queue with all of its jobs, also the claimed and the dead ones. After a failure, jobs that
+   were already deleted stay deleted. *out gets their number. out may be NULL. Options: timeout_ms. */
+rk_status rk_delete_queue(rk_bucket *b, rk_bytes queue, const rk_opts *o, uint64_t *out, rk_error *err);
+
+/* Like rk_delete_queue, but returns at once: see rk_get_async. The value of the entry is the result, as
+   decimal text. */
+rk_status rk_delete_queue_async(rk_bucket *b, rk_bytes queue, const rk_opts *o, rk_queue *q, rk_done cb, void *user, rk_op **op);
+
 /* Counts the keys that have a value. *out gets their number. range NULL: all keys. */
 rk_status rk_count(rk_bucket *b, const rk_range *range, const rk_opts *o, uint64_t *out, rk_error *err);
 
@@ -375,7 +383,8 @@ rk_status rk_update(rk_bucket *b, rk_bytes key, rk_change_fn fn, void *user, con
 
 /* Reads a value in a strong bucket. If there is none, one process calls its fn and stores the result, while the
    others wait for it, for up to wait_ms; -1: 60 s. If fn returns another status than RK_OK, nothing is stored, and
-   the next one tries. *out gets the value. out may be NULL. Options of the write: ttl_ms, timeout_ms. */
+   the next one tries. Nothing is stored either if the key is written or deleted meanwhile.
+   *out gets the value. out may be NULL. Options of the write: ttl_ms, timeout_ms. */
 rk_status rk_get_or_set(rk_bucket *b,
                         rk_bytes key,
                         rk_change_fn fn,
@@ -477,7 +486,8 @@ rk_status rk_push_async(rk_bucket *b,
 
 /* Claims the oldest job of a queue. RK_NOT_FOUND: there is none after wait_ms; *out is NULL. lease_ms: how long
    the job stays claimed after this process has died; -1: 30 s. max_attempts: after this many attempts the job is
-   dead; -1: 5. */
+   dead; -1: 5. The wait outlasts outages, and ends with RK_CLOSED when another thread closes the store. rk_close
+   waits for the claims that are neither done, released nor freed. */
 rk_status rk_claim(rk_bucket *b,
                    rk_bytes queue,
                    int64_t lease_ms,

@@ -6,6 +6,7 @@
 mod access_level;
 pub mod account;
 mod backoff;
+pub mod buffer;
 mod collect;
 pub mod env;
 pub mod error;

@@ -9,6 +9,7 @@ use xxhash_rust::xxh3::xxh3_128;
 use super::cursor::{Cursor, ENTRY_LEN, put_entry, put_varint, varint_len};
 use super::siblings::{Payload, Record, RecordHash, Sibling, Siblings};
 use super::version::Clock;
+use ringkeep_base::buffer;
 use ringkeep_base::{Dot, Error, Result};
 
 /// Layout version that `encode` writes.
@@ -23,7 +24,7 @@ const SIBLING_LEN_MIN: usize = 10;
 /// Encodes a record into one buffer of exactly its size.
 #[must_use]
 pub fn encode(record: &Record) -> Bytes {
-    let mut out = Vec::with_capacity(encoded_len(record));
+    let mut out = buffer::with_capacity(encoded_len(record));
     encode_into(record, &mut out);
     Bytes::from(out)
 }

@@ -11,6 +11,7 @@ use bytes::{Bytes, BytesMut};
 use smallvec::SmallVec;
 
 use crate::key::{Bounds, DATA, STRONG, is_own};
+use ringkeep_base::buffer;
 use ringkeep_base::env::BoxFuture;
 use ringkeep_base::error::{Error, Result};
 use ringkeep_base::settings::Durability;
@@ -127,7 +128,7 @@ impl Batch {
     /// Copies the values, because they may be slices of much larger network buffers.
     pub(super) fn copy_values(&mut self) {
         for value in self.operations.iter_mut().filter_map(|operation| operation.value.as_mut()) {
-            *value = Bytes::copy_from_slice(value);
+            *value = buffer::copy(value);
         }
     }
 

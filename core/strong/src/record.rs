@@ -4,8 +4,9 @@
 
 #![deny(clippy::indexing_slicing, reason = "this code reads outside input")]
 
-use bytes::{BufMut, Bytes, BytesMut};
+use bytes::{BufMut, Bytes};
 
+use ringkeep_base::buffer;
 use ringkeep_base::error::{Error, Result};
 use ringkeep_base::ids::Time;
 use ringkeep_base::planted;
@@ -45,7 +46,7 @@ const COUNTS_DOWN: u8 = 2;
 impl Record {
     pub(crate) fn encode(&self) -> Bytes {
         let expiry_bytes = if self.expiry.is_some() { 32 } else { 0 };
-        let mut bytes = BytesMut::with_capacity(9 + expiry_bytes + self.value.len());
+        let mut bytes = buffer::with_capacity(9 + expiry_bytes + self.value.len());
         bytes.put_u8(match self.expiry {
             None => PLAIN,
             Some(Expiry { countdown: None, .. }) => EXPIRES,
@@ -59,7 +60,7 @@ impl Record {
             }
         }
         bytes.put_slice(&self.value);
-        bytes.freeze()
+        bytes.into()
     }
 
     /// Decodes a record. The value is a slice of the input.

@@ -3,6 +3,7 @@
 
 use bytes::{BufMut, Bytes};
 
+use ringkeep_base::buffer;
 use ringkeep_base::error::{Error, Result};
 use ringkeep_base::ids::{Actor, BucketId, CopyNumber, Dot, Epoch, NodeNumber, PartitionId, Time, TraceId};
 
@@ -179,7 +180,7 @@ pub(super) fn put_short_bytes(out: &mut Vec<u8>, bytes: &[u8]) {
 /// Writes bytes with a 32-bit length prefix. The frame limit keeps all such fields below 4 GiB.
 pub(super) fn put_long_bytes(out: &mut Vec<u8>, bytes: &[u8]) {
     put_length(out, bytes);
-    out.put_slice(bytes);
+    buffer::extend(out, bytes);
 }
 
 /// Truncates a text to at most `bytes_max` bytes, at a character boundary.

@@ -4,6 +4,7 @@
 
 use bytes::{Buf, Bytes, BytesMut};
 
+use ringkeep_base::buffer;
 use ringkeep_base::error::{Error, Result};
 
 /// Size of a frame header in bytes.
@@ -192,7 +193,7 @@ impl Outgoing<'_> {
     /// Appends the whole frame. Computes the checksum in one pass, where `header` needs three.
     pub fn append_to(&self, out: &mut Vec<u8>) {
         let start = out.len();
-        out.reserve(self.byte_len());
+        buffer::reserve(out, self.byte_len());
         out.extend_from_slice(&self.unchecked_header());
         out.extend_from_slice(self.head);
         out.extend_from_slice(self.tail);

@@ -12,6 +12,7 @@ use super::layout::{Layout, layout};
 use super::message::{EMPTY, KEY_BYTES_MAX};
 use super::scratch::with_scratch;
 use super::transaction::FLAG_TOKEN;
+use ringkeep_base::buffer;
 use ringkeep_base::error::{Error, Result};
 use ringkeep_base::ids::Time;
 use ringkeep_ring::shard::{Position, ShardId, Term};
@@ -253,7 +254,7 @@ impl Update {
         let Some((last, others)) = self.records.split_last() else { return &EMPTY };
         for record in others {
             let bytes = put_record(out, record);
-            out.put_slice(bytes);
+            buffer::extend(out, bytes);
         }
         put_record(out, last)
     }
@@ -329,7 +330,7 @@ pub(super) fn put_updates<'a>(head: &mut Vec<u8>, updates: &'a [Update]) -> &'a 
     let Some((last, others)) = updates.split_last() else { return &EMPTY };
     for update in others {
         let record = update.put(head);
-        head.put_slice(record);
+        buffer::extend(head, record);
     }
     last.put(head)
 }

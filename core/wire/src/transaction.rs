@@ -10,6 +10,7 @@ use super::codec::{Reader, flag, put_count, put_epoch, put_length, put_long_byte
 use super::failure;
 use super::layout::Layout;
 use super::message::{EMPTY, put_expiry, read_expiry};
+use ringkeep_base::buffer;
 use ringkeep_base::error::{Error, Result};
 use ringkeep_base::ids::{BucketId, Epoch, NodeNumber, PartitionId, Time, TraceId};
 use ringkeep_commands::{
@@ -292,7 +293,7 @@ fn put_list<'a, T>(
 ) -> &'a Bytes {
     put_count(out, items.len());
     items.iter().fold(&EMPTY, |tail, item| {
-        out.put_slice(tail);
+        buffer::extend(out, tail);
         put(out, item)
     })
 }
@@ -472,7 +473,7 @@ fn put_reply<'a>(out: &mut Vec<u8>, reply: &'a Reply) -> &'a Bytes {
             out.put_u8(11);
             return put_list(out, entries, |out, (name, value)| {
                 let tail = put_reply(out, name);
-                out.put_slice(tail);
+                buffer::extend(out, tail);
                 put_reply(out, value)
             });
         }

@@ -255,11 +255,13 @@ pub fn keep(size: usize, bytes: &mut Bytes) {
     }
 }
 
-/// The size of each of several lists that make up a page, so that all fit into the account.
+/// The size of each of several lists that make up a page, so that all fit into the memory and the account.
 #[must_use]
-pub fn page_bytes(bytes_max: u32, lists: usize) -> u32 {
-    let share = SCOPE.try_with(|scope| (scope.account.bytes_max() / 8 / lists.max(1)).max(SMALL_BYTES));
-    share.ok().and_then(|share| u32::try_from(share).ok()).map_or(bytes_max, |share| share.min(bytes_max))
+pub fn page_bytes(settings: &crate::Settings, lists: usize) -> u32 {
+    const LIST_BYTES_MAX: u32 = 4 << 20;
+    let of_account = SCOPE.try_with(|scope| scope.account.bytes_max() as u64 / 8).unwrap_or(u64::MAX);
+    let share = settings.memory().page.min(of_account) / lists.max(1) as u64;
+    u32::try_from(share.max(SMALL_BYTES as u64)).map_or(LIST_BYTES_MAX, |share| share.min(LIST_BYTES_MAX))
 }
 
 /// Whether a member's list for a page leaves out a value, and ends with its key. The coordinator then reads

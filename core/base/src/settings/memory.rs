@@ -39,6 +39,8 @@ pub struct MemoryShares {
     pub collection: u64,
     /// The Merkle trees of one eventual bucket.
     pub trees: u64,
+    /// The lists of all members that make up one page of a scan.
+    pub page: u64,
     /// The messages that wait for one other node. Most of their bytes belong to requests, too.
     pub peer: u64,
 }
@@ -72,6 +74,7 @@ impl Settings {
             recency: sixteenth / 4,
             collection: sixteenth.max(MIB),
             trees: sixteenth,
+            page: sixteenth,
             peer: (2 * sixteenth).max(16 * MIB),
         }
     }

@@ -27,9 +27,6 @@ use ringkeep_storage::NextKeys;
 use ringkeep_wire::listing::share;
 use ringkeep_wire::{PageRequest, Request, Response, position};
 
-/// Most bytes of one member's list, so that the lists of all members fit in memory.
-const PAGE_BYTES_MAX: u32 = 4 << 20;
-
 /// Keys that are repaired at the same time.
 const REPAIR_CONCURRENCY: usize = 64;
 
@@ -149,11 +146,16 @@ impl Coordinator {
         Ok(())
     }
 
+    /// Most bytes of one member's list.
+    fn list_bytes(&self, topology: &Topology) -> u32 {
+        account::page_bytes(&self.context.settings, topology.members.len())
+    }
+
     async fn list_here(&self, request: &ScanRequest, topology: &Topology) -> Result<Listed> {
-        let query = query(request, topology);
+        let query = query(request, topology, self.list_bytes(topology));
         let mut page = self.context.replica.page_in_pieces(&query).await?;
         if topology.members.len() > 1 {
-            page = page.without_large_records(list_bytes(topology));
+            page = page.without_large_records(self.list_bytes(topology));
         }
         if let Some(lsn) = self.context.replica.unsynced.of_all() {
             self.until_synced(lsn, topology.members.len() == 1, request.deadline).await?;
@@ -211,7 +213,7 @@ impl Coordinator {
             end: request.end.clone(),
             prefix: request.prefix.clone(),
             items_max: request.items_max,
-            bytes_max: list_bytes(topology),
+            bytes_max: self.list_bytes(topology),
             records: true,
             sloppy: request.sloppy,
         });
@@ -235,13 +237,8 @@ fn changing() -> Error {
     Error::new(ErrorKind::Timeout, "the deadline passed while the owners were changing: try again")
 }
 
-/// Most bytes of one member's list.
-fn list_bytes(topology: &Topology) -> u32 {
-    account::page_bytes(PAGE_BYTES_MAX, topology.members.len())
-}
-
 /// The range to list in this node's copies.
-fn query(request: &ScanRequest, topology: &Topology) -> PageQuery {
+fn query(request: &ScanRequest, topology: &Topology, bytes_max: u32) -> PageQuery {
     let tagged = topology.partition_of_prefix(request.bucket, &request.prefix);
     let owned = tagged.map_or(CopySet::Owned, |partition| CopySet::One(partition.into()));
     PageQuery {
@@ -252,7 +249,7 @@ fn query(request: &ScanRequest, topology: &Topology) -> PageQuery {
         prefix: request.prefix.clone(),
         end: request.end.clone(),
         items_max: request.items_max as usize,
-        bytes_max: list_bytes(topology) as usize,
+        bytes_max: bytes_max as usize,
     }
 }
 

@@ -337,9 +337,6 @@ pub(crate) fn operation<'a>(calls: impl Iterator<Item = &'a Call>) -> Operation 
     operation
 }
 
-/// Maximum size of one member's page, in bytes.
-const PAGE_BYTES_MAX: u32 = 4 << 20;
-
 impl NodeCore {
     /// Lists a page of a strong bucket. Every member lists the shards that it leads, and this node
     /// merges the lists.
@@ -386,7 +383,7 @@ impl NodeCore {
             prefix: request.prefix.clone(),
             // Each member leads about the same number of shards.
             items_max: share(request.items_max, leaders),
-            bytes_max: account::page_bytes(PAGE_BYTES_MAX, leaders),
+            bytes_max: account::page_bytes(&self.settings, leaders),
         };
         let limit = self.env.deadline(Duration::from_millis(self.settings.timeouts.peer_ms));
         let limit = request.deadline.min(limit);

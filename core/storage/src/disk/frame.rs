@@ -5,6 +5,7 @@
 use crc32fast::Hasher;
 
 use crate::engine::{Batch, Lsn, Operation};
+use ringkeep_base::buffer;
 
 /// Size of a segment header: magic, segment number, first LSN, crc32, padding.
 pub(super) const HEADER_BYTES: usize = 32;
@@ -183,7 +184,7 @@ fn encode(buffer: &mut Vec<u8>, batch: &Batch) {
             buffer.extend_from_slice(&key_length);
             buffer.extend_from_slice(&value_length);
             buffer.extend_from_slice(key);
-            buffer.extend_from_slice(value);
+            buffer::extend(buffer, value);
         } else {
             buffer.push(DELETE);
             buffer.extend_from_slice(&key_length);

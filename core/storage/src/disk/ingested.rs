@@ -6,6 +6,7 @@ use std::ops::{Bound, RangeBounds};
 use std::sync::atomic::{AtomicBool, Ordering};
 
 use bytes::Bytes;
+use ringkeep_base::buffer;
 use ringkeep_base::sync::RwLock;
 
 use super::table::Entry;
@@ -32,7 +33,7 @@ struct SortedBatch {
 impl SortedBatch {
     fn new(puts: &[Operation]) -> Self {
         let size = |put: &Operation| put.key.len() + put.value.as_ref().map_or(0, Bytes::len);
-        let mut bytes = Vec::with_capacity(puts.iter().map(size).sum());
+        let mut bytes = buffer::with_capacity(puts.iter().map(size).sum());
         let append = |put: &Operation| {
             let key = bytes.len();
             bytes.extend_from_slice(&put.key);
@@ -100,7 +101,7 @@ impl Ingested {
         let batches = self.batches.read();
         let (_, batch) = batches.range::<[u8], _>((Bound::Included(key), Bound::Unbounded)).next()?;
         let span = batch.spans.get(batch.spans.binary_search_by(|span| batch.key(span).cmp(key)).ok()?)?;
-        batch.bytes.get(span.value..span.end).map(Bytes::copy_from_slice)
+        batch.bytes.get(span.value..span.end).map(buffer::copy)
     }
 
     /// Returns at most `max` entries between `from` and `to`.

@@ -7,6 +7,7 @@ use lsm_tree::InternalValue;
 use super::chunks;
 use super::sstable::table_error;
 use super::table::Entry;
+use ringkeep_base::buffer;
 use ringkeep_base::error::Result;
 
 /// An entry as `lsm-tree` returns it.
@@ -61,7 +62,7 @@ impl Runs {
     }
 
     fn returned_chunk(&self) -> Option<&InternalValue> {
-        self.runs[self.returned?].head.as_ref()
+        self.runs.get(self.returned?)?.head.as_ref()
     }
 
     /// Returns the next key with its newest value.
@@ -80,7 +81,7 @@ impl Runs {
         if self.unread_bytes() == 0 {
             return Ok(start);
         }
-        let mut value = Vec::with_capacity(start.len() + self.unread_bytes());
+        let mut value = buffer::with_capacity(start.len() + self.unread_bytes());
         value.extend_from_slice(&start);
         while let Some(chunk) = self.next_chunk()? {
             value.extend_from_slice(&chunk.value);
@@ -91,7 +92,7 @@ impl Runs {
     /// Returns the next chunk of the last value.
     pub(super) fn next_chunk(&mut self) -> Result<Option<InternalValue>> {
         let Some(number) = self.returned.filter(|_| self.unread_bytes() > 0) else { return Ok(None) };
-        let Run { head: Some(head), rest } = &mut self.runs[number] else { return Ok(None) };
+        let Some(Run { head: Some(head), rest }) = self.runs.get_mut(number) else { return Ok(None) };
         *head = chunks::expect_next(head, rest.next().transpose().map_err(table_error)?)?;
         Ok(Some(head.clone()))
     }

@@ -18,6 +18,7 @@ use super::list::Listed;
 use super::runs::Item;
 use super::table::Entry;
 use crate::unreadable::is_unreadable;
+use ringkeep_base::buffer;
 use ringkeep_base::error::{Error, Result};
 
 /// Maximum number of open table files, and at most a quarter of the files that the process may open. macOS allows
@@ -90,7 +91,7 @@ impl Sstable {
 
     /// Returns the value that begins with an entry. It is a copy: a slice would keep its whole block in memory.
     pub(super) fn value_of(&self, mut entry: InternalValue) -> Result<Bytes> {
-        let mut value = Vec::with_capacity(entry.value.len() + chunks::bytes_after(&entry));
+        let mut value = buffer::with_capacity(entry.value.len() + chunks::bytes_after(&entry));
         value.extend_from_slice(&entry.value);
         if chunks::bytes_after(&entry) == 0 {
             return Ok(value.into());

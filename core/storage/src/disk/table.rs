@@ -8,6 +8,7 @@ use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 
 use bytes::{Bytes, BytesMut};
 use hashbrown::HashTable;
+use ringkeep_base::buffer;
 use ringkeep_base::sync::{Mutex, MutexGuard};
 use smallvec::SmallVec;
 use xxhash_rust::xxh3::xxh3_64;
@@ -65,7 +66,7 @@ impl Slot {
             None => (Value::Tombstone, &[][..]),
             Some(value) if value.len() <= INLINE_BYTES_MAX => (Value::Inline, value),
             // Copy: the value may be a slice of a much larger network buffer.
-            Some(value) => (Value::Large(Box::new(Bytes::copy_from_slice(value))), &[][..]),
+            Some(value) => (Value::Large(Box::new(buffer::copy(value))), &[][..]),
         };
         Self { hash, bytes: [key, inline].concat().into(), key_bytes: key.len(), value }
     }

@@ -22,6 +22,7 @@ use crate::request::Request;
 use crate::response::Response;
 use crate::scratch::with_scratch;
 use ringkeep_base::account::{Account, Scope};
+use ringkeep_base::buffer;
 use ringkeep_base::env::{BoxFuture, poll_once};
 use ringkeep_base::error::{Error, ErrorKind, Result};
 
@@ -125,7 +126,7 @@ impl Connection {
             }
             if response.is_copied() {
                 // A buffer that grows by doubling would take up to three times the memory.
-                head.reserve(response.content_bytes());
+                buffer::reserve(head, response.content_bytes());
             }
             let tail = response.encode(head);
             let bytes = head.len() + tail.len();

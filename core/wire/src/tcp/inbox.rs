@@ -16,6 +16,7 @@ use crate::hello::FIRST_BYTES_MAX;
 use crate::limits::Limits;
 use crate::transport::{Admission, Admit, FrameReceiver};
 use ringkeep_base::account::{Account, Charge, REQUEST_WORK};
+use ringkeep_base::buffer;
 use ringkeep_base::env::{BoxFuture, Deadline, Env};
 use ringkeep_base::error::{Error, ErrorKind, Result};
 use ringkeep_base::latch::Latch;
@@ -59,9 +60,9 @@ impl Buffers {
         }
         if self.is_large(missing) {
             // A buffer of its own, so that no other frame keeps it in memory.
-            let mut own = BytesMut::with_capacity(self.current.len() + missing);
+            let mut own = buffer::with_capacity(self.current.len() + missing);
             own.extend_from_slice(&self.current);
-            (self.current, self.has_own) = (own, true);
+            (self.current, self.has_own) = (Bytes::from(own).into(), true);
             return;
         }
         // Tiny reads are not worthwhile.

@@ -18,6 +18,7 @@ use super::tls::Secured;
 use crate::frame::Outgoing;
 use crate::transport::FrameSender;
 use ringkeep_base::account::{Account, Charge};
+use ringkeep_base::buffer;
 use ringkeep_base::env::Env;
 use ringkeep_base::error::{Error, ErrorKind, Result};
 use ringkeep_base::latch::Latch;
@@ -48,7 +49,7 @@ impl Batch {
     /// Appends a frame with a large second part. Its header was computed outside the lock, as that is slow.
     fn push_large(&mut self, header: &[u8], frame: &Outgoing<'_>) {
         self.copied.extend_from_slice(header);
-        self.copied.extend_from_slice(frame.head);
+        buffer::extend(&mut self.copied, frame.head);
         self.large.push((self.copied.len(), frame.tail.clone()));
         self.large_bytes += frame.tail.len();
     }
