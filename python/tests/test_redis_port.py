@@ -81,8 +81,8 @@ def test_put_and_delete_refuse_a_collection_of_a_sharded_bucket(port: int) -> No
     with ringkeep.open(config={"redis": {"listen": f"127.0.0.1:{port}", "bucket": "default"}}, timeout_ms=60_000) as db:
         client = redis.Redis("127.0.0.1", port)
         client.rpush("list", "a")
-        with pytest.raises(ringkeep.InvalidArgument):
+        with pytest.raises(ringkeep.errors.InvalidArgument):
             db.put("list", "b")
-        with pytest.raises(ringkeep.InvalidArgument):
+        with pytest.raises(ringkeep.errors.InvalidArgument):
             db.delete("list")
         assert client.lrange("list", 0, -1) == [b"a"]

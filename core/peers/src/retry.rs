@@ -18,7 +18,7 @@ const PARTITION: u64 = 0xffff;
 /// The bits that contain a hash of the key, with `Naming::Key`.
 const KEY: u64 = 0xff_ffff << 16;
 
-/// What the name of a request covers, and so what its repetition must share with it. Unless that is the commands, the
+/// The part of a request that its name covers, and that a repetition must share. Unless that is the commands, the
 /// request is *replaceable*: it can be canceled, and then be repeated with other commands.
 #[derive(Clone, Copy, PartialEq, Eq, Hash, Debug)]
 pub enum Naming {

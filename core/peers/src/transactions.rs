@@ -60,7 +60,7 @@ pub struct TransactRequest {
     pub is_forwarded: bool,
     /// The name of the request that the only transaction repeats, from [`Error::request`].
     pub retry: Option<String>,
-    /// What the name of the request covers.
+    /// The part of the request that its name covers.
     pub naming: Naming,
     /// The version at which the repeated request was canceled, if this one has other commands.
     pub canceled: Option<Time>,

@@ -205,7 +205,7 @@ impl Transaction {
         Self { operation, ..self }
     }
 
-    /// What a repetition must share with this call. Its function may lead to other commands.
+    /// The part of this call that a repetition must share. Its function may lead to other commands.
     fn naming(&self) -> Naming {
         if self.operation == "update" { Naming::Key } else { Naming::Partition }
     }
