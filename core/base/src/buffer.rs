@@ -7,7 +7,7 @@
 use bytes::Bytes;
 
 /// Smaller buffers are not worth the page faults of a new mapping.
-const MAPPED_BYTES_MIN: usize = 3 << 19;
+const MAPPED_BYTES_MIN: usize = 512 << 10;
 /// `DEFAULT_MMAP_THRESHOLD_MAX` in mallopt(3).
 const ALWAYS_MAPPED_BYTES: usize = 32 << 20;
 

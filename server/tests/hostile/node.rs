@@ -62,7 +62,7 @@ impl NodeProcess {
         let mut child = Command::new(std::env::current_exe().unwrap())
             .args(["--exact", "node::serve", "--ignored", "--nocapture"])
             // Otherwise `base::buffer` asks for blocks that it never touches, and they would count.
-            .env("MALLOC_MMAP_THRESHOLD_", "1572864")
+            .env("MALLOC_MMAP_THRESHOLD_", "524288")
             .env("HOSTILE_DATA", directory.join(number.to_string()))
             .env("HOSTILE_SEEDS", seed.map_or("", |seed| seed.address(Port::Wire)))
             .stdin(Stdio::piped())

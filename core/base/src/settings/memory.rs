@@ -41,6 +41,8 @@ pub struct MemoryShares {
     pub trees: u64,
     /// The lists of all members that make up one page of a scan.
     pub page: u64,
+    /// The records of eventual buckets that are on their way to new owners.
+    pub moves: u64,
     /// The messages that wait for one other node. Most of their bytes belong to requests, too.
     pub peer: u64,
 }
@@ -75,6 +77,7 @@ impl Settings {
             collection: sixteenth.max(MIB),
             trees: sixteenth,
             page: sixteenth,
+            moves: 3 * sixteenth,
             peer: (2 * sixteenth).max(16 * MIB),
         }
     }

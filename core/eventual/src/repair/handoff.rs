@@ -20,6 +20,8 @@ use ringkeep_wire::{Ingest, Request, Response};
 
 /// Hints read per page.
 const PAGE: usize = 256;
+/// In the in-flight limit, a large record counts once more for each of these.
+const RECORD_BYTES: usize = 256 << 10;
 
 /// Hints in key order.
 type Hinted = Vec<(Hint, Noted)>;
@@ -148,7 +150,8 @@ impl Handoff {
     /// Sends a batch once the in-flight limit has room for it. A batch above the limit travels alone.
     async fn send(&self, owner: NodeNumber, batch: Option<(Ingest, Hinted)>, flight: &Arc<Flight>) {
         let Some((batch, hints)) = batch else { return };
-        let records = u32::try_from(hints.len()).unwrap_or(u32::MAX).min(self.window);
+        let records: usize = batch.records.iter().map(|(_, record)| 1 + record.len() / RECORD_BYTES).sum();
+        let records = u32::try_from(records).unwrap_or(u32::MAX).min(self.window);
         let permits = Arc::clone(&flight.window).acquire_many_owned(records).await;
         if flight.halted.load(Ordering::Acquire) {
             return;

@@ -29,7 +29,7 @@ const SKIPS_WORKING: u32 = 4;
 /// Pause after a failure, usually because another node is down.
 const PAUSE: Duration = Duration::from_millis(200);
 /// Partitions whose records are copied or handed over at the same time. Others may wait for a disk meanwhile.
-const CONCURRENCY: usize = 8;
+const CONCURRENCY_MAX: u64 = 8;
 
 /// Work to do for a partition.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
@@ -82,7 +82,10 @@ impl Rest {
 impl Rebalance {
     /// Creates the task; `run` starts it.
     pub(crate) fn new(context: Context, exchange: Exchange) -> Self {
-        let (copying, turn) = (Semaphore::new(CONCURRENCY), Semaphore::new(1));
+        // Each may hold a value of the largest size.
+        let fitting = context.settings.memory().moves / u64::from(context.settings.limits.value_bytes).max(1);
+        let copying = Semaphore::new(usize::try_from(fitting.clamp(1, CONCURRENCY_MAX)).unwrap_or(1));
+        let turn = Semaphore::new(1);
         Self { context, exchange, progress: Mutex::default(), copying, turn }
     }
 

@@ -13,6 +13,7 @@ use crate::replica::merkle::Region;
 use crate::replica::{CopyId, PendingFetch};
 use ringkeep_base::error::{Error, ErrorKind, Result};
 use ringkeep_base::ids::{BucketId, Epoch, NodeNumber, PartitionId, Time, TraceId};
+use ringkeep_causality::{RecordHash, encoding};
 use ringkeep_wire::merkle::MerkleRequest;
 use ringkeep_wire::{Ingest, PageItem, Request, Response, Route};
 
@@ -21,8 +22,8 @@ const PULL_KEYS: usize = 64;
 /// Most bytes of records in one response.
 const PULL_BYTES: u32 = 1 << 20;
 
-/// A key to push, with the peer's record if that is known.
-type Push = (Position, Option<Bytes>);
+/// A key to push, with the hash of the peer's record if that is known.
+type Push = (Position, Option<RecordHash>);
 
 impl Exchange {
     /// Repairs keys whose records may differ. The flag says whether the peer has a record of the key.
@@ -47,7 +48,7 @@ impl Exchange {
         Ok(())
     }
 
-    /// Pulls and merges records that the peer has, and returns them. The keys must be sorted.
+    /// Pulls and merges records that the peer has, and returns their hashes. The keys must be sorted.
     async fn pull(
         &self,
         partition: PartitionId,
@@ -55,7 +56,7 @@ impl Exchange {
         bucket: BucketId,
         mut keys: Vec<Bytes>,
         exchanged: &mut Exchanged,
-    ) -> Result<BTreeMap<Position, Bytes>> {
+    ) -> Result<BTreeMap<Position, RecordHash>> {
         let mut fetched = BTreeMap::new();
         while !keys.is_empty() {
             let epoch = self.topology()?.epoch;
@@ -80,7 +81,11 @@ impl Exchange {
                 return Err(Error::corrupt("records that were not asked for"));
             }
             self.merge_all(partition, peer, &items, &pending, exchanged).await?;
-            fetched.extend(items.into_iter().map(|item| ((bucket, item.key), item.content)));
+            for item in items {
+                // A slice would keep the whole response in memory.
+                fetched
+                    .insert((bucket, Bytes::copy_from_slice(&item.key)), encoding::hash_of(&item.content)?);
+            }
             match last.filter(|_| more) {
                 Some(last) => keys.retain(|key| *key > last),
                 None => keys.clear(),
@@ -177,7 +182,8 @@ impl Exchange {
         for (index, ((bucket, key), theirs)) in keys.iter().enumerate() {
             // The time must be earlier than the read.
             let captured = replica.clock.capture(heard);
-            let ours = replica.read(copy, *bucket, key)?.filter(|ours| theirs.as_ref() != Some(ours));
+            let differs = |ours: &Bytes| theirs.is_none() || *theirs != encoding::hash_of(ours).ok();
+            let ours = replica.read(copy, *bucket, key)?.filter(differs);
             let route = route(copy.partition, *bucket, epoch);
             if let Some(batch) = ours.and_then(|ours| batcher.add(route, captured, key.clone(), ours)) {
                 return Ok(Some((batch, keys.split_at(index).1)));
