@@ -10,7 +10,7 @@ class SessionStore extends Store {
   #bucket
   #prefix
   #ttl
-  /** The ids under which sessions were found or saved. If such a key is gone, its session has ended. */
+  /** The id and the expiry with which each session was found or saved. If its key is gone, it has ended. */
   #stored = new WeakMap()
 
   constructor(store, o = {}) {
@@ -26,9 +26,13 @@ class SessionStore extends Store {
     return cookie?.expires ? Math.max(1, new Date(cookie.expires) - Date.now()) : this.#ttl
   }
 
+  #remember(id, session) {
+    this.#stored.set(session, { id, expires: expiryOf(session) })
+  }
+
   createSession(request, fields) {
     const session = super.createSession(request, fields)
-    this.#stored.set(session, session.id)
+    this.#remember(session.id, session)
     return session
   }
 
@@ -38,20 +42,26 @@ class SessionStore extends Store {
       if (session === undefined) return null
       // `touch` moves only the expiry of the key.
       if (session.cookie?.expires && expires) session.cookie.expires = new Date(expires).toISOString()
-      this.#stored.set(session, id)
+      this.#remember(id, session)
       return session
     })
   }
 
   set(id, session, callback) {
     answer(callback, async () => {
-      const ifPresent = this.#stored.get(session) === id
+      const stored = this.#stored.get(session)
+      const ifPresent = stored?.id === id
+      if (ifPresent && stored.expires && stored.expires === expiryOf(session)) {
+        // This keeps the expiry of the key, which another request may have moved meanwhile.
+        await this.#bucket.update(this.#prefix + id, (present) => present && session)
+        return
+      }
       try {
         await this.#bucket.put(this.#prefix + id, session, { ttl: this.#left(session), ifPresent })
       } catch (error) {
         if (error.code !== 'RINGKEEP_CONDITION_FAILED') throw error
       }
-      this.#stored.set(session, id)
+      this.#remember(id, session)
     })
   }
 
@@ -80,6 +90,10 @@ class SessionStore extends Store {
   clear(callback) {
     answer(callback, async () => void (await this.#bucket.clear({ prefix: this.#prefix })))
   }
+}
+
+function expiryOf({ cookie }) {
+  return cookie?.expires && new Date(cookie.expires).getTime()
 }
 
 /** Passes the outcome of `work` to a callback, which express-session may leave out. */

@@ -14,7 +14,9 @@ import signal
 import sys
 import threading
 import time
-from types import FrameType
+import traceback
+from types import CodeType, FrameType
+from typing import Any
 
 from . import _exit, _log, _ringkeep
 
@@ -30,7 +32,7 @@ _WATCHER = "ringkeep-sigterm"
 def prepare() -> None:
     """Called before an ephemeral node opens."""
     _log.log_deployment()
-    if "uvicorn" in sys.modules or "gunicorn" in sys.modules:
+    if sys.modules.keys() & {"uvicorn", "gunicorn", "celery"}:
         _start_watching()
     handler = signal.getsignal(signal.SIGTERM)
     if handler != signal.SIG_DFL:
@@ -39,6 +41,17 @@ def prepare() -> None:
         logging.getLogger("ringkeep.deployment").warning(
             "SIGTERM would end this replica without a handover: call from_env in the main thread when the process starts"
         )
+    _close_at_the_end_of_a_worker()
+
+
+def prepare_child() -> None:
+    """Called before a forked child attaches to its parent's ephemeral node. It may outlive the parent."""
+    if signal.getsignal(signal.SIGTERM) == signal.SIG_DFL:
+        _install_handler()
+    _close_at_the_end_of_a_worker()
+
+
+def _close_at_the_end_of_a_worker() -> None:
     multiprocessing = sys.modules.get("multiprocessing")
     if multiprocessing is not None and multiprocessing.parent_process() is not None:
         # A forked worker skips `atexit`.
@@ -67,18 +80,25 @@ def _start_watching() -> None:
 
 
 def _watch_server(listeners: set[str]) -> None:
-    """Begins the handover once uvicorn or gunicorn has got SIGTERM. They wait for open streams until they are killed."""
+    """Begins the handover once the server has got SIGTERM. It waits for open streams or tasks until it is killed."""
     while not _is_stopping() or _is_replaced(listeners):
         time.sleep(_WATCH_INTERVAL)
     _ringkeep.begin_termination()
 
 
 def _is_stopping() -> bool:
-    server = getattr(signal.getsignal(signal.SIGTERM), "__self__", None)
-    # With `--preload`, this is the main process of gunicorn.
+    if getattr(sys.modules.get("celery.worker.state"), "should_stop", None) is not None:
+        return True
+    server: Any = getattr(signal.getsignal(signal.SIGTERM), "__self__", None)
+    # With `--preload`, this is the main process of gunicorn. With `--reuse-port`, it never has listeners.
     if getattr(server, "WORKERS", None):
-        return bool(getattr(server, "LISTENERS", None) == [] and not server.cfg.reuse_port)  # type: ignore[union-attr]
+        return _is_running(server.stop.__code__) if server.cfg.reuse_port else not server.LISTENERS
     return getattr(server, "should_exit", False) or not getattr(server, "alive", True)
+
+
+def _is_running(code: CodeType) -> bool:
+    stacks = (traceback.walk_stack(frame) for frame in sys._current_frames().values())
+    return any(frame.f_code is code for stack in stacks for frame, _ in stack)
 
 
 def _is_replaced(listeners: set[str]) -> bool:

@@ -19,6 +19,7 @@ from __future__ import annotations
 import os
 import pickle
 from collections.abc import Iterable, Mapping
+from concurrent.futures import ThreadPoolExecutor
 from typing import Any
 
 from asgiref.sync import sync_to_async
@@ -114,8 +115,12 @@ class RingkeepCache(BaseCache):  # type: ignore[misc]
         return pickle.loads(self._bucket(key).get_or_set(self._key(key, version), lambda: pickle.dumps(default()), ttl=ttl))
 
     async def aget_or_set(self, key: Any, default: Any, timeout: Any = DEFAULT_TIMEOUT, version: int | None = None) -> Any:
-        # A caller that waits must not hold the thread that all synchronous code shares.
-        return await sync_to_async(self.get_or_set, thread_sensitive=False)(key, default, timeout, version)
+        # A caller that waits must not hold a thread that others need.
+        thread = ThreadPoolExecutor(1)
+        try:
+            return await sync_to_async(self.get_or_set, thread_sensitive=False, executor=thread)(key, default, timeout, version)
+        finally:
+            thread.shutdown(wait=False)
 
     def touch(self, key: Any, timeout: Any = DEFAULT_TIMEOUT, version: int | None = None) -> bool:
         if (ttl := self._ttl(timeout)) is None:

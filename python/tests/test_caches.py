@@ -69,6 +69,50 @@ def test_a_cache_makes_room_before_the_memory_is_full() -> None:
         assert db.bucket("pages").count() > 500
 
 
+def test_long_keys_of_a_small_cache_do_not_fill_the_memory() -> None:
+    with ringkeep.open(memory_bytes=64 << 20, timeout_ms=60_000) as db:
+        db.cluster.create_bucket("pages", max_bytes=2_000_000)
+        for number in range(15_000):
+            db.bucket("pages").put(f"{number:01000}", "v")
+        assert db.bucket("pages").count() > 1500
+
+
+def test_popular_neighbours_stay_and_a_value_above_max_bytes_is_refused() -> None:
+    with ringkeep.open(timeout_ms=60_000) as db:
+        db.cluster.create_bucket("pages", max_bytes=1_000_000, colocated=True)
+        pages, misses = db.bucket("pages"), 0
+        for number in range(6000):
+            pages[f"page:{number}"] = bytes(1000)
+            if pages.get(f"user:{number % 200}") is None:
+                pages[f"user:{number % 200}"] = bytes(1000)
+                misses += 1
+        assert misses < 500
+        with pytest.raises(ringkeep.errors.InvalidArgument, match="max_bytes"):
+            pages["large"] = bytes(1_000_000)
+
+
+def test_a_single_node_reports_damage_until_a_repair(tmp_path: Path) -> None:
+    with ringkeep.open(tmp_path, memory_bytes=64 << 20, timeout_ms=60_000) as db:
+        db.put_many((str(number), os.urandom(300_000)) for number in range(40))
+    table = max((path for path in tmp_path.rglob("*") if path.name != "RESERVE"), key=lambda path: path.stat().st_size)
+    with table.open("r+b") as file:
+        file.seek(table.stat().st_size // 2)
+        file.write(b"XXXX")
+
+    def is_short() -> bool:
+        try:
+            return db.count() < 40
+        except ringkeep.errors.Error:
+            return False
+
+    with ringkeep.open(tmp_path) as db:
+        until(is_short)
+    with ringkeep.open(tmp_path) as db:
+        assert db.cluster.status().health == "degraded"
+        db.cluster.repair().wait()
+        assert db.cluster.status().health == "healthy"
+
+
 FULL_DISK = """
 import os, sys
 from ringkeep.django import RingkeepCache

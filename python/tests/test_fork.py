@@ -119,3 +119,19 @@ def test_the_prefork_pool_of_celery_uses_the_store_of_its_module(run: Run) -> No
                 time.sleep(0.1)
         finally:
             worker.terminate()
+
+
+def test_the_worker_loop_of_a_child_outlasts_an_outage(run: Run, tmp_path: Path) -> None:
+    code = """
+        import os, sys, time, ringkeep
+        with ringkeep.open(sys.argv[1], listen=sys.argv[2], create=True):
+            db = ringkeep.connect("ringkeep://" + sys.argv[2])
+            db.queue("mail").push("hello", timeout=60)
+        if os.fork() == 0:
+            print(next(db.queue("mail").jobs()).value, flush=True)
+            os._exit(0)
+        time.sleep(6)
+        with ringkeep.open(sys.argv[1], listen=sys.argv[2]):
+            os.wait()
+    """
+    assert "hello" in run(code, str(tmp_path), f"127.0.0.1:{free_port()}").stdout

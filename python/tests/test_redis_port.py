@@ -86,3 +86,13 @@ def test_put_and_delete_refuse_a_collection_of_a_sharded_bucket(port: int) -> No
         with pytest.raises(ringkeep.errors.InvalidArgument):
             db.delete("list")
         assert client.lrange("list", 0, -1) == [b"a"]
+
+
+def test_a_cache_frees_the_pages_of_a_replaced_collection(node: ringkeep.Node, client: redis.Redis) -> None:
+    client.rpush("list", *[bytes(500)] * 200)
+    node.cluster.alter_bucket("redis0", max_bytes=500_000)
+    client.set("list", "v")
+    deadline = time.monotonic() + TIMEOUT
+    while node.metrics()["cache_bytes"] != len("listv"):
+        assert time.monotonic() < deadline
+        time.sleep(0.1)

@@ -165,6 +165,24 @@ def test_a_server_that_waits_for_a_stream_hands_over_meanwhile(platform: Platfor
         assert process.poll() is None
 
 
+def test_celery_hands_over_during_a_long_task(platform: Platform) -> None:
+    tasks = "import celery\napp = celery.Celery(broker='memory://')\n@app.task\n" + SERVE + "serve.delay()"
+    (platform.directory / "app.py").write_text(OPEN + tasks)
+    process = platform.start("-m", "celery", "-A", "app", "worker", "-c1")
+    platform.until_logged("serving")
+    process.terminate()
+    platform.until(lambda: len(platform.members()) == 1)
+    assert process.poll() is None
+
+
+def test_a_forked_child_that_outlives_its_parent_hands_over(platform: Platform) -> None:
+    daemon = "import os\nif os.fork(): os._exit(0)\ndb.get('key')\nserve()"
+    parent = platform.start("-c", OPEN + SERVE + daemon)
+    platform.until_logged("serving")
+    os.killpg(parent.pid, signal.SIGTERM)
+    platform.until(lambda: len(platform.members()) == 1)
+
+
 def test_a_reload_of_gunicorn_keeps_the_member(platform: Platform) -> None:
     (platform.directory / "app.py").write_text("import time\ntime.sleep(4)\n" + OPEN + "print('opened')" + STREAMS)
     port = free_port()

@@ -178,7 +178,7 @@ impl StoreHandle {
     /// Connects a client by connection strings or addresses.
     pub fn connect(uris: &[String], options: ConnectOptions) -> Op<Self> {
         match crate::connect::merge(uris, options) {
-            Ok(options) => Self::connect_by(options),
+            Ok(options) => Self::connect_by(options, Client::connect_by),
             Err(error) => Op::ready(Err(error.during("connect"))),
         }
     }
@@ -187,7 +187,7 @@ impl StoreHandle {
     pub fn from_env(path: Option<&str>, variables: &Variables) -> Op<Self> {
         match StoreSettings::new(path.map(Path::new), variables) {
             Ok(StoreSettings::Node(settings)) => Self::open_node(*settings),
-            Ok(StoreSettings::Client(options)) => Self::connect_by(*options),
+            Ok(StoreSettings::Client(options)) => Self::connect_by(*options, Client::connect_by),
             Err(error) => Op::ready(Err(error.during("open"))),
         }
     }
@@ -199,7 +199,13 @@ impl StoreHandle {
         matches!(settings, Ok(StoreSettings::Node(settings)) if settings.ephemeral)
     }
 
-    fn connect_by(options: remote::ConnectOptions) -> Op<Self> {
+    fn connect_by<F>(
+        options: remote::ConnectOptions,
+        connect: fn(remote::ConnectOptions, Env) -> F,
+    ) -> Op<Self>
+    where
+        F: Future<Output = Result<Client>> + Send + 'static,
+    {
         let scope = match Scope::new(0) {
             Ok(scope) => scope,
             Err(error) => return Op::ready(Err(error.during("connect"))),
@@ -208,7 +214,7 @@ impl StoreHandle {
         Op::new(&scope, Kind::Lifecycle, async move {
             let env = Env::system(store_scope.handle().clone())?;
             let origin = Some(StoreSettings::Client(Box::new(options.clone())));
-            let client = Client::connect_by(options, env).await.map_err(|error| error.during("connect"))?;
+            let client = connect(options, env).await.map_err(|error| error.during("connect"))?;
             Ok(Self::over(store_scope, Opened::Client(client), origin))
         })
     }
@@ -231,6 +237,12 @@ impl StoreHandle {
         self.0.scope.is_forked()
     }
 
+    /// Whether `reopen` attaches to an ephemeral node, which this process may then have to take over.
+    #[must_use]
+    pub fn reopens_ephemeral(&self) -> bool {
+        matches!(&self.0.origin, Some(StoreSettings::Node(settings)) if settings.ephemeral)
+    }
+
     /// The store that `reopen` has opened in this process.
     #[must_use]
     pub fn heir(&self) -> Option<&Self> {
@@ -242,7 +254,9 @@ impl StoreHandle {
         let opening = match &self.0.origin {
             _ if self.is_closed() => return Op::ready(Err(crate::runtime::closed())),
             Some(StoreSettings::Node(settings)) => Self::open_node(Settings::clone(settings)),
-            Some(StoreSettings::Client(options)) => Self::connect_by(remote::ConnectOptions::clone(options)),
+            Some(StoreSettings::Client(options)) => {
+                Self::connect_by(remote::ConnectOptions::clone(options), Client::reconnect)
+            }
             None => {
                 let text = "this node was inherited through fork, and belongs to the parent: give it a directory, and \
                     open it with from_env or with attach";

@@ -146,6 +146,8 @@ pub struct ShardRules<'a> {
     pub scripts: bool,
     /// The most bytes of a key.
     pub key_bytes_max: usize,
+    /// The most memory of a script's interpreter, and the most bytes that it may copy out of it.
+    pub script_bytes_max: usize,
     /// Whether a key belongs to the shard.
     pub has_key: &'a dyn Fn(&[u8]) -> bool,
 }

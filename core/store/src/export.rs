@@ -3,11 +3,14 @@
 
 #![deny(clippy::indexing_slicing, reason = "this code reads outside input")]
 
-use std::io::{BufRead, Read, Write};
+use std::io::{BufRead, BufWriter, Read, Write};
 use std::sync::Arc;
 
+use base64::Engine;
+use base64::display::Base64Display;
+use base64::engine::general_purpose::STANDARD;
 use bytes::Bytes;
-use serde::{Deserialize, Serialize};
+use serde::Deserialize;
 
 use super::bucket::Bucket;
 use super::entry::{Entry, Value};
@@ -20,7 +23,8 @@ use ringkeep_ring::Resolver;
 
 /// Maximum line length in bytes: a record of maximum size with every byte escaped.
 pub(crate) const LINE_BYTES_MAX: u64 = 128 << 20;
-const DIGITS: &[u8; 64] = b"ABCDEFGHIJKLMNOPQRSTUVWXYZabcdefghijklmnopqrstuvwxyz0123456789+/";
+/// A text with more control characters is written as base64.
+const ESCAPED_MAX: usize = 4_096;
 
 /// Result of an import.
 #[derive(Clone, Copy, PartialEq, Eq, Default, Debug)]
@@ -33,24 +37,19 @@ pub struct Imported {
     pub expired: u64,
 }
 
-#[derive(Serialize, Deserialize)]
+#[derive(Deserialize)]
 #[serde(deny_unknown_fields)]
 struct Line {
-    #[serde(skip_serializing_if = "Option::is_none")]
     key: Option<String>,
-    #[serde(skip_serializing_if = "Option::is_none")]
     key64: Option<String>,
     values: Vec<LineValue>,
 }
 
-#[derive(Serialize, Deserialize)]
+#[derive(Deserialize)]
 #[serde(deny_unknown_fields)]
 struct LineValue {
-    #[serde(skip_serializing_if = "Option::is_none")]
     value: Option<String>,
-    #[serde(skip_serializing_if = "Option::is_none")]
     value64: Option<String>,
-    #[serde(skip_serializing_if = "Option::is_none")]
     expires: Option<u64>,
 }
 
@@ -136,13 +135,6 @@ impl Bucket {
     }
 }
 
-impl LineValue {
-    fn of(value: &Value) -> Self {
-        let (text, value64) = text_or_64(&value.bytes);
-        Self { value: text, value64, expires: value.expires }
-    }
-}
-
 /// The values of an entry that belong into an export. Siblings hidden by `lww` do not: they could become visible
 /// after the import, once the value that hides them has expired.
 pub(crate) fn exported(entry: &Entry) -> &[Value] {
@@ -154,11 +146,35 @@ pub(crate) fn exported(entry: &Entry) -> &[Value] {
 
 /// Writes the line of a key.
 pub(crate) fn write_line(out: &mut (dyn Write + Send), key: &[u8], values: &[Value]) -> std::io::Result<()> {
-    let (key, key64) = text_or_64(key);
-    let mut line =
-        serde_json::to_vec(&Line { key, key64, values: values.iter().map(LineValue::of).collect() })?;
-    line.push(b'\n');
-    out.write_all(&line)
+    // Written in pieces, so that a large value is not copied.
+    let mut out = BufWriter::with_capacity(1 << 10, out);
+    out.write_all(b"{")?;
+    write_field(&mut out, "key", key)?;
+    out.write_all(b",\"values\":[")?;
+    for (index, value) in values.iter().enumerate() {
+        out.write_all(if index == 0 { b"{" } else { b",{" })?;
+        write_field(&mut out, "value", &value.bytes)?;
+        if let Some(expires) = value.expires {
+            write!(out, ",\"expires\":{expires}")?;
+        }
+        out.write_all(b"}")?;
+    }
+    out.write_all(b"]}\n")?;
+    out.into_inner()?;
+    Ok(())
+}
+
+/// Writes bytes as text if they are UTF-8, and otherwise as base64.
+fn write_field(out: &mut impl Write, name: &str, bytes: &[u8]) -> std::io::Result<()> {
+    // JSON needs six bytes for each of these.
+    let escaped = bytes.iter().filter(|byte| byte.is_ascii_control() && !byte.is_ascii_whitespace());
+    match std::str::from_utf8(bytes) {
+        Ok(text) if escaped.count() <= ESCAPED_MAX => {
+            write!(out, "\"{name}\":")?;
+            Ok(serde_json::to_writer(out, text)?)
+        }
+        _ => write!(out, "\"{name}64\":\"{}\"", Base64Display::new(bytes, &STANDARD)),
+    }
 }
 
 fn next_line(input: &mut (dyn BufRead + Send), number: u64) -> Result<Option<Vec<u8>>> {
@@ -184,17 +200,10 @@ pub(crate) fn parse(line: &[u8]) -> Result<(Bytes, Vec<Value>)> {
     Ok((key, line.values.into_iter().map(value).collect::<Result<_>>()?))
 }
 
-fn text_or_64(bytes: &[u8]) -> (Option<String>, Option<String>) {
-    match std::str::from_utf8(bytes) {
-        Ok(text) => (Some(text.to_owned()), None),
-        Err(_) => (None, Some(encode(bytes))),
-    }
-}
-
 fn bytes_of(what: &str, text: Option<String>, base64: Option<String>) -> Result<Bytes> {
     match (text, base64) {
         (Some(text), None) => Ok(Bytes::from(text)),
-        (None, Some(base64)) => match decode(base64.as_bytes()) {
+        (None, Some(base64)) => match STANDARD.decode(base64).ok() {
             Some(bytes) => Ok(Bytes::from(bytes)),
             None => Err(Error::invalid(format!("{what}64 is not valid base64: correct this line"))),
         },
@@ -202,77 +211,9 @@ fn bytes_of(what: &str, text: Option<String>, base64: Option<String>) -> Result<
     }
 }
 
-/// Encodes base64 (RFC 4648) with padding.
-fn encode(bytes: &[u8]) -> String {
-    let mut text = String::with_capacity(bytes.len().div_ceil(3) * 4);
-    for group in bytes.chunks(3) {
-        let at = |index: usize| u32::from(group.get(index).copied().unwrap_or(0));
-        let bits = at(0) << 16 | at(1) << 8 | at(2);
-        for place in 0..4 {
-            let digit = DIGITS.get((bits >> (18 - 6 * place) & 63) as usize).copied().unwrap_or(b'A');
-            text.push(if place <= group.len() { char::from(digit) } else { '=' });
-        }
-    }
-    text
-}
-
-/// Decodes base64. Accepts only what `encode` produces.
-fn decode(text: &[u8]) -> Option<Vec<u8>> {
-    let value = |digit: &u8| match digit {
-        b'A'..=b'Z' => Some(u32::from(digit - b'A')),
-        b'a'..=b'z' => Some(u32::from(digit - b'a') + 26),
-        b'0'..=b'9' => Some(u32::from(digit - b'0') + 52),
-        b'+' => Some(62),
-        b'/' => Some(63),
-        _ => None,
-    };
-    let mut bytes = Vec::with_capacity(text.len() / 4 * 3);
-    if !text.len().is_multiple_of(4) {
-        return None;
-    }
-    let groups = text.len() / 4;
-    for (number, group) in text.chunks(4).enumerate() {
-        let padding = group.iter().rev().take_while(|digit| **digit == b'=').count();
-        if padding > 2 || (padding > 0 && number + 1 < groups) {
-            return None;
-        }
-        let mut bits = 0_u32;
-        for place in 0..4 {
-            let digit = group.get(place).filter(|_| place < 4 - padding);
-            bits = bits << 6 | digit.map_or(Some(0), value)?;
-        }
-        let [_, high, middle, low] = bits.to_be_bytes();
-        let all = [high, middle, low];
-        bytes.extend(all.iter().take(3 - padding));
-        // The unused bits must be 0, so that each value has only one encoding.
-        if all.iter().skip(3 - padding).any(|byte| *byte != 0) {
-            return None;
-        }
-    }
-    Some(bytes)
-}
-
 #[cfg(test)]
 mod tests {
     use super::*;
-
-    #[test]
-    fn base64_is_that_of_the_standard() {
-        let cases: [(&[u8], &str); 6] = [
-            (b"", ""),
-            (b"f", "Zg=="),
-            (b"fo", "Zm8="),
-            (b"foo", "Zm9v"),
-            (b"foob", "Zm9vYg=="),
-            (&[0xff; 3], "////"),
-        ];
-        for (bytes, text) in cases {
-            assert_eq!((encode(bytes).as_str(), decode(text.as_bytes()).as_deref()), (text, Some(bytes)));
-        }
-        for bad in ["Zg", "Zg=", "Zh==", "Z===", "Zg==Zg==", "Zm9\n", "====", "Zm9vYg=a"] {
-            assert_eq!(decode(bad.as_bytes()), None, "{bad}");
-        }
-    }
 
     #[test]
     fn a_line_of_another_form_is_refused_with_what_is_wrong() {

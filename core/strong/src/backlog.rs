@@ -7,6 +7,7 @@
 #![deny(clippy::indexing_slicing, reason = "this code reads outside input")]
 
 use std::collections::{VecDeque, vec_deque};
+use std::ops::Range;
 
 use bytes::Bytes;
 
@@ -36,9 +37,11 @@ pub(crate) struct Backlog {
     /// The sequence number of the next batch. Its entry on disk overwrites that of the batch `STORED`
     /// numbers earlier.
     next: u64,
-    /// The size of the batches, and that beyond which fewer than `STORED` stay in memory.
+    /// The size of the batches, and that beyond which fewer than `STORED` stay.
     bytes: usize,
     pub(crate) bytes_max: Option<usize>,
+    /// The entries before this number are gone from the disk.
+    first_stored: u64,
 }
 
 impl Backlog {
@@ -57,6 +60,7 @@ impl Backlog {
         found.sort_unstable_by_key(|(number, _)| *number);
         let mut backlog = Self::default();
         let Some((first, oldest)) = found.first() else { return Ok(backlog) };
+        let first_stored = *first;
         if *first > 0 {
             // The position before this batch is unknown, so the batch only marks where the backlog
             // starts.
@@ -72,7 +76,7 @@ impl Backlog {
                 backlog = Self { next: number + 1, ..Self::after(info.position()) };
             }
         }
-        Ok(backlog)
+        Ok(Self { first_stored, ..backlog })
     }
 
     /// The position of the last batch, which is the log position of the replica.
@@ -133,7 +137,7 @@ impl Backlog {
 
     /// Appends a batch.
     pub(crate) fn push(&mut self, info: BatchInfo) {
-        self.bytes += info.encoded().len();
+        self.bytes += bytes_of(&info);
         self.batches.push_back(info);
         self.next += 1;
     }
@@ -153,14 +157,22 @@ impl Backlog {
 
     fn pop(&mut self) {
         if let Some(oldest) = self.batches.pop_front() {
-            self.bytes -= oldest.encoded().len();
+            self.bytes -= bytes_of(&oldest);
             self.base = oldest.position();
         }
     }
 
-    /// Drops the batches before the last `STORED`, and large ones up to the version `known`. `is_needed` gets the
+    /// The numbers of the entries on disk whose batches were dropped for their size. The next write deletes them,
+    /// because a node without a disk has them in memory, too. The entry of the base stays.
+    pub(crate) fn surplus(&self) -> Range<u64> {
+        let base = self.next.saturating_sub(self.batches.len() as u64 + 1);
+        self.first_stored.max(self.next.saturating_sub(STORED as u64))..base
+    }
+
+    /// Follows each write. Drops the batches before the last `STORED`, and large ones up to the version `known`. `is_needed` gets the
     /// backlog and the position of its oldest batch.
     pub(crate) fn trim(&mut self, known: Time, is_needed: impl Fn(&Self, Position) -> bool) {
+        self.first_stored = self.surplus().end;
         while let Some(oldest) = self.batches.front().map(BatchInfo::position)
             && (self.batches.len() > STORED || self.exceeds(1) && oldest.version <= known)
             && !is_needed(self, oldest)
@@ -185,7 +197,7 @@ impl Backlog {
     /// Removes the batches after a position that `since` knows, and returns them.
     pub(crate) fn truncate(&mut self, position: Position) -> VecDeque<BatchInfo> {
         let taken = self.batches.split_off(self.batches.len() - self.later_than(position.version).len());
-        self.bytes -= taken.iter().map(|info| info.encoded().len()).sum::<usize>();
+        self.bytes -= taken.iter().map(bytes_of).sum::<usize>();
         self.next -= taken.len() as u64;
         taken
     }

@@ -333,6 +333,7 @@ impl State {
         let replicated = self.leading.as_ref().map_or(Time(0), |leading| leading.replicated(before.version));
         self.replicated = self.replicated.max(replicated);
         let noted = self.note_changes(id, before, std::slice::from_ref(&info), &mut batch);
+        self.delete_surplus(id, &mut batch);
         keys::put_entry(&mut batch, id, generation, self.backlog.next(), &info);
         // A full disk still accepts deletes. The batch entry overwrites an old one, so it needs no
         // new space.
@@ -347,6 +348,13 @@ impl State {
             self.backlog.trim(known, |backlog, oldest| leading.needs(backlog, oldest));
         }
         Ok(lsn)
+    }
+
+    /// See `Backlog::surplus`. New entries must come later in the batch, because they may have the same places.
+    fn delete_surplus(&self, id: ShardId, batch: &mut Batch) {
+        for number in self.backlog.surplus() {
+            batch.delete(keys::batch(id, self.hard_state.generation, number));
+        }
     }
 
     /// Records what an update tells about the other owners, and keeps its large outcomes.

@@ -474,6 +474,7 @@ impl Leader {
             colocated: run.bucket.colocated,
             scripts: run.bucket.scripts,
             key_bytes_max: self.limits.key_bytes_max,
+            script_bytes_max: self.limits.script_bytes_max,
             has_key: &|key| topology.partition_of(shard.id.bucket, key) == shard.id.partition,
         };
         let lines = state.leading.as_mut().map(|leading| &mut leading.lines);
@@ -485,8 +486,10 @@ impl Leader {
         }
         let (outcome, mut changes) = executed?;
         let measures = || calls.iter().any(|call| call.command == Command::Measure);
-        if run.bucket.max_bytes.is_some() && (!changes.0.is_empty() || measures()) {
-            self.replicas.caches.count(shard.id, generation, &mut changes)?;
+        if let Some(max_bytes) = run.bucket.max_bytes
+            && (!changes.0.is_empty() || measures())
+        {
+            self.replicas.caches.count(shard.id, generation, max_bytes, &mut changes)?;
         }
         Ok((outcome, changes))
     }

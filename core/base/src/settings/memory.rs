@@ -43,6 +43,8 @@ pub struct MemoryShares {
     pub page: u64,
     /// The records of eventual buckets that are on their way to new owners.
     pub moves: u64,
+    /// One script of a Redis client, while it runs.
+    pub script: u64,
     /// The messages that wait for one other node. Most of their bytes belong to requests, too.
     pub peer: u64,
 }
@@ -67,7 +69,7 @@ impl Settings {
                 storage.memtable_bytes.max(64 << 10)
             },
             data: all - 10 * sixteenth,
-            accounts: (6 * sixteenth).max(ACCOUNT_BYTES_MIN + 24 * MIB),
+            accounts: (6 * sixteenth).max(ACCOUNT_BYTES_MIN + 4 * MIB),
             writer: (4 * sixteenth).max(ACCOUNT_BYTES_MIN),
             reader: ACCOUNT_BYTES_MIN,
             hints: sixteenth.max(MIB),
@@ -77,6 +79,7 @@ impl Settings {
             collection: sixteenth.max(MIB),
             trees: sixteenth,
             page: sixteenth,
+            script: (4 * sixteenth).clamp(16 * MIB, 64 * MIB),
             moves: 3 * sixteenth,
             peer: (2 * sixteenth).max(16 * MIB),
         }

@@ -30,6 +30,7 @@ pub use gc_participant::GcParticipant;
 pub use handoff::{Handoff, Round};
 pub use handoff_scheduler::{Comparison, HandoffScheduler};
 pub use ingest::{Batcher, Delivery};
+pub use quarantine::DAMAGE_UNREPAIRED;
 pub use quarantine::{Quarantine, StrongDamageHandler};
 pub use rebalance::Rebalance;
 pub use sweep::Sweep;

@@ -6,6 +6,8 @@ use std::collections::BTreeSet;
 use std::sync::Arc;
 use std::time::Duration;
 
+use bytes::Bytes;
+
 use super::handoff_scheduler::HandoffScheduler;
 use crate::Context;
 use ringkeep_base::error::{ErrorKind, Result};
@@ -15,8 +17,12 @@ use ringkeep_peers::current;
 use ringkeep_ring::{BucketSettings, Topology};
 use ringkeep_storage::Batch;
 use ringkeep_storage::engine::{Lost, Older};
-use ringkeep_storage::key::{Bounds, DATA, DATA_PREFIX_BYTES, bucket_bounds, copy_bounds, split_data_key};
+use ringkeep_storage::key::{
+    Bounds, DATA, DATA_PREFIX_BYTES, bucket_bounds, copy_bounds, meta_key, split_data_key,
+};
 
+/// This meta key exists from damage that no other owner can repair, until an operator has run `repair`.
+pub const DAMAGE_UNREPAIRED: &str = "node/damaged";
 /// Pause before the next try if the disk refuses a write.
 const PAUSE: Duration = Duration::from_secs(1);
 /// Lost ranges named per log line, and in an event.
@@ -58,9 +64,14 @@ impl Quarantine {
     /// Runs until the environment stops.
     pub async fn run(self: Arc<Self>) {
         // The start has already marked all copies as recovering.
-        self.tell(&self.context.replica.engine().lost_at_opening());
+        let engine = self.context.replica.engine();
+        let lost = engine.lost_at_opening();
+        self.tell(&lost);
+        while !lost.is_empty() && self.loss_batch().and_then(|batch| engine.apply(batch)).is_err() {
+            self.context.env.sleep(PAUSE).await;
+        }
         loop {
-            let lost = self.context.replica.engine().damaged().await;
+            let lost = engine.damaged().await;
             while let Err(error) = self.accept(&lost).await {
                 if error.kind() == ErrorKind::Closed {
                     return;
@@ -83,7 +94,7 @@ impl Quarantine {
         };
         doubted.iter().for_each(|partition| self.scheduler.has_met_nobody(*partition));
         let alone = (self.strong_damage.0)(&ranges)?;
-        let barrier = replica.engine().apply(Batch::new())?;
+        let barrier = replica.engine().apply(self.loss_batch()?)?;
         replica.engine().synced(barrier).await?;
         replica.engine().accept_damage(self.older(&doubted, alone)?).await?;
         (self.strong_damage.0)(&[])?;
@@ -96,6 +107,19 @@ impl Quarantine {
             self.scheduler.begin_again(partition);
         }
         Ok(())
+    }
+
+    /// Writes [`DAMAGE_UNREPAIRED`] if this node is the only owner of anything.
+    fn loss_batch(&self) -> Result<Batch> {
+        let topology = current(self.context.source.as_ref())?;
+        let me = self.context.replica.number();
+        let is_alone =
+            |partition| topology.buckets.values().any(|bucket| *topology.owners(partition, bucket) == [me]);
+        let mut batch = Batch::new();
+        if topology.partition_ids().any(is_alone) {
+            batch.put(meta_key(DAMAGE_UNREPAIRED), Bytes::from_static(b"1"));
+        }
+        Ok(batch.freeing_space())
     }
 
     /// Decides about older versions below a lost one. The engine removes them where another owner can restore

@@ -11,9 +11,12 @@ use ringkeep_base::Backoff;
 use ringkeep_base::env::Deadline;
 use ringkeep_base::error::{Error, ErrorKind, Result};
 use ringkeep_base::ids::{BucketId, NodeNumber, PartitionId};
+use ringkeep_eventual::repair::DAMAGE_UNREPAIRED;
 use ringkeep_membership::chain::TopologyChange;
 use ringkeep_peers::{AdminOperation, JobReport, TopologySource, ask_about_job};
 use ringkeep_ring::{Kind as BucketKind, Topology};
+use ringkeep_storage::Batch;
+use ringkeep_storage::key::meta_key;
 use ringkeep_wire::control::{Kind, proto};
 
 /// Pauses between two progress checks.
@@ -171,6 +174,11 @@ impl Administration {
         deadline: Deadline,
     ) -> Result<Body> {
         let bucket = self.bucket_to_compare(bucket, deadline).await?;
+        if bucket.is_none() && self.engine.get(&meta_key(DAMAGE_UNREPAIRED))?.is_some() {
+            let mut batch = Batch::new();
+            batch.delete(meta_key(DAMAGE_UNREPAIRED));
+            self.engine.apply(batch)?;
+        }
         let scheduler = Arc::clone(&self.serving()?.eventual.scheduler);
         let env = self.env.clone();
         Ok(body(async move |progress: Progress| {

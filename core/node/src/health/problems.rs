@@ -14,9 +14,11 @@ use ringkeep_base::env::Env;
 use ringkeep_base::events::{EventKind, Events};
 use ringkeep_base::ids::{NodeNumber, PartitionId};
 use ringkeep_base::sync::Mutex;
+use ringkeep_eventual::repair::DAMAGE_UNREPAIRED;
 use ringkeep_peers::{Peers, TopologySource};
 use ringkeep_ring::Topology;
 use ringkeep_storage::Engine;
+use ringkeep_storage::key::meta_key;
 use ringkeep_strong::Lag;
 
 /// How long contact with another cluster counts as a problem. It is renewed as long as the contact continues.
@@ -203,7 +205,11 @@ impl ProblemMonitor {
         if let Some(text) = self.certificate_problem() {
             found.insert(ProblemKind::CertificateExpires, text);
         }
-        if stats.damages > 0 {
+        if self.engine.get(&meta_key(DAMAGE_UNREPAIRED)).is_ok_and(|found| found.is_some()) {
+            let text = "data on the disk was damaged, and may have had no other copy. The log names the keys. \
+                Check the disk, restore them with \"ringkeep restore --merge\", then run \"ringkeep repair\"";
+            found.insert(ProblemKind::DiskDamaged, text.to_owned());
+        } else if stats.damages > 0 {
             let text = "data on the disk was damaged: it is restored from other members that have it. The \
                 log names the keys. Check the disk, then restart this node";
             found.insert(ProblemKind::DiskDamaged, text.to_owned());

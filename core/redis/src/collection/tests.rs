@@ -71,7 +71,14 @@ impl Shard {
         };
         let runtime = tokio::runtime::Builder::new_current_thread().build().unwrap();
         let env = &Env::system(runtime.handle().clone()).unwrap();
-        let rules = ShardRules { env, colocated: true, scripts: true, key_bytes_max: 99, has_key: &|_| true };
+        let rules = ShardRules {
+            env,
+            colocated: true,
+            scripts: true,
+            key_bytes_max: 99,
+            script_bytes_max: 64 << 20,
+            has_key: &|_| true,
+        };
         Redis::default().run(self, &command.call(words[1].clone(), &words[1..], false, None), rules).unwrap()
     }
 
@@ -272,7 +279,7 @@ proptest! {
         *value = bytes.into();
         let runtime = tokio::runtime::Builder::new_current_thread().build().unwrap();
         let env = &Env::system(runtime.handle().clone()).unwrap();
-        let rules = ShardRules { env, colocated: true, scripts: true, key_bytes_max: 99, has_key: &|_| true };
+        let rules = ShardRules { env, colocated: true, scripts: true, key_bytes_max: 99, script_bytes_max: 64 << 20, has_key: &|_| true };
         for line in ["lrange k 0 -1", "lpush k a", "lset k 150 b", "lrem k 0 b", "rpop k 200"] {
             let words: Vec<_> = line.split(' ').map(Bytes::from).collect();
             let call = find(&words[0]).unwrap().call(words[1].clone(), &words[1..], false, None);

@@ -11,7 +11,7 @@ use ringkeep_base::Env;
 use ringkeep_base::env::Deadline;
 use ringkeep_base::error::Error;
 
-/// The most memory of an interpreter, and the most bytes that a script may copy out of it.
+/// The most memory of an interpreter on any node.
 pub(super) const MEMORY_BYTES_MAX: usize = 64 << 20;
 /// The most instructions. They take a few tenths of a second, in which the shard serves nobody else.
 const STEPS_MAX: usize = 50_000_000;
@@ -24,6 +24,8 @@ const CHECK_STEPS_MAX: u32 = 128;
 const DEPTH_MAX: usize = 20_000;
 /// The instructions between two checks of the depth.
 const DEPTH_STEPS: usize = 4_096;
+/// The instructions or bytes of a library between two checks of the time.
+const CLOCK_COUNT: usize = 1 << 16;
 /// The work of a millisecond, in bytes. So all scripts of a transaction get about two seconds.
 const MILLISECOND_WORK: usize = 128 << 10;
 
@@ -33,6 +35,7 @@ pub(super) struct Budget {
     /// The steps at the last check of the depth.
     depth_checked: Cell<usize>,
     bytes: Cell<usize>,
+    pub(super) bytes_max: usize,
     clock: Deadline,
     /// The time of the last check, and the longest gap between two checks. This gap does not count towards the
     /// limit, because the whole machine may have stood still.
@@ -43,9 +46,18 @@ pub(super) struct Budget {
 }
 
 impl Budget {
-    pub(super) fn new(env: &Env) -> Self {
+    pub(super) fn new(env: &Env, bytes_max: usize) -> Self {
         let (steps, depth_checked, bytes, times, interval, failure) = Default::default();
-        Self { steps, depth_checked, bytes, clock: env.deadline(TIME_MAX), times, interval, failure }
+        Self {
+            steps,
+            depth_checked,
+            bytes,
+            bytes_max,
+            clock: env.deadline(TIME_MAX),
+            times,
+            interval,
+            failure,
+        }
     }
 
     /// Ends the transaction with an error.
@@ -60,11 +72,10 @@ impl Budget {
     }
 
     fn exceed_memory(&self) -> mlua::Error {
-        self.exceed(&format!("{MEMORY_BYTES_MAX} bytes"))
+        self.exceed(&format!("{} bytes", self.bytes_max))
     }
 
-    /// Fails if the script must end. Otherwise plans the next check: an instruction may read all of the memory.
-    pub(super) fn check(self: &Rc<Self>, lua: &Lua) -> mlua::Result<()> {
+    fn check_time(&self) -> mlua::Result<()> {
         let (now, (last, longest)) = (self.clock.age(), self.times.get());
         let longest = longest.max(now.saturating_sub(last));
         self.times.set((now, longest));
@@ -73,6 +84,18 @@ impl Budget {
         } else if now.saturating_sub(longest) > TIME_MAX {
             return Err(self.exceed(&format!("{} second", TIME_MAX.as_secs())));
         }
+        Ok(())
+    }
+
+    /// Adds to a count, and looks at the clock now and then. No hook runs while a library works.
+    fn count(&self, total: &Cell<usize>, more: usize) -> mlua::Result<()> {
+        let before = total.replace(total.get().saturating_add(more));
+        if before / CLOCK_COUNT == total.get() / CLOCK_COUNT { Ok(()) } else { self.check_time() }
+    }
+
+    /// Fails if the script must end. Otherwise plans the next check: an instruction may read all of the memory.
+    pub(super) fn check(self: &Rc<Self>, lua: &Lua) -> mlua::Result<()> {
+        self.check_time()?;
         if self.steps.get() - self.depth_checked.get() >= DEPTH_STEPS {
             self.depth_checked.set(self.steps.get());
             if lua.inspect_stack(DEPTH_MAX, |_| ()).is_some() {
@@ -94,7 +117,7 @@ impl Budget {
 
     /// Counts work of a library as instructions.
     pub(super) fn spend(&self, steps: usize) -> mlua::Result<()> {
-        self.steps.set(self.steps.get().saturating_add(steps));
+        self.count(&self.steps, steps)?;
         if self.steps.get() > STEPS_MAX {
             Err(self.exceed(&format!("{STEPS_MAX} instructions")))
         } else {
@@ -104,8 +127,8 @@ impl Budget {
 
     /// Counts memory outside the interpreter. A table can contain the same string many times.
     pub(super) fn allocate(&self, bytes: usize) -> mlua::Result<()> {
-        self.bytes.set(self.bytes.get().saturating_add(bytes));
-        if self.bytes.get() > MEMORY_BYTES_MAX { Err(self.exceed_memory()) } else { Ok(()) }
+        self.count(&self.bytes, bytes)?;
+        if self.bytes.get() > self.bytes_max { Err(self.exceed_memory()) } else { Ok(()) }
     }
 
     /// Copies a string out of the interpreter.

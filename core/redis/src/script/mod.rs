@@ -233,7 +233,7 @@ fn interpret(
     [keys, arguments]: [&[Bytes]; 2],
 ) -> mlua::Result<Result<Reply, (String, usize)>> {
     let lua = Lua::new_with(StdLib::STRING | StdLib::TABLE | StdLib::MATH, LuaOptions::new())?;
-    lua.set_memory_limit(MEMORY_BYTES_MAX)?;
+    lua.set_memory_limit(budget.bytes_max)?;
     let load = |bytecode: &[u8]| lua.load(bytecode).set_mode(ChunkMode::Binary).into_function();
     let list = |items: &[Bytes]| lua.create_sequence_from(items.iter().map(LuaString::wrap));
     let (natives, protocol) = (natives(&lua, budget)?, Cell::new(false));
@@ -280,8 +280,10 @@ pub(crate) fn eval(cx: &mut Context<'_>, args: Args<'_>) -> Done {
     let (keys, arguments) = args.from(2).split_at_checked(index(count)).ok_or_else(too_many)?;
     // Many short scripts in one transaction must end, too.
     cx.view.work((64 << 10) + args.at(0).len())?;
-    let (budget, may_write) =
-        (Rc::new(Budget::new(cx.shard.env)), cx.name == "eval" && !source::has_no_writes(args.at(0)));
+    let (budget, may_write) = (
+        Rc::new(Budget::new(cx.shard.env, cx.shard.script_bytes_max)),
+        cx.name == "eval" && !source::has_no_writes(args.at(0)),
+    );
     let compiled = cx.compiled.get(args.at(0)).inspect_err(|_| drop(cx.view.work(budget.work())));
     let (prelude, script) = (cx.compiled.get(PRELUDE.as_bytes())?, compiled?);
     cx.is_in_script = true;

@@ -50,6 +50,7 @@ impl Writer {
     }
 
     pub(super) fn key(&mut self, key: &[u8], values: &[Value]) -> Result<()> {
+        ringkeep_base::buffer::reserve(&mut self.pending, values.iter().map(|value| value.bytes.len()).sum());
         write_line(&mut self.pending, key, values).map_err(|error| Error::io("the backup", error))
     }
 

@@ -253,6 +253,11 @@ impl Guard {
             // The store has given the job back when it closed.
             return Err(closed());
         }
+        if delay_ms > 0 && first == Some((Ending::Released, 0)) {
+            return Err(Error::invalid(
+                "the job was given back already, without a delay: release it inside its block",
+            ));
+        }
         let is_job = holder.is_job();
         match holder.status() {
             // No other worker can have had the job, although this one was not sure.
@@ -538,7 +543,7 @@ impl Holder {
             }
             (Some(_), _) => Reply::Gone(FOREIGN),
             (None, Subject::Lock { .. }) => Reply::Gone("it has expired, or its key was deleted"),
-            (None, Subject::Job { .. }) => Reply::Gone("it has expired"),
+            (None, Subject::Job { .. }) => Reply::Gone("it has expired, or its queue was deleted"),
         }
     }
 }

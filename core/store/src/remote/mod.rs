@@ -32,6 +32,10 @@ use ringkeep_wire::{Hello, Limits, LocalTransport, TcpTransport, Transport};
 use source::FetchedTopology;
 pub use uri::ConnectOptions;
 
+const FIRST_EPOCH: Epoch = Epoch { era: 0, number: 1 };
+/// How long `reconnect` waits for the topology.
+const RECONNECT_TIME: Duration = Duration::from_secs(1);
+
 /// A client of a cluster. Derefs to [`Store`], which has the operations.
 #[derive(Clone, Debug)]
 pub struct Client {
@@ -62,16 +66,36 @@ impl Client {
     /// # Errors
     /// The same as for `connect`.
     pub async fn connect_by(options: ConnectOptions, env: Env) -> Result<Self> {
+        let (settings, transport) = Self::tcp(&options, &env)?;
+        let client = Self::connect_with(options, settings, env, transport).await?;
+        client.source.check_one_cluster().await?;
+        Ok(client)
+    }
+
+    /// Like `connect_by`, for options that have worked before. During an outage it returns soon, and leaves the
+    /// waiting to the operations. Only for the bindings, after a fork.
+    #[doc(hidden)]
+    pub async fn reconnect(options: ConnectOptions, env: Env) -> Result<Self> {
+        let (settings, transport) = Self::tcp(&options, &env)?;
+        let client = Self::over(options, settings, env.clone(), transport, None)?;
+        match client.source.refresh(FIRST_EPOCH, env.deadline(RECONNECT_TIME)).await {
+            Err(error) if !error.retryable() => return Err(error),
+            _ => {}
+        }
+        env.spawn(FetchedTopology::follow(Arc::downgrade(&client.source), env.clone()));
+        Ok(client)
+    }
+
+    fn tcp(options: &ConnectOptions, env: &Env) -> Result<(Settings, Arc<dyn Transport>)> {
         if options.secret.is_some() && options.token.is_some() {
             return Err(Error::invalid("a secret gives all rights, and a token fewer: set only one of them"));
         }
         let tls = ringkeep_wire::certificates(&options.tls, options.secret.as_ref(), AccessLevel::Admin)?;
         tls.check_client(options.token.is_some())?;
-        let settings = Settings::default();
-        let transport = TcpTransport::new(&env, Limits::of(&settings)).secured_by(&tls)?;
-        let client = Self::connect_with(options, settings, env, Arc::new(transport)).await?;
-        client.source.check_one_cluster().await?;
-        Ok(client)
+        let mut settings = Settings::default();
+        settings.timeouts.close_ms = options.close_ms.unwrap_or(settings.timeouts.close_ms);
+        let transport = TcpTransport::new(env, Limits::of(&settings)).secured_by(&tls)?;
+        Ok((settings, Arc::new(transport)))
     }
 
     /// Connects over the given transport.
@@ -87,7 +111,7 @@ impl Client {
         Box::pin(async move {
             let deadline = env.deadline(options.defaults.timeout.unwrap_or(settings.timeout()));
             let client = Self::over(options, settings, env, transport, None)?;
-            client.source.refresh(Epoch { era: 0, number: 1 }, deadline).await?;
+            client.source.refresh(FIRST_EPOCH, deadline).await?;
             client.check_defaults()?;
             let env = client.store.env();
             env.spawn(FetchedTopology::follow(Arc::downgrade(&client.source), env.clone()));
@@ -264,7 +288,15 @@ impl Backend for ClientCore {
         Box::pin(async move {
             loop {
                 let deadline = self.env.deadline(self.settings.timeout());
-                match Arc::clone(&self).status(deadline).await {
+                let status = async {
+                    // After `reconnect`, there may be no topology yet.
+                    if self.peers.relay().is_none() && self.source.current().is_none() {
+                        self.open()?;
+                        self.source.refresh(FIRST_EPOCH, deadline).await?;
+                    }
+                    Arc::clone(&self).status(deadline).await
+                };
+                match status.await {
                     Ok(status) if !status.available => *self.unready.lock() = status.notes.into_iter().next(),
                     // Try again: another member may answer, or this one later.
                     Err(error) if error.retryable() => {}

@@ -31,6 +31,8 @@ pub struct ConnectOptions {
     pub token: Option<Token>,
     /// Expected cluster name. Members of other clusters are rejected.
     pub cluster_name: String,
+    /// The default time of `close`, if it is not that of `timeouts.close_ms`.
+    pub close_ms: Option<u64>,
 }
 
 impl ConnectOptions {
@@ -99,6 +101,7 @@ impl ConnectOptions {
         if self.defaults.timeout.is_none() && variables.get("timeout_ms").is_some() {
             self.defaults.timeout = Some(crate::check_timeout(settings.timeout())?);
         }
+        self.close_ms.get_or_insert(settings.timeouts.close_ms);
         if self.location.is_empty() {
             self.location = settings.location;
         }

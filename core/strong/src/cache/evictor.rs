@@ -1,7 +1,6 @@
 //! Deletes old values of the caches in the shards that this node leads. These shards share one limit. A *hand* walks
 //! through their keys, and takes the samples.
 
-use std::cmp::Reverse;
 use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
@@ -10,6 +9,7 @@ use std::time::Duration;
 use bytes::Bytes;
 use futures_util::future::join_all;
 
+use super::sample::{Candidate, Sample};
 use super::usage::{Usage, size};
 use super::{ALLOWANCE_MAX, ALLOWANCE_MIN, Caches};
 use crate::keys;
@@ -17,7 +17,7 @@ use crate::record::Record;
 use crate::transact::Leader;
 use ringkeep_base::env::Deadline;
 use ringkeep_base::error::Result;
-use ringkeep_base::ids::{BucketId, PartitionId, Time};
+use ringkeep_base::ids::{BucketId, PartitionId};
 use ringkeep_base::inner;
 use ringkeep_commands::collections::Pages;
 use ringkeep_commands::{Call, Command, Outcome, Reply, pack};
@@ -31,11 +31,8 @@ use ringkeep_wire::strong::{Answer, Transacted};
 const INTERVAL: Duration = Duration::from_millis(100);
 /// How often it looks otherwise, because other programs may fill the disk.
 const IDLE_INTERVAL: Duration = Duration::from_secs(5);
-/// The most values of a sample, and the bytes after which it ends.
-const SAMPLE_KEYS: usize = 256;
-const SAMPLE_BYTES: u64 = 16 << 20;
-/// A sample has this many values for each one that is evicted.
-const SAMPLE_FACTOR: usize = 4;
+/// The values that the hand reads at a time.
+const PAGE_KEYS: usize = 32;
 /// A cache may exceed its limit by one part in this many, before the evictor wakes.
 const ALLOWANCE_PART: u64 = 64;
 
@@ -72,17 +69,8 @@ fn part(whole: u64, numerator: u64, denominator: u64) -> u64 {
 struct Hand {
     partition: u16,
     key: Bytes,
-}
-
-/// A value in a sample.
-struct Candidate {
-    shard: ShardId,
-    key: Bytes,
-    version: Time,
-    bytes: u64,
-    age_ms: u64,
-    /// That of its pages, if it is a large collection.
-    anchor: Option<Bytes>,
+    /// A moving average of the ages at which values were evicted.
+    usual_age_ms: u64,
 }
 
 /// The background task that keeps the caches within their limits.
@@ -203,16 +191,16 @@ impl Evictor {
     async fn evict(&mut self, bucket: BucketId, cache: &Cache, wanted: u64, largest: u64) -> Result<u64> {
         let mut freed = 0;
         while freed < wanted {
-            let mut sample = self.sample(bucket, cache, wanted - freed).await?;
-            if sample.len() == 1 && cache.bytes.saturating_sub(freed) <= largest {
+            let sample = self.sample(bucket, cache, wanted - freed).await?;
+            if sample.seen() == 1 && cache.bytes.saturating_sub(freed) <= largest {
                 break;
             }
-            sample.sort_by_key(|one| (Reverse(one.age_ms), one.version));
-            sample.truncate(sample.len().div_ceil(SAMPLE_FACTOR));
+            let hand = self.hands.entry(bucket).or_default();
             let mut victims = BTreeMap::<_, Vec<_>>::new();
             let mut planned = freed;
             let mut has_pages = false;
-            for candidate in sample {
+            for candidate in sample.into_oldest() {
+                hand.usual_age_ms = (15 * hand.usual_age_ms + candidate.age_ms) / 16;
                 planned += candidate.bytes;
                 has_pages = candidate.anchor.is_some();
                 victims.entry(candidate.shard).or_default().push(candidate);
@@ -232,36 +220,33 @@ impl Evictor {
     }
 
     /// Moves the hand over enough values to choose this many bytes from, but at most once around.
-    async fn sample(&mut self, bucket: BucketId, cache: &Cache, wanted: u64) -> Result<Vec<Candidate>> {
-        let Hand { partition: first, key: start } = self.hands.remove(&bucket).unwrap_or_default();
+    async fn sample(&mut self, bucket: BucketId, cache: &Cache, wanted: u64) -> Result<Sample> {
+        let Hand { partition: first, key: start, usual_age_ms } =
+            self.hands.remove(&bucket).unwrap_or_default();
         let first = PartitionId(first);
         let end = Bytes::from_static(inner::MARK);
         let later = cache.shards.range(first..).map(|shard| (shard, true));
         let earlier = cache.shards.range(..=first).map(|shard| (shard, false));
-        let mut sample = Vec::new();
-        let mut bytes = 0;
+        let mut sample = Sample::new(wanted, usual_age_ms);
         for ((&partition, &generation), is_later) in later.chain(earlier).collect::<Vec<_>>() {
             let id = ShardId { partition, bucket };
             let mut from = if partition == first && is_later { start.clone() } else { Bytes::new() };
             let to = if partition == first && !is_later { &start } else { &end };
             while from < to {
                 let engine = self.leader.deps.engine();
-                let (records, more) = keys::scan(id, generation, [&from, to], SAMPLE_KEYS / 8, engine)?;
+                let (records, more) = keys::scan(id, generation, [&from, to], PAGE_KEYS, engine)?;
                 from = records.last().filter(|_| more).map_or_else(|| to.clone(), |(key, _)| after(key));
                 for (key, record) in records.into_iter().filter(|(key, record)| size(key, record) > 0) {
-                    bytes += size(&key, &record);
                     sample.push(self.candidate(id, &key, &record));
                 }
-                let has_choice =
-                    sample.len() >= 2 * SAMPLE_FACTOR && bytes >= wanted * (SAMPLE_FACTOR as u64 + 1);
-                if has_choice || sample.len() >= SAMPLE_KEYS || bytes >= SAMPLE_BYTES {
-                    self.hands.insert(bucket, Hand { partition: partition.0, key: from });
+                if sample.is_complete() {
+                    self.hands.insert(bucket, Hand { partition: partition.0, key: from, usual_age_ms });
                     return Ok(sample);
                 }
                 tokio::task::yield_now().await;
             }
         }
-        self.hands.insert(bucket, Hand::default());
+        self.hands.insert(bucket, Hand { usual_age_ms, ..Hand::default() });
         Ok(sample)
     }
 

@@ -3,6 +3,7 @@
 
 mod evictor;
 mod recency;
+mod sample;
 mod usage;
 
 use std::collections::BTreeMap;
@@ -16,7 +17,7 @@ use crate::execute::WriteSet;
 pub(crate) use evictor::Evictor;
 use recency::Recency;
 use ringkeep_base::env::Deadline;
-use ringkeep_base::error::Result;
+use ringkeep_base::error::{Error, Result};
 use ringkeep_base::ids::BucketId;
 use ringkeep_base::sync::Mutex;
 use ringkeep_commands::{Call, Command, Reply};
@@ -108,8 +109,21 @@ impl Caches {
     }
 
     /// Adds the new size of a shard to the changes of a transaction.
-    pub(crate) fn count(&self, id: ShardId, generation: u64, changes: &mut WriteSet) -> Result<()> {
-        let written = usage::count(id, generation, changes, self.deps.engine())?;
+    pub(crate) fn count(
+        &self,
+        id: ShardId,
+        generation: u64,
+        max_bytes: u64,
+        changes: &mut WriteSet,
+    ) -> Result<()> {
+        let sizes = changes.0.iter().filter_map(|(key, record)| Some(usage::size(key, record.as_ref()?)));
+        // It would evict all others, and then itself.
+        if let Some(bytes) = sizes.max().filter(|bytes| *bytes > max_bytes) {
+            return Err(Error::invalid(format!(
+                "the key and its value have {bytes} bytes, more than the whole bucket may have: raise its max_bytes"
+            )));
+        }
+        let written = usage::count(id, generation, changes, self.deps.env.unix_ms(), self.deps.engine())?;
         let mut inflows = self.inflows.lock();
         let inflow = inflows.entry(id.bucket).or_default();
         inflow.bytes += written;

@@ -10,6 +10,7 @@ use ringkeep_base::error::{Error, Result};
 use ringkeep_base::ids::Time;
 use ringkeep_base::inner::is_inner;
 use ringkeep_commands::Inner;
+use ringkeep_commands::collections::{Pages, anchor_owner, anchor_value};
 use ringkeep_ring::shard::ShardId;
 use ringkeep_storage::Engine;
 use ringkeep_storage::key::after;
@@ -32,6 +33,10 @@ pub(super) fn size(key: &[u8], record: &Record) -> u64 {
 
 fn may_count(key: &[u8]) -> bool {
     !is_inner(key) || Inner::Page.has(key)
+}
+
+fn pages_of(record: Option<&Record>) -> Option<Pages> {
+    Pages::of(&record?.value)
 }
 
 fn usage_key() -> Result<Bytes> {
@@ -62,6 +67,7 @@ pub(super) fn count(
     id: ShardId,
     generation: u64,
     changes: &mut WriteSet,
+    now_ms: u64,
     engine: &dyn Engine,
 ) -> Result<u64> {
     let own_key = usage_key()?;
@@ -74,12 +80,27 @@ pub(super) fn count(
         usage.uncounted = records.last().filter(|_| more).map(|(key, _)| after(key));
     }
     let mut written = 0;
+    let mut replaced = Vec::new();
     for (key, record) in &changes.0 {
         if may_count(key) && usage.uncounted.as_ref().is_none_or(|first| key < first) {
-            let old = keys::read(id, generation, key, engine)?.map_or(0, |record| size(key, &record));
+            let old = keys::read(id, generation, key, engine)?;
+            replaced.extend(
+                pages_of(old.as_ref()).filter(|pages| pages_of(record.as_ref()).as_ref() != Some(pages)),
+            );
+            let old = old.map_or(0, |record| size(key, &record));
             let new = record.as_ref().map_or(0, |record| size(key, record));
             usage.bytes = (usage.bytes + new).saturating_sub(old);
             written += new;
+        }
+    }
+    // A plain write does not release the pages of the collection that it replaces. They would take the room of values.
+    for pages in replaced {
+        let anchor = pages.anchor(0)?;
+        if let Err(at) = changes.find(&anchor)
+            && let Some(stored) = keys::read(id, generation, &anchor, engine)?
+        {
+            let value = anchor_value(now_ms, &anchor_owner(&stored.value));
+            changes.0.insert(at, (anchor, Some(Record { version: Time(0), expiry: None, value })));
         }
     }
     if usage != before

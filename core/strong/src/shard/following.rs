@@ -66,6 +66,7 @@ impl State {
         for (key, _) in update.records.iter().filter(|(_, record)| record.is_none()) {
             keys::delete_expiry(&mut batch, id, generation, key, engine);
         }
+        self.delete_surplus(id, &mut batch);
         put_update(id, generation, first, update, &mut batch);
         let noted = self.note_changes(id, update.since, &update.batches, &mut batch);
         let frees = update.uses_reserve || self.frees_space(id, &update.records, engine);
@@ -121,6 +122,7 @@ impl State {
 
     /// Adds an update that `continues` the log to an engine batch.
     pub(crate) fn add_update(&self, id: ShardId, update: &Update, batch: &mut Batch) {
+        self.delete_surplus(id, batch);
         put_update(id, self.hard_state.generation, self.backlog.next(), update, batch);
     }
 

@@ -27,7 +27,7 @@ use ringkeep_base::env::{BoxFuture, poll_once};
 use ringkeep_base::error::{Error, ErrorKind, Result};
 
 /// From this size on, the values of a response carry their own charge until they are sent.
-const LARGE_BYTES: usize = 16 << 10;
+pub(super) const LARGE_BYTES: usize = 16 << 10;
 
 /// The requests that wait on the task of their connection.
 pub(super) type Answers = FuturesUnordered<Answer>;

@@ -88,7 +88,12 @@ pub fn run_caches(seed: u64) -> Report {
 }
 
 fn run_with(seed: u64, workload: Workload) -> Report {
-    World::run(Plan::new(seed, 3, Durability::Sync), async |world| {
+    let mut plan = Plan::new(seed, 3, Durability::Sync);
+    if matches!(workload, Workload::Collections) && seed % 4 == 1 {
+        // Members leave or lose their disks, and backlogs are short.
+        plan = Plan { nodes: 5, tune: |settings| settings.memory_bytes = 64 << 20, ..plan };
+    }
+    World::run(plan, async |world| {
         let report = Mutex::new(Report { succeeded: 0, log: Vec::new(), violations: Vec::new() });
         let clients = start(&world, workload).await.expect("no fault is active");
         let run = Run {
@@ -157,16 +162,16 @@ impl Run<'_> {
 
     async fn disturb(&self, workload: Workload) {
         let harms_disks = matches!(workload, Workload::Collections);
-        let seed = self.world.plan.seed;
+        let Plan { seed, nodes, .. } = self.world.plan;
         let extent = Extent {
-            nodes: 3,
+            nodes,
             duration_ms: DURATION_MS,
             down_max: 1,
             crashes_max: 2,
-            wipes_max: 0,
+            wipes_max: (nodes > 3).into(),
             damages_max: (harms_disks && seed % 4 == 2).into(),
-            replaces: false,
-            leaves_max: 0,
+            replaces: seed % 8 == 1,
+            leaves_max: (nodes > 3).into(),
             regions: 1,
             blackouts_max: (harms_disks && seed % 4 == 3).into(),
             pause_ms_max: 3_000,
