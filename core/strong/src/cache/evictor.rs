@@ -73,6 +73,14 @@ struct Hand {
     usual_age_ms: u64,
 }
 
+impl Hand {
+    /// The average rises faster than it falls. Otherwise young victims would excuse further ones.
+    fn note_eviction(&mut self, age_ms: u64) {
+        let weight = if age_ms > self.usual_age_ms { 2 } else { 64 };
+        self.usual_age_ms = ((weight - 1) * self.usual_age_ms + age_ms) / weight;
+    }
+}
+
 /// The background task that keeps the caches within their limits.
 pub(crate) struct Evictor {
     leader: Arc<Leader>,
@@ -200,7 +208,7 @@ impl Evictor {
             let mut planned = freed;
             let mut has_pages = false;
             for candidate in sample.into_oldest() {
-                hand.usual_age_ms = (15 * hand.usual_age_ms + candidate.age_ms) / 16;
+                hand.note_eviction(candidate.age_ms);
                 planned += candidate.bytes;
                 has_pages = candidate.anchor.is_some();
                 victims.entry(candidate.shard).or_default().push(candidate);
