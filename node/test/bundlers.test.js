@@ -15,7 +15,7 @@ const APP = `import { open } from 'ringkeep'
 import { KeyvStore } from 'ringkeep/keyv'
 const db = await open()
 await new KeyvStore(db).set('user:1', 'Ada')
-console.log(String(await db.get('user:1')))
+console.log(String(await db.bucket('cache').get('user:1')))
 await db.close()
 `
 const WEBPACK = `const settings = { SETTINGS }

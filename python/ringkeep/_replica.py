@@ -41,17 +41,6 @@ def prepare() -> None:
         logging.getLogger("ringkeep.deployment").warning(
             "SIGTERM would end this replica without a handover: call from_env in the main thread when the process starts"
         )
-    _close_at_the_end_of_a_worker()
-
-
-def prepare_child() -> None:
-    """Called before a forked child attaches to its parent's ephemeral node. It may outlive the parent."""
-    if signal.getsignal(signal.SIGTERM) == signal.SIG_DFL:
-        _install_handler()
-    _close_at_the_end_of_a_worker()
-
-
-def _close_at_the_end_of_a_worker() -> None:
     multiprocessing = sys.modules.get("multiprocessing")
     if multiprocessing is not None and multiprocessing.parent_process() is not None:
         # A forked worker skips `atexit`.

@@ -271,7 +271,8 @@ class Settings(TypedDict, total=False):
       four.
     - `memory_bytes`: Memory of the node, for its cache, write buffers and requests. A node without a `path`
       also keeps its data in it, and refuses writes when it is full. 0 means a quarter of the memory of the
-      machine or container, and with a `path` at most 512 MiB. Below 256 MiB, large requests can exceed it.
+      machine or container, and with a `path` at most 512 MiB. Give it at least 64 MiB, and 16 times the largest
+      value.
     - `timeouts`: Time limits between nodes.
     - `limits`: Limits of data, requests and clocks.
     - `repair`: Repair of replicas.

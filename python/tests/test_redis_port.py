@@ -75,6 +75,7 @@ def test_a_loaded_script_is_known_to_a_port_that_opens_later(tmp_path: Path) -> 
         assert client.pipeline().evalsha(hashes[2], 0).execute() == [2]
         client.script_flush()
         assert client.script_exists(*hashes) == [False] * 4
+        assert client.pipeline().script_load("return 3").evalsha(hashes[3], 0).execute() == [hashes[3], 3]
 
 
 def test_put_and_delete_refuse_a_collection_of_a_sharded_bucket(port: int) -> None:

@@ -175,11 +175,23 @@ def test_celery_hands_over_during_a_long_task(platform: Platform) -> None:
     assert process.poll() is None
 
 
-def test_a_forked_child_that_outlives_its_parent_hands_over(platform: Platform) -> None:
-    daemon = "import os\nif os.fork(): os._exit(0)\ndb.get('key')\nserve()"
-    parent = platform.start("-c", OPEN + SERVE + daemon)
-    platform.until_logged("serving")
-    os.killpg(parent.pid, signal.SIGTERM)
+POOL = """
+import multiprocessing
+
+def count(timeout):
+    return db.incr("count", timeout=timeout)
+
+with multiprocessing.get_context("fork").Pool(1) as pool:
+    pool.apply(count, [60])
+    db.close()
+    time.sleep(1)
+    pool.apply(count, [2])
+"""
+
+
+def test_a_forked_child_does_not_join_again_after_its_parent_has_left(platform: Platform) -> None:
+    assert platform.start("-c", OPEN + POOL).wait(TIMEOUT) == 1
+    assert "call from_env after the fork" in platform.log()
     platform.until(lambda: len(platform.members()) == 1)
 
 

@@ -58,9 +58,6 @@ pub(crate) fn own<'a>(py: Python<'_>, store: &'a StoreHandle) -> PyResult<Cow<'a
     if let Some(heir) = store.heir() {
         return Ok(Cow::Borrowed(heir));
     }
-    if store.reopens_ephemeral() {
-        py.import("ringkeep._replica")?.call_method0("prepare_child")?;
-    }
     let heir = or_raise(py, block(py, store.reopen())?)?;
     // It stays registered until the process ends.
     std::mem::forget(Registered::new(&heir));

@@ -125,12 +125,17 @@ impl<T> Drop for Shared<T> {
 }
 
 /// Opens a directory that several processes share. The process that is the node serves the further ports.
-async fn attach(settings: Settings, env: Env) -> Result<Opened> {
+async fn attach(settings: Settings, env: Env, is_heir: bool) -> Result<Opened> {
     let ports = Arc::<Mutex<Ports>>::default();
     let shown = Arc::clone(&ports);
     let open: OpenNode = Arc::new(move |settings, env| {
         let shown = Arc::clone(&shown);
         Box::pin(async move {
+            // A parent may kill its children at any time, and they would not hand over.
+            if is_heir && settings.ephemeral {
+                let text = "a forked child does not run an ephemeral node in place of its parent: call from_env after the fork";
+                return Err(Error::new(ErrorKind::Forked, text));
+            }
             let (node, ports) = ringkeep_gateway::open(settings, env).await?;
             *shown.lock() = ports;
             Ok(node)
@@ -147,10 +152,10 @@ impl StoreHandle {
     /// Opens a node: validates the settings, locks the directory and listens. With `attach`, it becomes a
     /// client instead if another process has the directory open.
     pub fn open(settings: Settings) -> Op<Self> {
-        Self::open_node(Settings { wait: false, ..settings })
+        Self::open_node(Settings { wait: false, ..settings }, false)
     }
 
-    fn open_node(settings: Settings) -> Op<Self> {
+    fn open_node(settings: Settings, is_heir: bool) -> Op<Self> {
         let scope = match Scope::new(settings.threads) {
             Ok(scope) => scope,
             Err(error) => return Op::ready(Err(error.during("open"))),
@@ -165,7 +170,7 @@ impl StoreHandle {
                 .attach
                 .then(|| StoreSettings::Node(Box::new(Settings { path, wait: false, ..settings.clone() })));
             let opened = if settings.attach {
-                attach(settings, env).await?
+                attach(settings, env, is_heir).await?
             } else {
                 let (node, ports) = ringkeep_gateway::open(settings, env).await?;
                 Opened::Node(node, ports)
@@ -186,7 +191,7 @@ impl StoreHandle {
     /// Opens the node or connects the client that the variables describe. Waits until an ephemeral node is ready.
     pub fn from_env(path: Option<&str>, variables: &Variables) -> Op<Self> {
         match StoreSettings::new(path.map(Path::new), variables) {
-            Ok(StoreSettings::Node(settings)) => Self::open_node(*settings),
+            Ok(StoreSettings::Node(settings)) => Self::open_node(*settings, false),
             Ok(StoreSettings::Client(options)) => Self::connect_by(*options, Client::connect_by),
             Err(error) => Op::ready(Err(error.during("open"))),
         }
@@ -237,12 +242,6 @@ impl StoreHandle {
         self.0.scope.is_forked()
     }
 
-    /// Whether `reopen` attaches to an ephemeral node, which this process may then have to take over.
-    #[must_use]
-    pub fn reopens_ephemeral(&self) -> bool {
-        matches!(&self.0.origin, Some(StoreSettings::Node(settings)) if settings.ephemeral)
-    }
-
     /// The store that `reopen` has opened in this process.
     #[must_use]
     pub fn heir(&self) -> Option<&Self> {
@@ -253,7 +252,7 @@ impl StoreHandle {
     pub fn reopen(&self) -> Op<Self> {
         let opening = match &self.0.origin {
             _ if self.is_closed() => return Op::ready(Err(crate::runtime::closed())),
-            Some(StoreSettings::Node(settings)) => Self::open_node(Settings::clone(settings)),
+            Some(StoreSettings::Node(settings)) => Self::open_node(Settings::clone(settings), true),
             Some(StoreSettings::Client(options)) => {
                 Self::connect_by(remote::ConnectOptions::clone(options), Client::reconnect)
             }

@@ -4,7 +4,7 @@
 use std::collections::{BTreeMap, VecDeque};
 
 use bytes::Bytes;
-use ringkeep::{Error, ScanOptions};
+use ringkeep::{Error, ErrorKind, ScanOptions};
 use ringkeep_base::account::{self, ITEM_BYTES};
 use ringkeep_base::env::BoxFuture;
 use ringkeep_base::sync::Mutex;
@@ -64,15 +64,26 @@ impl Scripts {
     }
 
     /// Whether a script is known. Learns it if another port has stored it.
-    async fn fetch(&self, keyspace: &Keyspace, hash: &[u8]) -> bool {
-        if hash.len() == HASH_BYTES
-            && self.get(hash).is_none()
-            && let Ok(Some(source)) = keyspace.scripts().get(hash.to_ascii_lowercase()).await
-        {
-            // This computes the hash again, so a writer of the bucket cannot replace a script.
-            let _unknown_if_invalid = self.load(&source);
+    async fn fetch(&self, keyspace: &Keyspace, hash: &[u8]) -> Result<bool, Error> {
+        if hash.len() == HASH_BYTES && self.get(hash).is_none() {
+            match keyspace.scripts().get(hash.to_ascii_lowercase()).await {
+                // This computes the hash again, so a writer of the bucket cannot replace a script.
+                Ok(Some(source)) => drop(self.load(&source)),
+                Err(error) if error.kind() != ErrorKind::NoSuchBucket => return Err(error),
+                _ => {}
+            }
         }
-        self.get(hash).is_some()
+        Ok(self.get(hash).is_some())
+    }
+
+    /// `SCRIPT EXISTS`.
+    async fn exist(&self, keyspace: &Keyspace, hashes: &[Bytes]) -> Result<Reply, Error> {
+        let mut replies = Vec::new();
+        for hash in hashes {
+            account::turn().await;
+            replies.push(Reply::Integer(self.fetch(keyspace, hash).await?.into()));
+        }
+        Ok(Reply::Array(replies))
     }
 
     /// `SCRIPT LOAD`.
@@ -82,26 +93,35 @@ impl Scripts {
             keyspace.scripts().rules().await?;
             keyspace.scripts().put(hash.clone(), Bytes::copy_from_slice(source)).await
         };
-        // A full cluster must still run the scripts that empty it. The other ports then answer `NOSCRIPT`.
-        let _shared = store.await;
-        Ok(Reply::bulk(hash))
-    }
-
-    /// `SCRIPT FLUSH`. Other ports keep what they remember.
-    async fn flush(&self, keyspace: &Keyspace) -> Result<Reply, Error> {
-        if keyspace.scripts().fetch_rules().await?.is_some() {
-            keyspace.scripts().clear(ScanOptions::default()).await?;
+        match store.await {
+            // A full cluster must still run the scripts that empty it.
+            Err(error) if error.kind() != ErrorKind::StorageFull => Err(error.into()),
+            _ => Ok(Reply::bulk(hash)),
         }
-        *self.0.lock() = Known::default();
-        Ok(Reply::Ok)
     }
 }
 
-/// Learns the script that a request names by its hash, if any.
-pub(super) async fn prepare(session: &Session, keyspace: &Keyspace, request: &Request) {
-    if argument(request, 0).get(..7).is_some_and(|name| name.eq_ignore_ascii_case(b"evalsha")) {
-        session.shared.scripts.fetch(keyspace, &argument(request, 1)).await;
+/// `SCRIPT FLUSH`. Other ports keep what they remember.
+async fn flush(session: &Session, keyspace: &Keyspace) -> Result<Reply, Error> {
+    if session.may_use(0) && keyspace.scripts().fetch_rules().await?.is_some() {
+        keyspace.scripts().clear(ScanOptions::default()).await?;
     }
+    *session.shared.scripts.0.lock() = Known::default();
+    Ok(Reply::Ok)
+}
+
+/// Learns the script that a request names by its hash, or that it loads for later commands of a transaction.
+///
+/// # Errors
+/// The same as for a read.
+pub(super) async fn prepare(session: &Session, keyspace: &Keyspace, request: &Request) -> Result<(), Error> {
+    let is_word = |at, word: &str| argument(request, at).eq_ignore_ascii_case(word.as_bytes());
+    if is_word(0, "evalsha") || is_word(0, "evalsha_ro") {
+        session.shared.scripts.fetch(keyspace, &argument(request, 1)).await?;
+    } else if is_word(0, "script") && is_word(1, "load") {
+        let _reported_when_it_runs = session.shared.scripts.load(&argument(request, 2));
+    }
+    Ok(())
 }
 
 /// The call for `EVAL`, `EVALSHA` or their variants with `_RO`, in the shard of a key.
@@ -139,7 +159,7 @@ pub(super) fn eval<'a>(
     let run = async move {
         let keys = ringkeep_commands::Keys::LaterCounted.among(request.get(1..).unwrap_or_default());
         let key = shard_key(keyspace.strong_rules("EVAL").await?.colocated, keys)?;
-        prepare(session, keyspace, request).await;
+        prepare(session, keyspace, request).await?;
         let reply = keyspace.run([call(session, request, key)?].into()).await?.pop().unwrap_or(Reply::Null);
         Ok(finish(session, keyspace, reply).await)
     };
@@ -151,27 +171,18 @@ pub(super) fn script<'a>(
     keyspace: &'a Keyspace,
     request: &'a Request,
 ) -> BoxFuture<'a, Reply> {
-    Box::pin(run_subcommand(&session.shared.scripts, keyspace, request))
+    Box::pin(run_subcommand(session, keyspace, request))
 }
 
-async fn run_subcommand(scripts: &Scripts, keyspace: &Keyspace, request: &Request) -> Reply {
+async fn run_subcommand(session: &Session, keyspace: &Keyspace, request: &Request) -> Reply {
+    let scripts = &session.shared.scripts;
     let subcommand = argument(request, 1).to_ascii_lowercase();
     let is_mode = |word: &Bytes| word.eq_ignore_ascii_case(b"sync") || word.eq_ignore_ascii_case(b"async");
     match (subcommand.as_slice(), request.get(2..).unwrap_or_default()) {
         (b"load", [source]) => scripts.share(keyspace, source).await.unwrap_or_else(|refusal| refusal),
-        (b"exists", hashes @ [_, ..]) => {
-            let deadline = keyspace.env().deadline(keyspace.settings().timeout());
-            let mut replies = Vec::new();
-            for hash in hashes {
-                account::turn().await;
-                let exists =
-                    scripts.get(hash).is_some() || !deadline.passed() && scripts.fetch(keyspace, hash).await;
-                replies.push(Reply::Integer(exists.into()));
-            }
-            Reply::Array(replies)
-        }
+        (b"exists", hashes @ [_, ..]) => scripts.exist(keyspace, hashes).await.unwrap_or_else(Reply::from),
         (b"flush", modes) if modes.len() < 2 && modes.iter().all(is_mode) => {
-            scripts.flush(keyspace).await.unwrap_or_else(Reply::from)
+            flush(session, keyspace).await.unwrap_or_else(Reply::from)
         }
         (b"flush", _) => Reply::error("SCRIPT FLUSH only support SYNC|ASYNC option"),
         // A script ends at its limits.

@@ -266,7 +266,7 @@ async fn run_queue(session: &mut Session, keyspace: &Keyspace) -> Result<Reply> 
     let (checked, mut sent) = (calls.len(), Vec::with_capacity(queue.calls.len()));
     for queued in &queue.calls {
         account::turn().await;
-        scripts::prepare(session, keyspace, &queued.request).await;
+        scripts::prepare(session, keyspace, &queued.request).await?;
         sent.push(queued.call(session, &key).map(|call| call.map(|call| calls.push(call))));
     }
     let calls = Calls::from(calls);

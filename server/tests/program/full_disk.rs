@@ -68,7 +68,8 @@ fn a_node_with_a_full_disk_still_accepts_deletes_and_restarts() {
     for key in stored {
         node.run(&["delete", &format!("k{key}")]).ok();
     }
-    let written = |_| !refused(&put(&node, 0));
+    // The space returns table by table, so the first write can fill the disk again.
+    let written = |_| !refused(&put(&node, 0)) && !refused(&node.run(&["status"]));
     assert!((0..2_000).any(written), "{:?}", node.run(&["status"]));
     assert!(!node.run(&["status", "--json"]).ok().contains("the disk is full"));
     contains(&node.fetch("/ready"), &["HTTP/1.1 200 "]);

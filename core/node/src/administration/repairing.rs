@@ -174,11 +174,8 @@ impl Administration {
         deadline: Deadline,
     ) -> Result<Body> {
         let bucket = self.bucket_to_compare(bucket, deadline).await?;
-        if bucket.is_none() && self.engine.get(&meta_key(DAMAGE_UNREPAIRED))?.is_some() {
-            let mut batch = Batch::new();
-            batch.delete(meta_key(DAMAGE_UNREPAIRED));
-            self.engine.apply(batch)?;
-        }
+        let accepts_damage = bucket.is_none() && self.engine.get(&meta_key(DAMAGE_UNREPAIRED))?.is_some();
+        let engine = Arc::clone(&self.engine);
         let scheduler = Arc::clone(&self.serving()?.eventual.scheduler);
         let env = self.env.clone();
         Ok(body(async move |progress: Progress| {
@@ -187,12 +184,18 @@ impl Administration {
             loop {
                 let left = scheduler.left_of(&noted);
                 if left.is_empty() {
-                    return Ok(());
+                    break;
                 }
                 let detail = scheduler.why_left(&left);
                 progress.set(share(noted.len() - left.len(), noted.len()), detail);
                 env.sleep(backoff.pause()).await;
             }
+            if accepts_damage {
+                let mut batch = Batch::new();
+                batch.delete(meta_key(DAMAGE_UNREPAIRED));
+                engine.apply(batch)?;
+            }
+            Ok(())
         }))
     }
 

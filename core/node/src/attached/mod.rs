@@ -165,9 +165,9 @@ impl std::fmt::Debug for AttachedCore {
     }
 }
 
-/// Whether another process may run the node: it has the directory, or the node's port.
+/// Whether another process may run the node: it has the directory or the node's port, or is this one's parent.
 fn is_elsewhere(error: &Error) -> bool {
-    error.kind() == ErrorKind::Locked || error.is_taken()
+    matches!(error.kind(), ErrorKind::Locked | ErrorKind::Forked) || error.is_taken()
 }
 
 impl AttachedCore {
@@ -252,6 +252,7 @@ impl AttachedCore {
         while node.is_none() && last.is_some() && !deadline.passed() {
             match (self.open)(self.settings.clone(), Env::system(self.env.handle().clone())?).await {
                 Ok(opened) => node = Some(opened),
+                Err(error) if error.kind() == ErrorKind::Forked => break,
                 Err(error) if is_elsewhere(&error) => self.env.sleep(PAUSE).await,
                 Err(error) => return Err(error),
             }
@@ -307,7 +308,11 @@ impl AttachedCore {
                     self.env.spawn(Arc::clone(self).stand_by());
                     return Ok(());
                 }
-                Err(error) if deadline.passed() && error.is_taken() => return Err(error),
+                Err(error)
+                    if deadline.passed() && (error.is_taken() || error.kind() == ErrorKind::Forked) =>
+                {
+                    return Err(error);
+                }
                 Err(error) if deadline.passed() => {
                     let text = format!(
                         "{}; that process does not share the directory: every process must open it with \

@@ -287,6 +287,13 @@ impl Gossip {
         })?;
         check_lists(&[gossip.digests.len()], gossip.self_.iter())?;
         self.handshakes.note_twin(hello);
+        // A newcomer has connected without a number, so no handshake tells it of its removal.
+        if let (Some(state), Some(topology)) = (&gossip.self_, self.topology.current())
+            && hello.number.is_none()
+            && topology.is_former(NodeNumber(state.number))
+        {
+            return Err(Error::new(ErrorKind::Locked, format!("n{} {DEPARTED}", state.number)));
+        }
         let own = self.own_state(gossip.self_, hello)?;
         self.take_own_state(&own, None);
         let syn = Syn { own, digests: gossip.digests.iter().map(|digest| (*digest).into()).collect() };

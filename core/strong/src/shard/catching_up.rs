@@ -21,11 +21,11 @@ const DIVERGED_BYTES_MAX: usize = 1 << 20;
 /// A full replica looks for deletes again after it has refused this many pages.
 const REFUSALS_PER_SWEEP: u32 = 32;
 
-/// A replica without room for a page *sweeps*: it lets the remaining pages pass, and stores only their deletes. Then it
-/// begins again. Otherwise it would need room for its old and its new keys together.
+/// A replica without room for a page *sweeps*: it lets the remaining pages pass, and deletes the keys that are gone or
+/// have shrunk. Then it begins again. Otherwise it would need room for its old and its new keys together.
 #[derive(Default, Debug)]
 pub(super) struct Sweeps {
-    /// The leader's version when the last one began.
+    /// The leader's version when the last one ended.
     version: Time,
     refusals: u32,
 }
@@ -35,9 +35,6 @@ impl Sweeps {
     fn begins(&mut self, version: Time) -> bool {
         let is_due = self.refusals.is_multiple_of(REFUSALS_PER_SWEEP) && version != self.version;
         self.refusals = self.refusals.wrapping_add(1);
-        if is_due {
-            self.version = version;
-        }
         is_due
     }
 }
@@ -73,6 +70,7 @@ impl State {
         let mut reported = self.reported.take().filter(fits);
         if page.to.is_none() && reported.take_if(|reported| reported.is_sweep).is_some() {
             self.store_deletes(id, update, engine)?;
+            self.sweeps.version = update.version;
             return Ok(Updated::Behind { ends: self.backlog.ends() });
         }
         let mut is_sweep = reported.as_ref().is_some_and(|reported| reported.is_sweep);
@@ -144,7 +142,13 @@ impl State {
 
     /// Stores a page of a sweep. The keys then have no position, so the leader will compare them all.
     fn store_deletes(&mut self, id: ShardId, update: &Update, engine: &dyn Engine) -> Result<()> {
-        let deletes: Vec<_> = update.records.iter().filter(|(_, record)| record.is_none()).cloned().collect();
+        let mut deletes = Vec::new();
+        for (key, record) in &update.records {
+            let stored = engine.get(&keys::record(id, self.hard_state.generation, key))?;
+            if stored.is_some_and(|stored| stored.len() > 2 * record.as_ref().map_or(0, Bytes::len)) {
+                deletes.push((key.clone(), None));
+            }
+        }
         if deletes.is_empty() {
             return Ok(());
         }
