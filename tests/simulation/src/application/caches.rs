@@ -41,8 +41,7 @@ impl Run<'_> {
         while let Some(item) = scan.next().await.expect("the faults are over") {
             stored += u32::try_from(item.key.len() + item.entry.siblings()[0].bytes.len()).unwrap_or(0);
         }
-        // The scan has elected leaders. They return their shards to the first owners, which then count them.
-        self.sleep_ms(30_000).await;
+        self.sleep_ms(6_000).await;
         let cluster = &self.world.cluster;
         let counted: f64 = cluster.numbers().map(|node| cluster.node(node).metrics()["cache_bytes"]).sum();
         let holds = u64::from(stored) <= MAX_BYTES && (counted - f64::from(stored)).abs() < 1.0;
