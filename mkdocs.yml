@@ -61,6 +61,7 @@ nav:
       - Architecture: ARCHITECTURE.md
       - Contributing: CONTRIBUTING.md
       - Gaps in the tests: docs/GAPS.md
+      - Tests on Kubernetes: tests/kubernetes/README.md
       - Changelog: CHANGELOG.md
       - Decisions: docs/decisions/README.md
       - Formats: docs/FORMATS.md
