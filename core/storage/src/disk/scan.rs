@@ -20,7 +20,7 @@ const CHUNK: (usize, usize) = (8, 256);
 /// Tombstones in a row that make a gap: before the first item of a page, and after it. A gap costs two seeks.
 const GAP: (usize, usize) = (16, 256);
 
-/// Where a page ends.
+/// The limits at which a page ends.
 #[derive(Clone, Copy)]
 pub(super) struct PageLimits {
     pub(super) items_max: usize,
