@@ -193,7 +193,12 @@ impl Bucket {
             }
             _ => {
                 let ready = deadline.limit(Arc::clone(&self.store.backend).ready()).await;
-                ready.map_err(|_| Error::new(ErrorKind::Timeout, self.store.backend.unready()))??;
+                let ready =
+                    ready.map_err(|_| Error::new(ErrorKind::Timeout, self.store.backend.unready()))?;
+                // A member whose own disk is full is not ready, but the other owners serve its callers.
+                if self.store.backend.topology().is_none() {
+                    ready?;
+                }
             }
         }
         self.resolve()

@@ -164,6 +164,7 @@ impl Maintenance {
             }
             if review.passed() || self.deps.lease.runs_out() || self.deps.has_wrong_clock() {
                 self.transfers.replace_impaired_leaders(&topology).await;
+                self.find_orphans(&mut work);
                 review = self.deps.env.deadline(FULL_DISK_INTERVAL);
             }
             let (down, departing) = (self.deps.peers.down(), topology.departing.clone());
@@ -188,6 +189,22 @@ impl Maintenance {
             self.maintain_all(&mut work, &topology).await;
             if agreed != seen && self.moves.agree_on_moves(&topology).await {
                 agreed = seen.clone();
+            }
+        }
+    }
+
+    /// Finds the shards in which this node has stepped down, and has heard of no successor. Without a leader, nobody
+    /// would bring their followers up to date, or evict their values.
+    fn find_orphans(&self, work: &mut Work) {
+        if self.replicas.is_closing() {
+            return;
+        }
+        for shard in self.replicas.all() {
+            let mut state = shard.state.lock();
+            if state.leading.is_none() && state.hard_state.current_term.leader == self.deps.number {
+                state.is_current = false;
+                work.unconfirmed.insert(shard.id);
+                work.due.insert(shard.id);
             }
         }
     }

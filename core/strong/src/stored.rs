@@ -25,6 +25,8 @@ pub struct StoredShard {
     /// The replica's log position. Among several backups, the replica with the greatest position
     /// has every write that any of them has.
     pub position: Position,
+    /// Whether the replica was catching up. It may then hold half a transaction, and has no position.
+    pub is_partial: bool,
     generation: u64,
 }
 
@@ -36,14 +38,13 @@ impl StoredShard {
     pub fn list(engine: &dyn Engine) -> Result<Vec<Self>> {
         let load = |id| {
             let hard_state = HardState::load(id, engine)?;
-            // A replica that catches up may hold half a transaction, so any other one is better.
             let is_partial = !load_sections(id, &hard_state, engine)?.is_empty();
             let position = if is_partial {
                 Position::default()
             } else {
                 load_backlog(id, &hard_state, engine)?.position()
             };
-            Ok(Self { id, position, generation: hard_state.generation })
+            Ok(Self { id, position, is_partial, generation: hard_state.generation })
         };
         keys::stored(engine)?.into_iter().map(load).collect()
     }

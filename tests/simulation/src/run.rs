@@ -139,6 +139,7 @@ async fn simulate(world: &World, scale: Scale) -> Report {
         cluster.network().record();
         disturb(world, scale).await;
         violations.extend(settle(world).await);
+        await_lost_fallbacks(world).await;
         violations.extend(converged(cluster));
         violations.extend(trees_right(cluster));
         violations.extend(audit(cluster, recorder, scale).await);
@@ -153,6 +154,23 @@ async fn simulate(world: &World, scale: Scale) -> Report {
     violations.iter().for_each(|violation| recorder.note(&violation.to_string()));
     let (seed, epochs, damaged) = (world.plan.seed, book.epochs.count(), cluster.found_damaged());
     Report { seed, log: recorder.book().log, history: book.history, epochs, damaged, violations }
+}
+
+/// Damage can destroy a fallback copy that only some owners have received. No hint covers the others, so sloppy writes
+/// may then differ until the next round of anti-entropy.
+async fn await_lost_fallbacks(world: &World) {
+    let topology = world.cluster.live(0).and_then(|node| node.topology());
+    let Some(sloppy) = topology.as_ref().and_then(|topology| topology.bucket_named(Space::Sloppy.name()))
+    else {
+        return;
+    };
+    let prefix = format!("bucket {} ", sloppy.id);
+    let differences = converged(&world.cluster);
+    let are_sloppy = differences.iter().all(|violation| violation.found.starts_with(&prefix));
+    if world.cluster.found_damaged() > 0 && !differences.is_empty() && are_sloppy {
+        let round_ms = ringkeep::Settings::default().repair.anti_entropy_interval_ms;
+        world.env.sleep(Duration::from_millis(round_ms)).await;
+    }
 }
 
 /// Lets clients work while faults happen.

@@ -12,7 +12,7 @@ use futures_util::future::{join_all, try_join_all};
 use super::Administration;
 use super::backup::{OnProgress, Restored, verify_backup};
 use super::backup_set::{Backup, check_set, fingerprint, notes};
-use super::restore_strong::load_strong;
+use super::restore_strong::{check_strong, load_strong};
 use crate::NodeCore;
 use ringkeep_base::error::{Error, ErrorKind, Result};
 use ringkeep_base::ids::{BucketId, PartitionId, Time, TraceId};
@@ -69,6 +69,8 @@ pub(super) async fn restore(
     // Open all backups before anything is created here. Unreadable data or a full disk then
     // fails the restore early.
     let opened = backups.iter().map(|backup| open_backup(core, backup)).collect::<Result<Vec<_>>>()?;
+    let engines: Vec<&dyn Engine> = opened.iter().map(|one| &one.engine as &dyn Engine).collect();
+    check_strong(&engines)?;
     let notes = notes(&backups, &newest.topology, core.settings.limits.record_age_ms);
     let mut restored = Restored { notes, ..Restored::default() };
     let latest_ms = backups.iter().map(|backup| Time(backup.manifest.clock).unix_ms()).max();
@@ -81,7 +83,6 @@ pub(super) async fn restore(
         core.agreement.propose(&TopologyChange::Seal, deadline).await?;
     }
     load(core, &opened, &buckets, &mut restored, on_progress).await?;
-    let engines: Vec<&dyn Engine> = opened.iter().map(|one| &one.engine as &dyn Engine).collect();
     let strong = (&engines[..], &newest.topology);
     Box::pin(load_strong(core, strong, &buckets, &mut restored, on_progress)).await?;
     let engine = &core.engine;

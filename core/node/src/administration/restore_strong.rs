@@ -8,7 +8,7 @@ use bytes::Bytes;
 
 use super::backup::{OnProgress, Restored};
 use crate::NodeCore;
-use ringkeep_base::error::Result;
+use ringkeep_base::error::{Error, Result};
 use ringkeep_base::ids::BucketId;
 use ringkeep_commands::{Call, Command, Expiry, FoundValue};
 use ringkeep_peers::{TransactRequest, current};
@@ -21,6 +21,17 @@ use ringkeep_wire::strong::Transactions;
 
 /// The latest replica of each shard, with its engine and the number of backups that have one.
 type Latest<'a> = BTreeMap<ShardId, (&'a dyn Engine, StoredShard, usize)>;
+
+/// Refuses backups that have some shard only from a node that was catching up.
+pub(super) fn check_strong(engines: &[&dyn Engine]) -> Result<()> {
+    if latest(engines)?.values().any(|(_, shard, _)| shard.is_partial) {
+        return Err(Error::invalid(
+            "a node was catching up during its backup, which may contain half a transaction: add the backup of \
+            another node",
+        ));
+    }
+    Ok(())
+}
 
 /// Writes the values of all shards to this cluster, where they get new versions.
 pub(super) async fn load_strong(
@@ -91,7 +102,7 @@ fn latest<'a>(engines: &[&'a dyn Engine]) -> Result<Latest<'a>> {
         for shard in StoredShard::list(*engine)? {
             let known = latest.entry(shard.id).or_insert((*engine, shard, 0));
             known.2 += 1;
-            if shard.position > known.1.position {
+            if (shard.position, shard.is_partial) > (known.1.position, known.1.is_partial) {
                 (known.0, known.1) = (*engine, shard);
             }
         }

@@ -75,8 +75,9 @@ impl NodeCore {
             Kind::Inspect(_) | Kind::Explain(_) | Kind::FetchEvents(_) => {
                 let reply = tokio::select! {
                     biased;
-                    reply = self.answer_inquiry(kind) => reply,
+                    // First, because each of a thousand waiting questions would otherwise still read its value.
                     () = peer.closed() => Err(closed()),
+                    reply = self.answer_inquiry(kind) => reply,
                 };
                 // The token may have been limited during the wait.
                 reply.map(|reply| if peer.sees_some_buckets() { without_buckets(reply) } else { reply })

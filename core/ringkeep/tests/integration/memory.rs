@@ -123,3 +123,24 @@ async fn a_replica_catches_up_without_room_for_its_old_and_its_new_keys_together
         assert_eq!(returned.count(ringkeep::ScanOptions::default()).await.unwrap(), 0);
     }
 }
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_full_replica_catches_up_after_small_values_have_replaced_its_large_ones() {
+    for partitions in [1, 64] {
+        let settings = Settings { partitions, ..small(Settings::default()) };
+        let mut cluster = cluster(2, Settings { memory_bytes: 8 * MEMORY_BYTES, ..settings.clone() }).await;
+        cluster.join(settings).await.unwrap();
+        cluster.settle(TIMEOUT).await.unwrap();
+        let bucket = cluster.node(0).unwrap().default_bucket();
+        let keys = usize::try_from(MEMORY_BYTES).unwrap() / VALUE_BYTES / 2;
+        for number in 0..keys {
+            put(&bucket, number).await.unwrap();
+        }
+        for number in 0..keys {
+            bucket.put(format!("k{number}"), vec![8; VALUE_BYTES / 10]).await.unwrap();
+        }
+        cluster.settle(TIMEOUT).await.unwrap();
+        cluster.kill(1).await.unwrap();
+        put(&bucket, 0).await.unwrap();
+    }
+}

@@ -79,7 +79,7 @@ impl State {
         Ok(())
     }
 
-    /// Whether a full replica must store these records, because they delete at least as much as they add.
+    /// Whether a full replica must store these records, because they remove at least as much as they add.
     pub(super) fn frees_space(
         &self,
         id: ShardId,
@@ -89,15 +89,23 @@ impl State {
         let adding =
             records.iter().filter(|(key, record)| !ringkeep_commands::frees_space(key, record.is_none()));
         let added: usize = adding.map(bytes_of).sum();
-        let mut deletes = records.iter().filter(|(_, record)| record.is_none()).peekable();
-        if added == 0 || deletes.peek().is_none() || !engine.stats().is_full {
+        if added == 0 || !engine.stats().is_full {
             return added == 0;
         }
-        let stored = |(key, _): &(Bytes, Option<Bytes>)| {
-            let record = engine.get(&keys::record(id, self.hard_state.generation, key)).ok()??;
-            Some(bytes_of(&(key.clone(), Some(record))))
-        };
-        deletes.filter_map(stored).sum::<usize>() >= added
+        let mut deleted = 0;
+        let mut shrunk = 0;
+        for (key, record) in records {
+            let Ok(Some(stored)) = engine.get(&keys::record(id, self.hard_state.generation, key)) else {
+                continue;
+            };
+            match record {
+                None => deleted += bytes_of(&(key.clone(), Some(stored))),
+                Some(record) if stored.len() > 2 * record.len() => shrunk += stored.len(),
+                Some(_) => {}
+            }
+        }
+        // The engine finds the space of deleted values by itself, but not that of overwritten ones.
+        deleted >= added || deleted + shrunk >= added && engine.reclaim().is_ok()
     }
 
     /// Whether an update needs no checks: it begins at this replica's position in the present term. Deletions

@@ -53,6 +53,25 @@ fn a_cache_stays_bounded_and_keeps_its_queues_locks_and_limits() {
 }
 
 #[test]
+fn an_idle_shard_gets_a_new_leader_after_the_last_one_has_stepped_down() {
+    World::run(Plan::new(1, 3, Durability::Sync), async |world| {
+        let cluster = &world.cluster;
+        cluster.start_all().await.unwrap();
+        let bucket = create(cluster.node(0).store(), "pages", 3).await;
+        for number in 0..50 {
+            bucket.put(format!("page{number}"), "text").await.unwrap();
+        }
+        let led = || cluster.numbers().map(|node| cluster.node(node).metrics()["shards_led"]).sum::<f64>();
+        let before = led();
+        for ahead_ms in [3_600_000, 0] {
+            cluster.apply(&Fault::Skew { node: 1, ahead_ms });
+            world.env.sleep(Duration::from_secs(25)).await;
+        }
+        assert_eq!(led(), before);
+    });
+}
+
+#[test]
 fn the_collections_of_redis_keep_their_elements_and_free_their_pages() {
     all_seeds_pass(run_collections, seeds(12, 100));
 }
@@ -128,4 +147,29 @@ fn a_timeout_names_its_cause_and_the_call() {
         let error = db.update("k", |_| Ok(None)).await.unwrap_err();
         assert!(error.operation() == "update" && error.message().contains("did not answer"), "{error}");
     });
+}
+
+#[test]
+fn done_never_denies_that_it_has_deleted_its_job() {
+    for silence_ms in [100, 2_500, 4_000, 8_000, 30_000] {
+        World::run(Plan::new(1, 3, Durability::Sync), async |world| {
+            world.cluster.start_all().await.unwrap();
+            let queue = create(&world.cluster.outside(7).await.unwrap().store, "jobs", 3).await.queue("mail");
+            queue.push("job").await.unwrap();
+            let claim = queue.claim().lease(Duration::from_secs(3)).await.unwrap().unwrap();
+            for node in world.cluster.numbers() {
+                world.cluster.network().cut(&format!("m{node}"), "c7");
+            }
+            let healing = async {
+                world.env.sleep(Duration::from_millis(silence_ms)).await;
+                world.cluster.apply(&Fault::Heal);
+            };
+            let (done, ()) = futures_util::future::join(claim.done(), healing).await;
+            world.env.sleep(Duration::from_secs(10)).await;
+            assert!(queue.claim().await.unwrap().is_none(), "the request has arrived");
+            if let Err(error) = done {
+                assert!(error.maybe_applied(), "after {silence_ms} ms: {error}");
+            }
+        });
+    }
 }

@@ -458,3 +458,24 @@ fn an_idle_client_with_fixed_addresses_follows_the_replacement_of_all_members() 
         },
     );
 }
+
+/// Its connections date from before it had a number, so no handshake tells it.
+#[test]
+fn a_newcomer_that_was_removed_during_a_pause_joins_again() {
+    with_replicas(
+        3,
+        |_| {},
+        async |app| {
+            let newcomer = app.add().await;
+            while app.node(newcomer).topology().is_none() {
+                app.env.sleep(Duration::from_millis(1)).await;
+            }
+            let first_id = app.node(newcomer).id();
+            app.pause_switch(newcomer).begin();
+            app.env.sleep(SECOND * 90).await;
+            app.pause_switch(newcomer).end();
+            app.all_ready().await;
+            assert_ne!(app.node(newcomer).id(), first_id);
+        },
+    );
+}

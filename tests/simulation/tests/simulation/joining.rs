@@ -344,3 +344,21 @@ fn a_move_continues_after_the_leader_that_copies_a_shard_has_restarted() {
         assert!(!node.topology().unwrap().is_moving());
     });
 }
+
+#[test]
+fn a_member_that_joins_with_a_full_disk_serves_its_callers() {
+    World::run(Plan::new(1, 4, Durability::Sync), async |world| {
+        for machine in 0..MACHINE {
+            world.cluster.start(machine).await.unwrap();
+            world.cluster.node(machine).ready(None).await.unwrap();
+        }
+        world.cluster.node(0).default_bucket().put("k", "v").await.unwrap();
+        world.cluster.apply(&Fault::Isolate { node: MACHINE });
+        world.cluster.start(MACHINE).await.unwrap();
+        world.cluster.fill(MACHINE, true);
+        world.env.sleep(Duration::from_secs(5)).await;
+        world.cluster.apply(&Fault::Heal);
+        let read = world.cluster.node(MACHINE).default_bucket().get("k").timeout(Duration::from_secs(30));
+        assert_eq!(read.await.unwrap().unwrap(), "v");
+    });
+}

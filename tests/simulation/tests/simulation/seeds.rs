@@ -20,7 +20,7 @@ const STUCK: [u64; 8] = [531, 995, 2_519, 6_275, 7_547, 32_543, 40_610, 80_392];
 /// Regression seeds in which replicas diverged. An owner that had garbage-collected a record got it back from
 /// another one; a slow clock made an owner refuse every collection; damage destroyed a record before other
 /// owners had it; or a new owner never received a write that only an absent owner held.
-const APART: [u64; 8] = [520, 2_240, 4_818, 7_966, 24_995, 30_740, 51_993, 90_598];
+const APART: [u64; 9] = [273, 520, 2_240, 4_818, 7_966, 24_995, 30_740, 51_993, 90_598];
 
 pub(crate) fn number(name: &str) -> Option<u64> {
     let text = std::env::var(name).ok()?;
