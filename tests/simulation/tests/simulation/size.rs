@@ -308,7 +308,7 @@ fn reads_and_deletes_work_if_all_disks_fill_up_before_a_commit() {
         world.cluster.fill(owners[1], true);
         world.cluster.fill(owners[2], true);
         let jobs = jobs(world, owners[0]);
-        jobs.put(key(0), "2").timeout(Duration::from_millis(100)).await.unwrap_err();
+        jobs.put(key(999_999), "2").timeout(Duration::from_millis(100)).await.unwrap_err();
         world.cluster.fill(owners[0], true);
         world.env.sleep(Duration::from_secs(5)).await;
         assert!(jobs.get(key(1)).await.unwrap().is_some());
