@@ -255,7 +255,8 @@ pub(crate) unsafe fn acquire_async<H: TryFrom<Reply, Error = Error> + 'static, T
     unsafe {
         let out = Out::clear(out);
         launch(q, cb, user, op, || {
-            let (bucket, out) = (input::handle(b, "the bucket")?, out.required()?);
+            let bucket = input::handle(b, "the bucket")?;
+            let out = out.required()?;
             let completed = move |reply: Result<Reply>| {
                 Completed::with(reply.and_then(|reply| Ok((hand_over(reply, out, object)?, None))))
             };

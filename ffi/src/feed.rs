@@ -47,7 +47,8 @@ pub unsafe extern "C" fn rk_watch(
     // SAFETY: the caller passes NULL or valid pointers.
     unsafe {
         let watch = || {
-            let (key, timeout) = (input::bytes(key, "the key")?, input::duration("timeout_ms", timeout_ms)?);
+            let key = input::bytes(key, "the key")?;
+            let timeout = input::duration("timeout_ms", timeout_ms)?;
             Ok(Operation::Watch { key: Some(key), prefix: None, timeout })
         };
         acquire("watch", b, out, err, watch, rk_feed::new)
@@ -66,8 +67,8 @@ pub unsafe extern "C" fn rk_watch_prefix(
     // SAFETY: the caller passes NULL or valid pointers.
     unsafe {
         let watch = || {
-            let (prefix, timeout) =
-                (input::bytes(prefix, "the prefix")?, input::duration("timeout_ms", timeout_ms)?);
+            let prefix = input::bytes(prefix, "the prefix")?;
+            let timeout = input::duration("timeout_ms", timeout_ms)?;
             Ok(Operation::Watch { key: None, prefix: Some(prefix), timeout })
         };
         acquire("watch", b, out, err, watch, rk_feed::new)
@@ -103,7 +104,8 @@ pub unsafe extern "C" fn rk_feed_next(
     // SAFETY: the caller passes NULL or valid pointers.
     let out = unsafe { Out::clear(out) };
     let next = |feed: &rk_feed| {
-        let (out, limit) = (out.required()?, input::duration("wait_ms", wait_ms)?);
+        let out = out.required()?;
+        let limit = input::duration("wait_ms", wait_ms)?;
         loop {
             wait(feed.handle.ready(limit))?;
             let (status, entry) = take(&feed.handle)?;
@@ -133,7 +135,8 @@ pub unsafe extern "C" fn rk_feed_next_async(
     unsafe {
         launch(q, cb, user, op, || {
             let rk_feed { handle, store } = input::handle(f, "the feed")?;
-            let (ready, feed) = (handle.ready(input::duration("wait_ms", wait_ms)?), handle.clone());
+            let ready = handle.ready(input::duration("wait_ms", wait_ms)?);
+            let feed = handle.clone();
             Ok((store, ready, move |ready: Result<bool>| Completed::with(ready.and_then(|_| take(&feed)))))
         })
     }

@@ -206,10 +206,14 @@ impl Held {
 
     /// Makes a call that reports to `err`.
     fn ask(&mut self, call: &Call, err: *mut rk_error) -> rk_status {
-        let (key, options) = (bytes(call.key), self.options(call));
-        let (o, timeout_ms) = (&raw const options, options.timeout_ms);
+        let key = bytes(call.key);
+        let options = self.options(call);
+        let o = &raw const options;
+        let timeout_ms = options.timeout_ms;
         let bucket = if call.also { c"none".as_ptr() } else { null() };
-        let (mut entry, mut receipt, mut count) = (null_mut(), null_mut(), 0);
+        let mut entry = null_mut();
+        let mut receipt = null_mut();
+        let mut count = 0;
         // SAFETY: all objects are NULL or valid, because each freed one is replaced. All other arguments
         // outlive the call.
         unsafe {
@@ -256,7 +260,9 @@ impl Held {
 
     /// Makes a call that needs a strong bucket. Only some find one.
     fn ask_strong(&mut self, call: &Call, entry: *mut *mut rk_entry, err: *mut rk_error) -> rk_status {
-        let (key, value, options) = (bytes(call.key), bytes(call.value), self.options(call));
+        let key = bytes(call.key);
+        let value = bytes(call.value);
+        let options = self.options(call);
         let o = &raw const options;
         // SAFETY: as above. `entry` is writable.
         unsafe {
@@ -294,8 +300,12 @@ impl Held {
 
     /// Makes a call of a queue, a feed or a mirror. None of them waits.
     fn ask_waiting(&mut self, call: &Call, entry: *mut *mut rk_entry, err: *mut rk_error) -> rk_status {
-        let (b, key, value, options) = (self.bucket, bytes(call.key), bytes(call.value), self.options(call));
-        let (o, [first, second, third, ..]) = (&raw const options, call.numbers.map(i64::from));
+        let b = self.bucket;
+        let key = bytes(call.key);
+        let value = bytes(call.value);
+        let options = self.options(call);
+        let o = &raw const options;
+        let [first, second, third, ..] = call.numbers.map(i64::from);
         // SAFETY: as above.
         unsafe {
             match call.name {
@@ -339,8 +349,10 @@ impl Held {
 
     /// Starts an operation that completes through the queue, if there is one.
     fn start(&mut self, call: &Call) -> rk_status {
-        let (key, options) = (bytes(call.key), self.options(call));
-        let (o, user) = (&raw const options, Arc::as_ptr(&self.calls).cast_mut().cast());
+        let key = bytes(call.key);
+        let options = self.options(call);
+        let o = &raw const options;
+        let user = Arc::as_ptr(&self.calls).cast_mut().cast();
         let mut op = null_mut();
         // SAFETY: as above. The counter lives until all operations have called back.
         unsafe {
@@ -397,7 +409,8 @@ impl Held {
                 errors::OK
             }
             _ => {
-                let (mut err, mut found) = (empty(), null_mut());
+                let mut err = empty();
+                let mut found = null_mut();
                 err.found = &raw mut found;
                 let status = self.ask(call, &raw mut err);
                 assert_eq!(err.code, status, "{call:?}");

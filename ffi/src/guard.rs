@@ -167,7 +167,10 @@ impl Report {
             // SAFETY: checked by `of`. The caller lends it for the duration of the call.
             let err = unsafe { &mut *self.err };
             err.code = status;
-            (err.needed, err.received, err.maybe_applied, err.retryable) = (0, 0, 0, 0);
+            err.needed = 0;
+            err.received = 0;
+            err.maybe_applied = 0;
+            err.retryable = 0;
             for first in [err.message.first_mut(), err.request.first_mut()].into_iter().flatten() {
                 *first = 0;
             }

@@ -73,7 +73,8 @@ pub unsafe extern "C" fn rk_semaphore_async(
 }
 
 unsafe fn lock_operation(key: rk_bytes, permits: u32, ttl_ms: i64, wait_ms: i64) -> Result<Operation> {
-    let (ttl_ms, wait_ms) = (input::time("ttl_ms", ttl_ms)?, input::time("wait_ms", wait_ms)?);
+    let ttl_ms = input::time("ttl_ms", ttl_ms)?;
+    let wait_ms = input::time("wait_ms", wait_ms)?;
     let options = LockOptions { ttl_ms, wait_ms, permits: Some(permits.into()) };
     // SAFETY: the caller passes NULL or valid pointers.
     Ok(Operation::Lock { key: unsafe { input::bytes(key, "the key")? }, options })

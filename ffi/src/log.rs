@@ -37,7 +37,8 @@ pub unsafe extern "C" fn rk_log_to(
             let user = &user;
             // A zero byte would end the string early.
             let text = |text: &str| CString::new(text.replace('\0', "\\0")).unwrap_or_default();
-            let (target, message) = (text(record.target), text(&record.message));
+            let target = text(record.target);
+            let message = text(&record.message);
             // SAFETY: the caller's function, called as the header says.
             unsafe { call(user.get(), record.level as c_int, target.as_ptr(), message.as_ptr()) };
         })?;

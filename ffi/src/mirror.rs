@@ -50,7 +50,8 @@ pub unsafe extern "C" fn rk_mirror_get(
     let out = unsafe { Out::clear(out) };
     let get = |mirror: &rk_mirror_handle| {
         // SAFETY: as above.
-        let (out, key) = (out.required()?, unsafe { input::bytes(key, "the key")? });
+        let out = out.required()?;
+        let key = unsafe { input::bytes(key, "the key")? };
         let Some(value) = mirror.0.open()?.get(&key)? else { return Ok(errors::NOT_FOUND) };
         out.give(rk_entry::of(Some(value), None));
         Ok(errors::OK)

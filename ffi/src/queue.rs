@@ -36,7 +36,9 @@ impl Output for rk_job_counts {
 
     fn of(reply: Reply) -> Result<Self> {
         let [waiting, claimed, dead, age] = fields(reply)?;
-        let (waiting, claimed, dead) = (waiting.try_into()?, claimed.try_into()?, dead.try_into()?);
+        let waiting = waiting.try_into()?;
+        let claimed = claimed.try_into()?;
+        let dead = dead.try_into()?;
         Ok(Self { waiting, claimed, dead, age_ms: Output::of(age)? })
     }
 }
@@ -239,14 +241,17 @@ pub unsafe extern "C" fn rk_dead_jobs(
         let function =
             r#fn.ok_or_else(|| Error::invalid("fn is NULL: pass a function that receives the jobs"))?;
         // SAFETY: the caller passes NULL or valid pointers.
-        let (queue, mut after) = (unsafe { input::bytes(queue, QUEUE)? }, None);
+        let queue = unsafe { input::bytes(queue, QUEUE)? };
+        let mut after = None;
         loop {
             let page: Vec<Reply> =
                 bucket.run(Operation::DeadJobs { queue: queue.clone(), after: after.take() })?;
             for job in page {
                 let [id, value, attempts] = fields(job)?;
-                let (id, value): (String, Option<Bytes>) = (id.try_into()?, value.try_into()?);
-                let (value, attempts) = (value.unwrap_or_default(), attempts.try_into()?);
+                let id: String = id.try_into()?;
+                let value: Option<Bytes> = value.try_into()?;
+                let value = value.unwrap_or_default();
+                let attempts = attempts.try_into()?;
                 // SAFETY: the caller's function. The bytes live until it returns.
                 if unsafe { function(user, borrowed(id.as_bytes()), borrowed(&value), attempts) }
                     != errors::OK

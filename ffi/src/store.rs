@@ -35,7 +35,8 @@ impl rk_store {
         let text = |text: Option<String>| {
             text.and_then(|text| std::ffi::CString::new(text).ok()).map(std::ffi::CString::into_boxed_c_str)
         };
-        let (node_id, address) = (text(handle.node_id()), text(handle.address()));
+        let node_id = text(handle.node_id());
+        let address = text(handle.address());
         Self { handle, queues: Mutex::new(Vec::new()), outlives: false, node_id, address }
     }
 

@@ -55,7 +55,8 @@ pub unsafe extern "C" fn rk_merge(
             Decision::Delete => None,
             Decision::Abort(status) => return aborted(status),
         };
-        let (context, timeout) = (Some(entry.context().clone()), limit.left()?);
+        let context = Some(entry.context().clone());
+        let timeout = limit.left()?;
         let options = WriteOptions { context, timeout, ttl: options.ttl.or(entry.kept_ttl()), ..options };
         let written = match &value {
             Some(value) => bucket.run(Operation::Put { key, value: value.clone(), options }),

@@ -22,7 +22,8 @@ pub struct Octets(pub(crate) Bytes);
 #[expect(unsafe_code, reason = "the trait is unsafe, as is the C API of Node.js")]
 impl FromNapiValue for Octets {
     unsafe fn from_napi_value(env: sys::napi_env, value: sys::napi_value) -> napi::Result<Self> {
-        let (mut short, mut length) = ([0_u8; SHORT_TEXT_BYTES], 0);
+        let mut short = [0_u8; SHORT_TEXT_BYTES];
+        let mut length = 0;
         // SAFETY: napi passes a live value of this environment, and the buffer has the given size.
         let status = unsafe {
             sys::napi_get_value_string_utf8(

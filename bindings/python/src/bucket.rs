@@ -125,7 +125,9 @@ impl Bucket {
         default: Option<Py<PyAny>>,
         options: Option<&Named<'_>>,
     ) -> PyResult<Py<PyAny>> {
-        let (py, key, options) = (key.py(), bytes_of(key, "key")?, options::read(options)?);
+        let py = key.py();
+        let key = bytes_of(key, "key")?;
+        let options = options::read(options)?;
         // A `resolve` function needs all siblings.
         let operation = match self.view.resolve {
             None => Operation::Get { key, options },
@@ -139,7 +141,8 @@ impl Bucket {
     /// `update`.
     #[pyo3(signature = (key, r#fn, /, **options))]
     fn merge(&self, key: &Object<'_>, r#fn: &Object<'_>, options: Option<&Named<'_>>) -> PyResult<Py<PyAny>> {
-        let (py, key) = (key.py(), &frozen_key(key)?);
+        let py = key.py();
+        let key = &frozen_key(key)?;
         let entry = self._read_to_merge(key, options)?.into_bound(py);
         let value = callback(r#fn, entry.getattr("siblings")?)?;
         self._write_merged(key, entry.cast()?, &value, options)
@@ -148,7 +151,9 @@ impl Bucket {
     /// First half of `merge`: reads all siblings with the options of the write.
     #[pyo3(signature = (key, /, **options))]
     fn _read_to_merge(&self, key: &Object<'_>, options: Option<&Named<'_>>) -> PyResult<Py<PyAny>> {
-        let (py, key, options) = (key.py(), bytes_of(key, "key")?, options::write(options, None)?);
+        let py = key.py();
+        let key = bytes_of(key, "key")?;
+        let options = options::write(options, None)?;
         let limit = Some(or_raise(py, self.handle(py)?.time_limit(options.timeout))?);
         self.run_then(py, Operation::ReadToMerge { key, options }, move |py, view, reply| {
             Entry { entry: view.content(py, reply)?, view, limit }.into_py_any(py)
@@ -165,7 +170,9 @@ impl Bucket {
         value: &Object<'_>,
         options: Option<&Named<'_>>,
     ) -> PyResult<Py<PyAny>> {
-        let (py, key, read) = (key.py(), bytes_of(key, "key")?, entry.get());
+        let py = key.py();
+        let key = bytes_of(key, "key")?;
+        let read = entry.get();
         let mut options = options::write(options, None)?;
         options.context = Some(read.entry.context().clone());
         options.ttl = options.ttl.or(read.entry.kept_ttl());
@@ -197,7 +204,8 @@ impl Bucket {
         timeout: Option<&Object<'_>>,
         retry: Option<&Object<'_>>,
     ) -> PyResult<Py<PyAny>> {
-        let (py, key) = (key.py(), &frozen_key(key)?);
+        let py = key.py();
+        let key = &frozen_key(key)?;
         let transaction = self.begin(py, "update", timeout, retry)?;
         if transaction.has_taken_effect(retry)? {
             return transaction.get(key, None);
@@ -292,7 +300,8 @@ impl Bucket {
         ttl: Option<&Object<'_>>,
         wait: Option<&Object<'_>>,
     ) -> PyResult<Py<PyAny>> {
-        let (py, key) = (key.py(), &frozen_key(key)?);
+        let py = key.py();
+        let key = &frozen_key(key)?;
         let found = self._get_or_lock(key, compute, ttl, wait)?;
         let Ok(lock) = found.bind(py).cast::<Lock>() else { return Ok(found) };
         let stored = compute.call0().and_then(|value| self._fill(lock.get(), &finished(&value)?, ttl));
@@ -400,7 +409,9 @@ impl Bucket {
     /// Returns a dict of the keys that have a value. Raises PartialFailure with the keys that failed.
     #[pyo3(signature = (keys, /, **options))]
     fn get_many(&self, keys: &Object<'_>, options: Option<&Named<'_>>) -> PyResult<Py<PyAny>> {
-        let (py, given, options) = (keys.py(), Keys::new(keys)?, options::read(options)?);
+        let py = keys.py();
+        let given = Keys::new(keys)?;
+        let options = options::read(options)?;
         let keys = given.bytes();
         let operation = match self.view.resolve {
             None => Operation::GetMany { keys, options },
@@ -420,7 +431,8 @@ impl Bucket {
     /// others and raises PartialFailure. After 1,000 failures it reads no more.
     #[pyo3(signature = (items, /, **options))]
     fn put_many(&self, items: &Object<'_>, options: Option<&Named<'_>>) -> PyResult<Py<PyAny>> {
-        let (py, pairs) = (items.py(), many::pairs(items)?);
+        let py = items.py();
+        let pairs = many::pairs(items)?;
         let mut puts = self._puts(py, options)?;
         while puts.read(&pairs)? {
             puts.store(py, false)?;

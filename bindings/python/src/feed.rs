@@ -36,7 +36,8 @@ impl Feed {
     #[pyo3(signature = (wait=None))]
     #[expect(clippy::disallowed_methods, reason = "the caller's threads run in real time")]
     fn next(&self, py: Python<'_>, wait: Option<&Object<'_>>) -> PyResult<Option<Py<PyAny>>> {
-        let (wait, began) = (options::time("wait", wait)?, Instant::now());
+        let wait = options::time("wait", wait)?;
+        let began = Instant::now();
         loop {
             let left = wait.map(|wait| wait.saturating_sub(began.elapsed()));
             let ready = self.caller.run_plain(py, self.handle.ready(left))?.is_truthy(py)?;
@@ -66,8 +67,8 @@ impl Feed {
         let Some(Notice { key, value, version, missed }) = or_raise(py, self.handle.take())? else {
             return Ok(None);
         };
-        let (key, value) =
-            (PyBytes::new(py, &key), value.map(|value| self.codec.decode(py, &value)).transpose()?);
+        let key = PyBytes::new(py, &key);
+        let value = value.map(|value| self.codec.decode(py, &value)).transpose()?;
         let item = if self.handle.is_watch() {
             CHANGE.import(py, "ringkeep._types", "Change")?.call1((key, value, version.map(Version::number)))
         } else {

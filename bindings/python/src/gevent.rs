@@ -50,7 +50,8 @@ pub(crate) fn wait<T: Send + 'static>(waiter: &Bound<'_, PyAny>, op: Op<T>) -> P
     let py = waiter.py();
     let completions = waiter.getattr(intern!(py, "completions"))?.cast_into::<Completions>()?;
     let slot = Arc::new(Mutex::new(None));
-    let (filled, woken) = (Arc::clone(&slot), waiter.clone().unbind());
+    let filled = Arc::clone(&slot);
+    let woken = waiter.clone().unbind();
     let ticket = op.start_queued_elsewhere(&completions.get().0, move |result| {
         *filled.lock() = Some(result);
         Python::attach(|py| {

@@ -87,7 +87,9 @@ impl Puts {
                     "an item is not a pair: pass a dict, or tuples of key and value",
                 ));
             };
-            let (key, value, batch) = (bytes_of(&key, "key")?, self.codec.encode(&value)?, &mut self.batch);
+            let key = bytes_of(&key, "key")?;
+            let value = self.codec.encode(&value)?;
+            let batch = &mut self.batch;
             batch.bytes += key.len() + value.len();
             batch.keys.push(key);
             batch.values.push(value);
@@ -102,8 +104,9 @@ impl Puts {
     /// have.
     #[pyo3(signature = (*, last))]
     pub(crate) fn store(&mut self, py: Python<'_>, last: bool) -> PyResult<Py<PyAny>> {
-        let (Batch { keys, values, .. }, outcome, codec) =
-            (take(&mut self.batch), Arc::clone(&self.outcome), self.codec);
+        let Batch { keys, values, .. } = take(&mut self.batch);
+        let outcome = Arc::clone(&self.outcome);
+        let codec = self.codec;
         let op = match self.limit.left() {
             Ok(timeout) => {
                 let options = WriteOptions { timeout, ..self.options.clone() };
@@ -143,9 +146,11 @@ impl Keys {
                 "the keys are one str or bytes, not several: pass a list, or use get",
             ));
         }
-        let (mut given, mut bytes) = (Vec::new(), Vec::new());
+        let mut given = Vec::new();
+        let mut bytes = Vec::new();
         for key in keys.try_iter()? {
-            let (key, start) = (key?, bytes.len());
+            let key = key?;
+            let start = bytes.len();
             // Mutable objects are not hashable, so the result uses their bytes as the key.
             let key = if is_one(&key) { key } else { frozen_key(&key)? };
             with_bytes(&key, "key", |key| bytes.extend_from_slice(key))?;

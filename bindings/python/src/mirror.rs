@@ -115,7 +115,8 @@ impl Mirror {
             known.generation = generation;
             return Ok(known.object.clone_ref(py));
         }
-        let (object, keys) = (self.source.bucket.view.codec.decode(py, &bytes)?, self.__len__(py)?);
+        let object = self.source.bucket.view.codec.decode(py, &bytes)?;
+        let keys = self.__len__(py)?;
         let handle = self.handle(py)?;
         let mirror = or_raise(py, handle.open())?;
         let mut decoded = self.decoded.lock();
@@ -154,7 +155,8 @@ impl Mirror {
 
     /// Returns the present contents as a dict, in key order.
     fn copy<'py>(&self, py: Python<'py>) -> PyResult<Bound<'py, PyDict>> {
-        let (generation, copy) = (self.generation(py)?, PyDict::new(py));
+        let generation = self.generation(py)?;
+        let copy = PyDict::new(py);
         for (key, bytes) in or_raise(py, or_raise(py, self.handle(py)?.open())?.items())? {
             copy.set_item(PyBytes::new(py, &key), self.object(py, &key, bytes, generation)?)?;
         }

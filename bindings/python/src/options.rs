@@ -81,7 +81,8 @@ pub(crate) fn change(
     timeout: Option<&Object<'_>>,
     retry: Option<&Object<'_>>,
 ) -> PyResult<WriteOptions> {
-    let (ttl, timeout) = (ttl.map(self::ttl).transpose()?, self::timeout(timeout)?);
+    let ttl = ttl.map(self::ttl).transpose()?;
+    let timeout = self::timeout(timeout)?;
     let retry = retry.map(|request| text("retry", request)).transpose()?;
     Ok(WriteOptions { ttl, timeout, retry, event_loop: true, ..WriteOptions::default() })
 }

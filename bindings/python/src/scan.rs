@@ -52,7 +52,8 @@ impl Scan {
     /// Returns the next item, or None at the end.
     fn _next(&self, py: Python<'_>) -> PyResult<Py<PyAny>> {
         let Some(handle) = self.handle.lock().clone() else { return Ok(py.None()) };
-        let (view, yields) = (self.view.share(py), self.yields);
+        let view = self.view.share(py);
+        let yields = self.yields;
         let finish = move |py: Python<'_>, item| {
             let Some(ScanItem { key, entry, .. }) = view.or_raise(py, item)? else { return Ok(py.None()) };
             match yields {

@@ -40,7 +40,8 @@ impl Store {
     pub(crate) fn object(py: Python<'_>, handle: StoreHandle, caller: Caller) -> PyResult<Py<PyAny>> {
         let bucket =
             Bucket { handle: or_raise(py, handle.bucket(None))?, view: View::BYTES, caller: caller.clone() };
-        let (is_client, registered) = (handle.is_client(), Mutex::new(Some(Registered::new(&handle))));
+        let is_client = handle.is_client();
+        let registered = Mutex::new(Some(Registered::new(&handle)));
         let store = PyClassInitializer::from(bucket).add_subclass(Self { handle, caller, registered });
         Ok(if is_client {
             Py::new(py, store.add_subclass(Client))?.into_any()
@@ -92,8 +93,8 @@ impl Store {
     ) -> PyResult<Bucket> {
         let py = name.py();
         let name = name.extract::<String>().map_err(|_| invalid(py, "the name of a bucket must be a str"))?;
-        let (mut handle, view) =
-            (or_raise(py, own(py, &self.handle)?.bucket(Some(&name)))?, View::new(codec, resolve)?);
+        let mut handle = or_raise(py, own(py, &self.handle)?.bucket(Some(&name)))?;
+        let view = View::new(codec, resolve)?;
         if view.resolve.is_some() {
             handle = or_raise(py, handle.with_siblings())?;
         }

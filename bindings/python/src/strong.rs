@@ -56,7 +56,8 @@ impl Transaction {
     /// end, the transaction runs again.
     #[pyo3(signature = (key, default=None, /))]
     pub(crate) fn get(&self, key: &Object<'_>, default: Option<Py<PyAny>>) -> PyResult<Py<PyAny>> {
-        let (py, view) = (key.py(), View { codec: self.codec, resolve: None });
+        let py = key.py();
+        let view = View { codec: self.codec, resolve: None };
         let op = self.handle(py)?.get(bytes_of(key, "key")?);
         self.caller.run(py, op, move |py: Python<'_>, value: Result<_>| {
             view.value(py, value.map(Reply::Value), default)
@@ -66,7 +67,8 @@ impl Transaction {
     /// Stores a value at the end of the transaction. Without `ttl`, a key that was read keeps its expiry.
     #[pyo3(signature = (key, value, /, *, ttl=None))]
     pub(crate) fn put(&self, key: &Object<'_>, value: &Object<'_>, ttl: Option<&Object<'_>>) -> PyResult<()> {
-        let (py, handle) = (key.py(), self.handle(key.py())?);
+        let py = key.py();
+        let handle = self.handle(key.py())?;
         or_raise(
             py,
             handle.put(bytes_of(key, "key")?, self.codec.encode(value)?, ttl.map(options::ttl).transpose()?),
@@ -82,7 +84,8 @@ impl Transaction {
     /// Adds a job to a queue at the end of the transaction. The name of the queue needs the same `{tag}`.
     #[pyo3(signature = (queue, value, /, *, delay=None), text_signature = "($self, queue, value, /, *, delay=0)")]
     fn push(&self, queue: &Object<'_>, value: &Object<'_>, delay: Option<&Object<'_>>) -> PyResult<()> {
-        let (py, delay) = (queue.py(), options::time("delay", delay)?.unwrap_or_default());
+        let py = queue.py();
+        let delay = options::time("delay", delay)?.unwrap_or_default();
         or_raise(py, self.handle(py)?.push(bytes_of(queue, "name")?, self.codec.encode(value)?, delay))
     }
 

@@ -20,7 +20,8 @@ impl TestCluster {
     #[new]
     #[pyo3(signature = (size, n, path, /))]
     fn new(py: Python<'_>, size: i64, n: i64, path: Option<&str>) -> PyResult<Self> {
-        let (size, n) = (natural(py, "size", size)?, natural(py, "n", n)?);
+        let size = natural(py, "size", size)?;
+        let n = natural(py, "n", n)?;
         let cluster = wait(py, ClusterHandle::start(size, n, path))?;
         let nodes = cluster
             .nodes()

@@ -141,7 +141,8 @@ impl BucketHandle {
         key: Bytes,
         options: LockOptions,
     ) -> impl Future<Output = Result<LockHandle>> + use<> {
-        let (inner, mut acquire) = (Arc::clone(&self.0.inner), bucket.lock(key));
+        let inner = Arc::clone(&self.0.inner);
+        let mut acquire = bucket.lock(key);
         async move {
             let (ttl, wait) = options.times().map_err(|error| error.during("lock"))?;
             if let Some(ttl) = ttl {
@@ -163,7 +164,8 @@ impl BucketHandle {
         key: Bytes,
         wait: Option<Duration>,
     ) -> impl Future<Output = Result<Reply>> + use<> {
-        let (inner, bucket) = (Arc::clone(&self.0.inner), bucket.clone());
+        let inner = Arc::clone(&self.0.inner);
+        let bucket = bucket.clone();
         async move {
             Ok(match bucket.get_or_lock(key, wait).await? {
                 Cached::Value(value) => Reply::Value(Some(value)),

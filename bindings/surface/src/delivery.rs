@@ -35,7 +35,8 @@ impl Delivery {
         let signal = Arc::new(Signal::default());
         let waker = Arc::clone(&signal);
         let queue = Queue::new(Wake::Callback(Box::new(move || waker.post(false))))?;
-        let (queue_of_thread, signal_of_thread) = (Arc::clone(&queue), Arc::clone(&signal));
+        let queue_of_thread = Arc::clone(&queue);
+        let signal_of_thread = Arc::clone(&signal);
         let thread = std::thread::Builder::new()
             .name("ringkeep-calls".to_owned())
             .spawn(move || signal_of_thread.run(&queue_of_thread))

@@ -146,7 +146,8 @@ impl BucketHandle {
         prefix: Option<Bytes>,
         timeout: Option<Duration>,
     ) -> impl Future<Output = Result<FeedHandle>> + use<> {
-        let (inner, bucket) = (Arc::clone(&self.0.inner), bucket.clone());
+        let inner = Arc::clone(&self.0.inner);
+        let bucket = bucket.clone();
         async move {
             let watch =
                 bucket.watch(WatchOptions { key, prefix: prefix.unwrap_or_default(), timeout }).await?;
@@ -159,7 +160,8 @@ impl BucketHandle {
         bucket: &Bucket,
         channel: Bytes,
     ) -> impl Future<Output = Result<FeedHandle>> + use<> {
-        let (inner, bucket) = (Arc::clone(&self.0.inner), bucket.clone());
+        let inner = Arc::clone(&self.0.inner);
+        let bucket = bucket.clone();
         async move {
             let source = Source::Subscription(bucket.subscribe(channel).await?);
             Ok(FeedHandle(Shared::new(&inner, Feed::new(&bucket, source))))

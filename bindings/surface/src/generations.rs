@@ -26,7 +26,8 @@ impl<T> Generations<T> {
 
     /// Returns the value of this process, if it exists.
     pub(crate) fn get(&self) -> Option<&T> {
-        let (pid, mut slot) = (pid(), self);
+        let pid = pid();
+        let mut slot = self;
         while let Some(generation) = slot.0.get() {
             if generation.pid == pid {
                 return Some(&generation.value);
@@ -39,7 +40,8 @@ impl<T> Generations<T> {
     /// Returns the value of this process and creates it if needed. If threads race, one value wins and `late`
     /// gets the others.
     pub(crate) fn get_or_make(&self, make: impl Fn() -> Result<T>, late: impl Fn(T)) -> Result<&T> {
-        let (pid, mut slot) = (pid(), self);
+        let pid = pid();
+        let mut slot = self;
         loop {
             match slot.0.get() {
                 Some(generation) if generation.pid == pid => return Ok(&generation.value),

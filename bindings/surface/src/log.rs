@@ -307,7 +307,8 @@ impl<S: Subscriber + for<'a> LookupSpan<'a>> Layer<S> for CaptureLayer {
         if let Some(trace) = trace {
             let _written = write!(message, " trace={trace}");
         }
-        let (level, target) = (LogLevel::of(*event.metadata().level()), event.metadata().target());
+        let level = LogLevel::of(*event.metadata().level());
+        let target = event.metadata().target();
         if let Some(capture) = LOGS.get() {
             capture.log.push(LogRecord { level, target, message, lost: 0 });
         }

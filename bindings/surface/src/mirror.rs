@@ -54,7 +54,8 @@ impl BucketHandle {
         max_bytes: Option<u64>,
         timeout: Option<Duration>,
     ) -> impl Future<Output = Result<MirrorHandle>> + use<> {
-        let (inner, bucket) = (Arc::clone(&self.0.inner), bucket.clone());
+        let inner = Arc::clone(&self.0.inner);
+        let bucket = bucket.clone();
         let options = MirrorOptions { prefix, max_age, max_bytes, timeout };
         async move { Ok(MirrorHandle(Shared::new(&inner, bucket.mirror(options).await?))) }
     }

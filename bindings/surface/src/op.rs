@@ -350,7 +350,8 @@ impl<T: Send + 'static> Open<T> {
             scope: Arc::clone(&self.scope),
             result: std::marker::PhantomData,
         };
-        let (in_queue, in_scope) = (completion.in_queue, completion.in_scope);
+        let in_queue = completion.in_queue;
+        let in_scope = completion.in_scope;
         let task = OperationTask { future: Some(future), completion: Some(completion) };
         let abort = spawn_boxed(&self.scope, Box::pin(task));
         queue.in_flight.register(in_queue, abort.clone());

@@ -48,7 +48,9 @@ impl ScanHandle {
     /// Like `next`, but adds the items that are already in memory. The page is empty at the end.
     pub fn page(&self) -> Op<Vec<ScanItem>> {
         self.step(|scan, first| {
-            let (mut page, mut bytes, mut next) = (Vec::new(), 0, first);
+            let mut page = Vec::new();
+            let mut bytes = 0;
+            let mut next = first;
             while let Some(item) = next {
                 bytes +=
                     item.key.len() + item.entry.siblings().iter().map(|each| each.bytes.len()).sum::<usize>();

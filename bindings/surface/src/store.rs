@@ -279,7 +279,8 @@ impl StoreHandle {
 
     /// Creates the handle of a node or a client of a test cluster.
     pub(crate) fn in_cluster(cluster: &Arc<Running>, opened: Opened) -> Result<Self> {
-        let (scope, cluster) = (Scope::new(0)?, Some(Arc::clone(cluster)));
+        let scope = Scope::new(0)?;
+        let cluster = Some(Arc::clone(cluster));
         Ok(Self(Arc::new(Inner {
             scope,
             opened: Some(opened),

@@ -28,7 +28,8 @@ impl TransactionHandle {
     /// Prepares to repeat the call whose error had this request. Call this first. Returns false if that
     /// call has taken effect, so that there is nothing left to do.
     pub fn retry(&self, request: String) -> Op<bool> {
-        let (shared, repeated) = (Arc::clone(&self.0), Some(request.clone()));
+        let shared = Arc::clone(&self.0);
+        let repeated = Some(request.clone());
         Op::new(&self.0.inner.scope, Kind::Write, async move { shared.object()?.retry(&request).await })
             .repeating(repeated)
     }

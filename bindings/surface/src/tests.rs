@@ -65,7 +65,8 @@ fn waiting(scope: &Arc<Scope>, kind: Kind) -> (oneshot::Sender<u32>, Op<u32>) {
 
 #[test]
 fn an_operation_that_is_ready_at_its_first_poll_skips_the_queue() {
-    let (scope, owner) = (Scope::new(0).unwrap(), Owner::new());
+    let scope = Scope::new(0).unwrap();
+    let owner = Owner::new();
     let op = Op::new(&scope, Kind::Read, async { Ok(7) });
     match op.start(&owner.queue, |_| panic!("a completed operation must not use the queue")) {
         Started::Ready(result) => assert_eq!(result.unwrap(), 7),
@@ -77,7 +78,8 @@ fn an_operation_that_is_ready_at_its_first_poll_skips_the_queue() {
 
 #[test]
 fn a_pending_operation_completes_on_the_thread_that_drains_the_queue() {
-    let (scope, owner) = (Scope::new(0).unwrap(), Owner::new());
+    let scope = Scope::new(0).unwrap();
+    let owner = Owner::new();
     let (sender, op) = waiting(&scope, Kind::Read);
     let this = std::thread::current().id();
     let keep = owner.keep();
@@ -94,7 +96,8 @@ fn a_pending_operation_completes_on_the_thread_that_drains_the_queue() {
 
 #[test]
 fn a_queue_wakes_once_until_it_is_drained() {
-    let (scope, owner) = (Scope::new(0).unwrap(), Owner::new());
+    let scope = Scope::new(0).unwrap();
+    let owner = Owner::new();
     for number in 0..3 {
         Op::new(&scope, Kind::Read, async move { Ok(number) })
             .try_start_queued(&owner.queue, owner.keep())
@@ -126,7 +129,8 @@ fn a_descriptor_is_readable_while_completions_wait() {
 
 #[test]
 fn a_canceled_operation_completes_once_as_canceled() {
-    let (scope, owner) = (Scope::new(0).unwrap(), Owner::new());
+    let scope = Scope::new(0).unwrap();
+    let owner = Owner::new();
     let (sender, op) = waiting(&scope, Kind::Write);
     let ticket = owner.start(op);
     ticket.cancel();
@@ -154,7 +158,8 @@ impl Drop for FirstToGo {
 fn an_early_canceled_operation_is_dropped_before_it_completes() {
     let scope = Scope::new(0).unwrap();
     for _ in 0..500 {
-        let (owner, wakes_at_drop) = (Owner::new(), Arc::new(AtomicUsize::new(usize::MAX)));
+        let owner = Owner::new();
+        let wakes_at_drop = Arc::new(AtomicUsize::new(usize::MAX));
         let part = FirstToGo(Arc::clone(&owner.wakes), Arc::clone(&wakes_at_drop));
         let op = Op::new(&scope, Kind::Write, async move {
             let _part = part;
@@ -168,7 +173,8 @@ fn an_early_canceled_operation_is_dropped_before_it_completes() {
 
 #[test]
 fn a_panic_in_an_operation_is_an_internal_error() {
-    let (scope, owner) = (Scope::new(0).unwrap(), Owner::new());
+    let scope = Scope::new(0).unwrap();
+    let owner = Owner::new();
     let (sender, receiver) = oneshot::channel::<()>();
     let op = Op::new(&scope, Kind::Read, async move {
         let _started = receiver.await;
@@ -214,7 +220,8 @@ fn a_wait_is_woken_by_another_thread() {
 
 #[test]
 fn the_end_of_a_store_completes_what_is_under_way_as_closed() {
-    let (scope, owner) = (Scope::new(0).unwrap(), Owner::new());
+    let scope = Scope::new(0).unwrap();
+    let owner = Owner::new();
     let (_sender, op) = waiting(&scope, Kind::Read);
     let _ticket = owner.start(op);
     let (_other, waiter) = waiting(&scope, Kind::Read);
@@ -237,7 +244,8 @@ fn the_end_of_a_store_completes_what_is_under_way_as_closed() {
 
 #[test]
 fn no_completion_runs_after_its_queue_was_closed() {
-    let (scope, owner) = (Scope::new(0).unwrap(), Owner::new());
+    let scope = Scope::new(0).unwrap();
+    let owner = Owner::new();
     let (_sender, op) = waiting(&scope, Kind::Read);
     let _ticket = owner.start(op);
     Op::new(&scope, Kind::Read, async { Ok(1) }).try_start_queued(&owner.queue, owner.keep()).unwrap();
@@ -249,7 +257,8 @@ fn no_completion_runs_after_its_queue_was_closed() {
 
 #[test]
 fn cancel_and_drain_runs_every_completion_on_this_thread() {
-    let (scope, owner) = (Scope::new(0).unwrap(), Owner::new());
+    let scope = Scope::new(0).unwrap();
+    let owner = Owner::new();
     let mut senders = Vec::new();
     for _ in 0..20 {
         let (sender, op) = waiting(&scope, Kind::Read);

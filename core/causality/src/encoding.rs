@@ -122,7 +122,8 @@ pub struct Merged {
 pub fn merge(stored: Option<&Bytes>, incoming: &Bytes) -> Result<Merged> {
     let new = decode(incoming)?;
     let Some(stored) = stored else {
-        let (winner, siblings) = (new.winner().map(|winner| winner.dot), new.values());
+        let winner = new.winner().map(|winner| winner.dot);
+        let siblings = new.values();
         return Ok(Merged { changed: Some(incoming.clone()), winner, siblings });
     };
     let old = decode(stored)?;
@@ -163,7 +164,8 @@ fn header_len(record: &Record) -> usize {
         .iter()
         .map(|sibling| varint_len(place(record, sibling)) + if sibling.expires.is_some() { 17 } else { 9 })
         .sum();
-    let (entries, count) = (record.clock.len(), record.siblings.len());
+    let entries = record.clock.len();
+    let count = record.siblings.len();
     varint_len(entries) + varint_len(count) + entries * ENTRY_LEN + siblings
 }
 

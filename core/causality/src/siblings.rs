@@ -88,7 +88,8 @@ impl Record {
         let mut clock = self.clock.clone();
         clock.join(&other.clock);
         let mut siblings = Siblings::with_capacity(self.siblings.len().max(other.siblings.len()));
-        let (mut left, mut right) = (self.siblings.iter().peekable(), other.siblings.iter().peekable());
+        let mut left = self.siblings.iter().peekable();
+        let mut right = other.siblings.iter().peekable();
         loop {
             let (kept, rival) = match (left.peek(), right.peek()) {
                 (Some(a), Some(b)) if a.dot == b.dot => {

@@ -200,7 +200,8 @@ fn pairs(
     right: &[(Actor, Time)],
     mut visit: impl FnMut(Actor, Option<Time>, Option<Time>) -> bool,
 ) -> bool {
-    let (mut left, mut right) = (left.iter().peekable(), right.iter().peekable());
+    let mut left = left.iter().peekable();
+    let mut right = right.iter().peekable();
     loop {
         let order = match (left.peek(), right.peek()) {
             (Some((a, _)), Some((b, _))) => a.cmp(b),

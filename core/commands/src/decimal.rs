@@ -63,7 +63,8 @@ impl fmt::Display for Decimal {
         let units = self.0.unsigned_abs();
         let part = format!("{:017}", units % ONE);
         let part = part.trim_end_matches('0');
-        let (sign, point) = (if self.0 < 0 { "-" } else { "" }, if part.is_empty() { "" } else { "." });
+        let sign = if self.0 < 0 { "-" } else { "" };
+        let point = if part.is_empty() { "" } else { "." };
         write!(f, "{sign}{}{point}{part}", units / ONE)
     }
 }

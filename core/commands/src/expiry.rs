@@ -11,7 +11,8 @@ use super::view::{Expiry, View};
 /// Converts an expiry time, relative to now or to 1970. If the time has passed, the time to live is zero. `None`
 /// if it overflows, as in Redis.
 fn expiry_of(count: i64, unit_ms: i64, absolute: bool, now: u64) -> Option<Expiry> {
-    let (ms, now) = (count.checked_mul(unit_ms)?, i64::try_from(now).ok()?);
+    let ms = count.checked_mul(unit_ms)?;
+    let now = i64::try_from(now).ok()?;
     let end = if absolute { ms } else { now.checked_add(ms)? };
     Some(match u64::try_from(end) {
         Ok(at) if absolute && end > now => Expiry::AtMs(at),
@@ -110,7 +111,8 @@ impl Condition {
 
 /// `EXPIRE`, `PEXPIRE`, `EXPIREAT` and `PEXPIREAT`.
 pub(crate) fn expire(view: &mut dyn View, call: &Call) -> Done {
-    let (now, name) = (view.now_ms(), call.command.spec().name);
+    let now = view.now_ms();
+    let name = call.command.spec().name;
     let condition = Condition::parse(call.options(2))?;
     let count = number(call.argument(1)).ok_or_else(|| Reply::error(NOT_AN_INTEGER))?;
     let unit_ms = if name.starts_with('p') { 1 } else { 1_000 };

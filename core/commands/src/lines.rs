@@ -456,7 +456,8 @@ pub(crate) fn leave(view: &mut dyn View, call: &Call) -> Done {
 
 /// The second argument has the owner, and the time in milliseconds. With 0, it ends its reservation.
 pub(crate) fn reserve(view: &mut dyn View, call: &Call) -> Done {
-    let ([owner, time_ms], lines) = (unpack(call.argument(1))?, view.lines()?);
+    let [owner, time_ms] = unpack(call.argument(1))?;
+    let lines = view.lines()?;
     if time_ms > 0 && lines.reservations.len() < RESERVATIONS_MAX {
         let end_ms = lines.now_ms + time_ms.min(RESERVATION_MS_MAX);
         lines.reservations.insert(Bytes::copy_from_slice(call.key()), (owner, end_ms));
@@ -523,7 +524,8 @@ mod tests {
     #[test]
     fn a_new_leader_restores_the_order_and_puts_newcomers_last_whatever_its_clock_says() {
         let (_, tickets) = waiting(&[1, 2]);
-        let (mut lines, newcomer) = (Lines::new(99), Ticket { arrival: 0, session: 3, waiter: 2 });
+        let mut lines = Lines::new(99);
+        let newcomer = Ticket { arrival: 0, session: 3, waiter: 2 };
         for ticket in [tickets[1], newcomer, tickets[0]] {
             lines.join(b"lock", ticket, true, 1).unwrap();
         }

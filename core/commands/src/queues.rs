@@ -113,7 +113,9 @@ impl<'a> Queue<'a> {
                 None => [0, 0, view.random()? >> 2, wall_ms, 0, wall_ms, 0, 0, 0, 0, 0, 0, 0],
             };
         let now = wall_ms.saturating_add(offset_ms).max(written);
-        let (head, has_new_offset, offset_ms) = ([due, number], now - wall_ms != offset_ms, now - wall_ms);
+        let head = [due, number];
+        let has_new_offset = now - wall_ms != offset_ms;
+        let offset_ms = now - wall_ms;
         Ok(Self {
             view,
             name,
@@ -266,7 +268,8 @@ impl<'a> Queue<'a> {
     /// transaction if the lease has ended.
     fn own_lease(&mut self, call: &Call) -> Result<(Bytes, Timer), Stop> {
         let [due, number, holder] = unpack(call.argument(1))?;
-        let (id, key) = ([due, number], Inner::Lease.key(self.name, [due, number])?);
+        let id = [due, number];
+        let key = Inner::Lease.key(self.name, [due, number])?;
         let lease = self.view.get(&key)?.map(|found| unpack(&found.value)).transpose()?;
         let [_, at, _] = lease.filter(|[other, _, _]| *other == holder).ok_or(Stop::Refused(None))?;
         let timer = self.view.get(&self.timer_key(at, id)?)?.ok_or(Stop::Refused(None))?;
@@ -277,8 +280,10 @@ impl<'a> Queue<'a> {
 
 /// The arguments are the queue, the value, and the delay in milliseconds. The reply is the id.
 pub(crate) fn push(view: &mut dyn View, call: &Call) -> Done {
-    let ([delay_ms], mut queue) = (unpack(call.argument(2))?, Queue::load(view, call)?);
-    (queue.serial, queue.fresh) = (queue.serial.saturating_add(1), queue.fresh.saturating_add(1));
+    let [delay_ms] = unpack(call.argument(2))?;
+    let mut queue = Queue::load(view, call)?;
+    queue.serial = queue.serial.saturating_add(1);
+    queue.fresh = queue.fresh.saturating_add(1);
     let id @ [due, _] = [queue.after(delay_ms)?, queue.serial];
     queue.view.put(&Inner::Job.key(queue.name, id)?, call.argument(1).clone(), Expiry::Never)?;
     queue.store()?;
@@ -291,13 +296,15 @@ pub(crate) fn push(view: &mut dyn View, call: &Call) -> Done {
 /// waiter's place. It is only null if more timers are due, so that the caller has to repeat the command.
 pub(crate) fn claim(view: &mut dyn View, call: &Call) -> Done {
     let [holder, lease_ms, attempts_max, waits] = unpack(call.argument(1))?;
-    let (ticket, mut queue) = (Ticket::unpack(call.argument(2))?, Queue::load(view, call)?);
+    let ticket = Ticket::unpack(call.argument(2))?;
+    let mut queue = Queue::load(view, call)?;
     let due = queue.due_timers()?;
     let is_unfinished = due.len() == TIMERS_MAX;
     let is_changed = !due.is_empty()
         || queue.has_new_offset
         || queue.timers > 0 && queue.floor.saturating_add(FLOOR_MS) < queue.now;
-    let (mut job, mut next) = (queue.take_returned(due)?, u64::MAX);
+    let mut job = queue.take_returned(due)?;
+    let mut next = u64::MAX;
     if job.is_none() {
         match queue.first_fresh()? {
             Some((id @ [due, _], value)) if due <= queue.now => {
@@ -316,12 +323,14 @@ pub(crate) fn claim(view: &mut dyn View, call: &Call) -> Done {
             return Ok(Reply::Null);
         }
         let next = if queue.timers > 0 { next.min(queue.after(RECHECK_MS)?) } else { next };
-        let (unix_ms, lines) = (queue.view.now_ms(), queue.view.lines()?);
+        let unix_ms = queue.view.now_ms();
+        let lines = queue.view.lines()?;
         let place = lines.join(&queue.key, ticket, waits != 0, unix_ms)?;
         lines.set_alarm(&queue.key, next - queue.now);
         return Ok(Reply::Array(vec![Reply::Null, place]));
     };
-    let (at, attempts) = (queue.now.saturating_add(lease_ms.max(1)), attempts.saturating_add(1));
+    let at = queue.now.saturating_add(lease_ms.max(1));
+    let attempts = attempts.saturating_add(1);
     queue.set_timer(Timer { at, id, attempts, attempts_max: attempts_max.max(1), stops })?;
     queue.view.put(
         &Inner::Lease.key(queue.name, id)?,
@@ -347,8 +356,10 @@ pub(crate) fn extend(view: &mut dyn View, call: &Call) -> Done {
 
 /// The third argument has the `Ending`, and a delay in milliseconds.
 pub(crate) fn finish(view: &mut dyn View, call: &Call) -> Done {
-    let ([ending, delay_ms], mut queue) = (unpack(call.argument(2))?, Queue::load(view, call)?);
-    let ((lease, timer), at) = (queue.own_lease(call)?, queue.after(delay_ms)?);
+    let [ending, delay_ms] = unpack(call.argument(2))?;
+    let mut queue = Queue::load(view, call)?;
+    let (lease, timer) = queue.own_lease(call)?;
+    let at = queue.after(delay_ms)?;
     queue.view.delete(&lease)?;
     queue.clear_timer(timer)?;
     let is_stop = ending == Ending::Stopped as u64 && timer.stops < STOPS_MAX;
@@ -381,16 +392,19 @@ pub(crate) fn stats(view: &mut dyn View, call: &Call) -> Done {
 /// The second argument has the id after which to begin, and a limit. The reply has two items for each job, as that of
 /// `claim`.
 pub(crate) fn dead_jobs(view: &mut dyn View, call: &Call) -> Done {
-    let ([due, number, limit], mut queue) = (unpack(call.argument(1))?, Queue::load(view, call)?);
+    let [due, number, limit] = unpack(call.argument(1))?;
+    let mut queue = Queue::load(view, call)?;
     let Some(limit) = usize::try_from(limit).ok().filter(|limit| (1..=DEAD_MAX.0).contains(limit)) else {
         return Err(Error::invalid(format!("limit={limit} is not between 1 and {}", DEAD_MAX.0)).into());
     };
     if !queue.settle()? {
         return Ok(Reply::Null);
     }
-    let (mut replies, mut bytes) = (Vec::new(), 0);
+    let mut replies = Vec::new();
+    let mut bytes = 0;
     for (id @ [due, number], attempts) in queue.following(Inner::Dead, [due, number], limit)? {
-        let ([attempts], job) = (unpack(&attempts)?, queue.view.get(&Inner::Job.key(queue.name, id)?)?);
+        let [attempts] = unpack(&attempts)?;
+        let job = queue.view.get(&Inner::Job.key(queue.name, id)?)?;
         let value = job.map(|job| job.value).unwrap_or_default();
         bytes += value.len();
         replies.extend([pack([due, number, attempts]), value].map(Reply::Bulk));
@@ -403,8 +417,10 @@ pub(crate) fn dead_jobs(view: &mut dyn View, call: &Call) -> Done {
 
 /// The second argument has the id, and 1 to deliver the job again or 0 to delete it. The reply is 1 if it was dead.
 pub(crate) fn revive(view: &mut dyn View, call: &Call) -> Done {
-    let ([due, number, again], mut queue) = (unpack(call.argument(1))?, Queue::load(view, call)?);
-    let (id, key) = ([due, number], Inner::Dead.key(queue.name, [due, number])?);
+    let [due, number, again] = unpack(call.argument(1))?;
+    let mut queue = Queue::load(view, call)?;
+    let id = [due, number];
+    let key = Inner::Dead.key(queue.name, [due, number])?;
     if !queue.settle()? {
         return Ok(Reply::Null);
     }

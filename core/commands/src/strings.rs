@@ -56,7 +56,8 @@ pub(crate) fn strlen(view: &mut dyn View, call: &Call) -> Done {
 }
 
 pub(crate) fn getrange(view: &mut dyn View, call: &Call) -> Done {
-    let (from, to) = (integer(call.argument(1))?, integer(call.argument(2))?);
+    let from = integer(call.argument(1))?;
+    let to = integer(call.argument(2))?;
     let value = get_string(view, call.key())?.map(|found| found.value).unwrap_or_default();
     // A slice would keep the whole value in memory.
     Ok(Reply::Bulk(Bytes::copy_from_slice(&part(&value, from, to))))
@@ -69,7 +70,8 @@ fn part(value: &Bytes, from: i64, to: i64) -> Bytes {
         return Bytes::new();
     }
     let place = |place: i64| if place < 0 { (length + place).max(0) } else { place };
-    let (from, to) = (place(from), place(to).min(length - 1));
+    let from = place(from);
+    let to = place(to).min(length - 1);
     match (usize::try_from(from), usize::try_from(to)) {
         (Ok(from), Ok(to)) if from <= to => value.slice(from..=to),
         _ => Bytes::new(),
@@ -78,7 +80,9 @@ fn part(value: &Bytes, from: i64, to: i64) -> Bytes {
 
 pub(crate) fn set(view: &mut dyn View, call: &Call) -> Done {
     // `present` is the state that the key must have.
-    let (mut expiry, mut get, mut present) = (None, false, None);
+    let mut expiry = None;
+    let mut get = false;
+    let mut present = None;
     let mut options = call.options(2).iter();
     while let Some(option) = options.next() {
         match option.to_ascii_uppercase().as_slice() {
@@ -170,7 +174,8 @@ pub(crate) fn append(view: &mut dyn View, call: &Call) -> Done {
 pub(crate) fn setrange(view: &mut dyn View, call: &Call) -> Done {
     let offset =
         usize::try_from(integer(call.argument(1))?).map_err(|_| Reply::error("offset is out of range"))?;
-    let (before, part) = (get_string(view, call.key())?, call.argument(2));
+    let before = get_string(view, call.key())?;
+    let part = call.argument(2);
     let value = bytes_of(before.as_ref());
     if part.is_empty() {
         return Ok(Reply::count(value.len()));

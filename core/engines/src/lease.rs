@@ -151,7 +151,8 @@ mod tests {
             for disk in &disks {
                 nodes.push(start(disk, &env).await);
             }
-            let (mut last, starts) = (Time(0), 60);
+            let mut last = Time(0);
+            let starts = 60;
             for turn in 0..starts {
                 let at = turn % disks.len();
                 nodes[at].0.close().unwrap();

@@ -128,7 +128,8 @@ impl Sessions {
     /// # Errors
     /// `InvalidArgument` if it is too large.
     pub fn publish(&self, bucket: BucketId, message: &Published) -> Result<()> {
-        let (bytes, most) = (message.value.len(), self.part_bytes_max.min(MESSAGE_BYTES_MAX));
+        let bytes = message.value.len();
+        let most = self.part_bytes_max.min(MESSAGE_BYTES_MAX);
         if bytes > most {
             let text = format!("the message has {bytes} bytes, more than {most}: raise limits.frame_bytes");
             return Err(Error::invalid(text));
@@ -155,7 +156,9 @@ impl Sessions {
 
     /// Counts the subscribers of a channel in other processes. Those of a store that has stopped to poll are left out.
     pub fn subscribers(&self, bucket: BucketId, channel: &Bytes, with_prefixes: bool) -> u32 {
-        let (buckets, now, mut count) = (self.buckets.lock(), self.env.now(), 0_u32);
+        let buckets = self.buckets.lock();
+        let now = self.env.now();
+        let mut count = 0_u32;
         let Some(BucketSessions { followers, sessions }) = buckets.get(&bucket) else { return 0 };
         let is_alive =
             |one: &&Session| one.polled.is_some_and(|at| now.saturating_duration_since(at) < WAIT_MAX);
@@ -179,7 +182,8 @@ impl Sessions {
     /// # Errors
     /// `InvalidArgument` if it exists, `Overloaded` if the client's account has no room.
     pub fn open(self: &Arc<Self>, bucket: BucketId, session: u64) -> Result<()> {
-        let (id, mut charge) = (id_of(session), Scope::current().map(|scope| scope.account().input()));
+        let id = id_of(session);
+        let mut charge = Scope::current().map(|scope| scope.account().input());
         charge.iter_mut().try_for_each(|charge| charge.set(SESSION_BYTES))?;
         let mut buckets = self.buckets.lock();
         let sessions = &mut buckets.entry(bucket).or_default().sessions;
@@ -226,11 +230,13 @@ impl Sessions {
         revision: u64,
         topics: &[(Topic, u32)],
     ) -> Result<()> {
-        let (id, mut buckets) = (id_of(session), self.buckets.lock());
+        let id = id_of(session);
+        let mut buckets = self.buckets.lock();
         let BucketSessions { followers, sessions } = buckets.get_mut(&bucket).ok_or_else(ended)?;
         let session = sessions.get_mut(&id).ok_or_else(ended)?;
         for (topic, listeners) in topics {
-            let (bytes, keys) = (TOPIC_BYTES + topic.name.len(), usize::from(!topic.is_channel));
+            let bytes = TOPIC_BYTES + topic.name.len();
+            let keys = usize::from(!topic.is_channel);
             account::work(bytes);
             if let Some(known) = session.topics.get_mut(topic).filter(|_| *listeners > 0) {
                 *known = *listeners;
@@ -268,7 +274,8 @@ impl Sessions {
         wait: Duration,
         interrupt: impl Future<Output = ()>,
     ) -> Result<FeedPage> {
-        let (id, began) = (id_of(session), self.env.now());
+        let id = id_of(session);
+        let began = self.env.now();
         let news = self.with(bucket, id, |session| {
             session.polled = Some(began);
             Arc::clone(&session.news)
@@ -379,7 +386,8 @@ impl Session {
     /// Drops all messages, also those that arrive before the next poll.
     fn stall(&mut self) {
         (self.messages, self.message_bytes) = Default::default();
-        (self.is_stalled, self.page.lacks_messages) = (true, true);
+        self.is_stalled = true;
+        self.page.lacks_messages = true;
         self.settle();
         self.wake();
     }
@@ -402,7 +410,9 @@ impl Session {
             page.messages.extend(self.pop());
         }
         self.messages.shrink_to(2 * self.messages.len() + 16);
-        (self.key_bytes, self.is_stalled, self.has_news) = (0, false, !self.messages.is_empty());
+        self.key_bytes = 0;
+        self.is_stalled = false;
+        self.has_news = !self.messages.is_empty();
         self.settle();
         page
     }

@@ -126,7 +126,8 @@ impl Eventual {
         let mut replica =
             Replica::open(engine, env.clone(), hlc, deps.number, topology.partitions, Limits::of(&settings))?;
         replica.sessions = Some(deps.sessions);
-        let (replica, hints) = (Arc::new(replica), Arc::new(hints));
+        let replica = Arc::new(replica);
+        let hints = Arc::new(hints);
         let context = Context { env, settings, replica, hints, lease, peers, source, events, throttle };
         if opening.may_have_forgotten() {
             context.renew(topology, opening.may_have_lost()).await?;
@@ -135,7 +136,8 @@ impl Eventual {
         // Before this node serves or sends anything, so that buckets dropped meanwhile do not return.
         context.replica.retire(topology);
         let exchange = Exchange::new(context.clone());
-        let (handoff, cross_dc) = (Handoff::new(context.clone()), CrossDcReplicator::new(context.clone()));
+        let handoff = Handoff::new(context.clone());
+        let cross_dc = CrossDcReplicator::new(context.clone());
         let scheduler = Arc::new(HandoffScheduler::new(context.clone(), exchange.clone(), handoff, cross_dc));
         scheduler.note_all()?;
         let gc_participant = Arc::new(GcParticipant::new(context.clone()));
@@ -240,8 +242,10 @@ impl BucketEngine for Eventual {
 
     fn metrics(&self) -> Vec<(&'static str, u64)> {
         let Self { replica, scheduler, collector, .. } = self;
-        let (hints, fallbacks) = (self.context.hints.stats(), replica.fallbacks());
-        let (exchanged, shipped) = (scheduler.exchanged(), scheduler.cross_dc().shipped());
+        let hints = self.context.hints.stats();
+        let fallbacks = replica.fallbacks();
+        let exchanged = scheduler.exchanged();
+        let shipped = scheduler.cross_dc().shipped();
         let collected = collector.collected();
         vec![
             ("replicas_held", replica.copies().all().len() as u64),
@@ -297,7 +301,8 @@ impl Context {
     /// have lost writes that other nodes have. If acknowledged writes may be `lost` too, no copy counts in reads
     /// until it was compared with its other owners.
     async fn renew(&self, topology: &Topology, lost: bool) -> Result<()> {
-        let (me, engine) = (self.replica.number(), self.replica.engine());
+        let me = self.replica.number();
+        let engine = self.replica.engine();
         let owned = || topology.partition_ids().filter(move |partition| topology.owns_any(me, *partition));
         while let Err(refusal) = self.replica.renew_copies(owned(), lost) {
             self.lease.extend(refusal.lease()?).await?;
@@ -310,7 +315,8 @@ impl Context {
     async fn renew_if_skipped(&self, topology: &Topology) -> Result<()> {
         let skipped = topology.members.get(&self.replica.number()).map(|member| member.skipped);
         let Some(skipped) = skipped.filter(|epoch| *epoch != Epoch::default()) else { return Ok(()) };
-        let (engine, skipped) = (self.replica.engine(), Bytes::from(skipped.to_string()));
+        let engine = self.replica.engine();
+        let skipped = Bytes::from(skipped.to_string());
         if engine.get(&meta_key(SKIPPED))?.as_ref() != Some(&skipped) {
             self.renew(topology, true).await?;
             let mut batch = Batch::new();

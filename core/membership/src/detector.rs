@@ -93,7 +93,8 @@ impl Detector {
             self.intervals.iter().sum::<Duration>() / u32::try_from(self.intervals.len()).unwrap_or(1).max(1);
         let unusual = !self.heard || self.suspects(now);
         let interval = if unusual { interval.min(usual * 2) } else { interval };
-        (self.last, self.asked) = (now, None);
+        self.last = now;
+        self.asked = None;
         self.heard = true;
         if self.intervals.len() == INTERVALS {
             self.intervals.pop_front();
@@ -130,7 +131,8 @@ impl Detector {
 
     /// Forgets silence and failed requests, because this node was paused or the member has restarted.
     pub fn excuse(&mut self, now: Instant) {
-        (self.last, self.asked) = (now, None);
+        self.last = now;
+        self.asked = None;
         self.refused = false;
         self.unanswered = 0;
     }
@@ -176,7 +178,8 @@ impl Detector {
         // an interval, and two rounds may miss a member by chance.
         let deviation = variance.sqrt().max(interval / 2.0).max(mean / 4.0);
         let after = |deviations| Duration::from_secs_f64(mean + interval * 2.0 + deviation * deviations);
-        (self.overdue_after, self.suspect_after) = (after(DEVIATIONS_OVERDUE), after(DEVIATIONS_SUSPECT));
+        self.overdue_after = after(DEVIATIONS_OVERDUE);
+        self.suspect_after = after(DEVIATIONS_SUSPECT);
     }
 }
 
@@ -211,7 +214,8 @@ mod tests {
     #[tokio::test(start_paused = true)]
     async fn irregular_heartbeats_are_given_more_time() {
         let mut now = Instant::now();
-        let (mut regular, mut irregular) = (detector(now), detector(now));
+        let mut regular = detector(now);
+        let mut irregular = detector(now);
         for round in 0..32_u32 {
             now += INTERVAL * 2;
             regular.beat(now);

@@ -126,7 +126,8 @@ impl Members {
         now: Instant,
         refuse: &mut impl FnMut(NodeNumber, Refused),
     ) -> (Vec<GossipState>, Vec<NodeNumber>) {
-        let (mut states, mut wanted) = (Vec::new(), Vec::new());
+        let mut states = Vec::new();
+        let mut wanted = Vec::new();
         let mut named = BTreeSet::new();
         for digest in digests {
             if digest.number == self.own.number || digest.number == from || !named.insert(digest.number) {
@@ -154,7 +155,8 @@ impl Members {
     /// ask for the states of unheard members.
     fn sample(&mut self, mut random: impl FnMut(u64) -> u64) -> Vec<Digest> {
         let members = self.entries.len() + 1;
-        let (most, doublings) = (digests_max(members), doublings(members));
+        let most = digests_max(members);
+        let doublings = doublings(members);
         // News gets at most one entry per doubling, so that heartbeats always have room.
         let news = self.news.to_spread.iter().take(doublings.min(most - 1));
         let news: Vec<(u32, NodeNumber)> = news.copied().collect();

@@ -184,7 +184,9 @@ impl Members {
         let beyond = entry.start == state.start
             && (entry.heartbeat > state.heartbeat + OVERTAKEN_MAX || version > state.version + OVERTAKEN_MAX);
         if entry.start > state.start || beyond {
-            (entry.start, entry.heartbeat, entry.state) = (state.start, 0, None);
+            entry.start = state.start;
+            entry.heartbeat = 0;
+            entry.state = None;
         }
         self.advance(state.digest(), true, now);
         self.see(state.number, Evidence::Answered, now);
@@ -271,7 +273,8 @@ impl Members {
         } else if entry.heartbeat == 0 {
             self.changes.push((node, MemberStateChange::Up));
         }
-        (entry.start, entry.heartbeat) = (digest.start, digest.heartbeat);
+        entry.start = digest.start;
+        entry.heartbeat = digest.heartbeat;
         let Some(detector) = self.watch.detectors.get_mut(&node) else { return };
         if has_restarted {
             detector.excuse(now);
@@ -342,10 +345,12 @@ impl Members {
         let own = &mut self.own;
         let same = own.recovering == recovering && own.problems == problems && own.address == address;
         // No news: every member changes them at the same time or often.
-        (own.epoch, own.load) = (epoch, load);
+        own.epoch = epoch;
+        own.load = load;
         if !same {
             address.clone_into(&mut own.address);
-            (own.recovering, own.problems) = (recovering, problems);
+            own.recovering = recovering;
+            own.problems = problems;
             self.own.version += 1;
         }
     }
@@ -442,7 +447,8 @@ mod tests {
         let now = Instant::now();
         let mut members = three(now);
         members.admit(Epoch { era: 0, number: 1 }, (1..=100).map(NodeNumber), now);
-        let (steady, restless) = (NodeNumber(50), NodeNumber(51));
+        let steady = NodeNumber(50);
+        let restless = NodeNumber(51);
         members.recall(steady, 1, now);
         members.recall(restless, 1, now);
         members.hear_of(state(50, 1, 5_000_000, "s:1"), now).unwrap();

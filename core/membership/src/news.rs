@@ -36,12 +36,15 @@ impl Members {
         match &mut entry.state {
             Some(known) if (known.start, known.version) >= (state.start, state.version) => {
                 if (known.start, known.heartbeat) < (state.start, state.heartbeat) {
-                    (known.heartbeat, known.now) = (state.heartbeat, state.now);
-                    (known.epoch, known.load) = (state.epoch, state.load);
+                    known.heartbeat = state.heartbeat;
+                    known.now = state.now;
+                    known.epoch = state.epoch;
+                    known.load = state.load;
                 }
             }
             known => {
-                let (node, none) = (state.number, BTreeSet::new());
+                let node = state.number;
+                let none = BTreeSet::new();
                 let before = known.as_ref().map_or(&none, |known| &known.suspects);
                 self.news.is_unjudged |= known.is_none() || *before != state.suspects;
                 // The sender has begun or ceased to suspect some members. Probe them, unless this node agrees.

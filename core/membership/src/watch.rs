@@ -55,7 +55,8 @@ fn neighbours(me: NodeNumber, others: &[NodeNumber]) -> BTreeSet<NodeNumber> {
 impl Members {
     /// Chooses the neighbours after a change of the members.
     pub(super) fn choose_neighbours(&mut self, now: Instant) {
-        let (watch, entries) = (&mut self.watch, &self.entries);
+        let watch = &mut self.watch;
+        let entries = &self.entries;
         let before = std::mem::replace(&mut watch.neighbours, neighbours(self.own.number, &self.numbers));
         for set in [&mut watch.suspects, &mut watch.down, &mut watch.to_probe] {
             set.retain(|node| entries.contains_key(node));
@@ -121,7 +122,8 @@ impl Members {
             };
             self.changes.push((*node, change));
         }
-        (watch.suspects, watch.down) = (suspects, down);
+        watch.suspects = suspects;
+        watch.down = down;
         self.accuse()
     }
 
@@ -164,7 +166,9 @@ impl Members {
             self.start_watching(*node, self.timing.interval, now);
         }
         let watch = &mut self.watch;
-        let (mut suspected, mut trusted, mut chosen) = (Vec::new(), Vec::new(), Vec::new());
+        let mut suspected = Vec::new();
+        let mut trusted = Vec::new();
+        let mut chosen = Vec::new();
         for (node, detector) in &watch.detectors {
             if asked.contains(node) {
                 chosen.push(*node);

@@ -102,6 +102,7 @@ pub(crate) fn positions(first: i64, last: i64, length: u64) -> Range<u64> {
         Ok(at) => (at + past).min(length),
         Err(_) => length.saturating_add(past).saturating_sub(at.unsigned_abs()),
     };
-    let (start, end) = (place(first, 0), place(last, 1));
+    let start = place(first, 0);
+    let end = place(last, 1);
     if start < end { start..end } else { 0..0 }
 }

@@ -35,8 +35,8 @@ fn set_bit(bytes: &mut [u8], at: u64, is_set: bool) {
 
 /// A copy of a value with at least this many bits, and the expiry that it keeps.
 fn grown(cx: &Context<'_>, before: Option<&FoundValue>, bits: u64) -> Result<(Vec<u8>, Expiry), Stop> {
-    let (length, mut bytes) =
-        (index(bits.div_ceil(8)), before.map(|found| found.value.to_vec()).unwrap_or_default());
+    let length = index(bits.div_ceil(8));
+    let mut bytes = before.map(|found| found.value.to_vec()).unwrap_or_default();
     if length > cx.view.value_bytes_max() {
         return Err(refusal(TOO_LONG));
     }
@@ -208,7 +208,8 @@ impl Field {
 
     /// Applies the operation. Returns the number to reply, or `None` if it fails.
     fn apply(&self, bytes: &mut [u8]) -> Option<i128> {
-        let (old, (least, count)) = (self.read(bytes), self.limits());
+        let old = self.read(bytes);
+        let (least, count) = self.limits();
         let new = match self.operand {
             None => return Some(old),
             Some(operand) if self.adds => old + i128::from(operand),
@@ -227,7 +228,9 @@ impl Field {
 
 /// `BITFIELD` and `BITFIELD_RO`.
 pub(crate) fn bitfield(cx: &mut Context<'_>, args: Args<'_>) -> Done {
-    let (mut fields, mut overflow, mut rest) = (Vec::new(), Overflow::Wrap, Args(args.from(1)));
+    let mut fields = Vec::new();
+    let mut overflow = Overflow::Wrap;
+    let mut rest = Args(args.from(1));
     while rest.len() > 0 {
         let length = match (&rest.word(0)[..], rest.len()) {
             (b"OVERFLOW", 2..) => 2,

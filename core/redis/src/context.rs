@@ -139,7 +139,8 @@ impl Context<'_> {
                 _ if length == 0 => {}
                 None => return Ok(Some((collection, Turn::first(demand.at_right)))),
                 Some(ticket) => {
-                    let (lines, topic) = (self.view.lines()?, topic(kind, key));
+                    let lines = self.view.lines()?;
+                    let topic = topic(kind, key);
                     let mut turn = Turn::first(demand.at_right);
                     let mut served = 0;
                     for other in lines.ahead(&topic, ticket).filter_map(|other| lines.demand(other)) {
@@ -181,7 +182,8 @@ impl Context<'_> {
         let Some(waiting) = self.waiting.as_mut().filter(|waiting| waiting.attempt.waits) else {
             return Ok(());
         };
-        let (now_ms, mut places) = (self.view.now_ms(), Vec::new());
+        let now_ms = self.view.now_ms();
+        let mut places = Vec::new();
         for (key, ticket) in keys.iter().zip(&waiting.attempt.tickets) {
             places.push(self.view.lines()?.join(&topic(kind, key), *ticket, true, now_ms)?);
         }

@@ -20,7 +20,8 @@ pub fn check(pattern: &[u8]) -> Result<(), Reply> {
 /// Whether the pattern matches the whole text.
 #[must_use]
 pub fn matches(pattern: &[u8], text: &[u8]) -> bool {
-    let (mut at, mut read) = (0, 0);
+    let mut at = 0;
+    let mut read = 0;
     // Position after the last star, for backtracking: the star then takes one more byte.
     let mut star = None;
     loop {
@@ -37,7 +38,8 @@ pub fn matches(pattern: &[u8], text: &[u8]) -> bool {
             (None, None) if rest.is_empty() => return true,
             (None, _) => {
                 let Some((after, from)) = star.filter(|(_, from)| *from < text.len()) else { return false };
-                (at, read) = (after, from + 1);
+                at = after;
+                read = from + 1;
                 star = Some((after, from + 1));
             }
         }
@@ -62,7 +64,8 @@ fn one(pattern: &[u8], byte: u8) -> Option<usize> {
 /// end of the pattern, as in Redis.
 fn in_class(class: &[u8], byte: u8) -> (bool, usize) {
     let negated = class.first() == Some(&b'^');
-    let (mut at, mut found) = (usize::from(negated), false);
+    let mut at = usize::from(negated);
+    let mut found = false;
     loop {
         match class.get(at..).unwrap_or_default() {
             [] => return (found != negated, at),

@@ -29,7 +29,8 @@ fn get(cx: &mut Context<'_>, hash: &mut Collection, field: &[u8]) -> Result<Opti
 
 /// Sets a field. Returns whether it is new.
 fn set(cx: &mut Context<'_>, hash: &mut Collection, field: &[u8], value: &[u8]) -> Result<bool> {
-    let (before, mut stored) = (hash.get(cx, field)?, Vec::with_capacity(value.len() + 4));
+    let before = hash.get(cx, field)?;
+    let mut stored = Vec::with_capacity(value.len() + 4);
     hash.numbers[0] = hash.numbers[0].saturating_add(before.is_none().into());
     put_number(&mut stored, before.as_ref().map_or(hash.numbers[0], |before| split(before).0));
     stored.extend_from_slice(value);
@@ -39,7 +40,8 @@ fn set(cx: &mut Context<'_>, hash: &mut Collection, field: &[u8], value: &[u8]) 
 /// `HSET` and `HMSET`.
 pub(crate) fn hset(cx: &mut Context<'_>, args: Args<'_>) -> Done {
     let (pairs, []) = args.from(1).as_chunks() else { return Err(Reply::wrong_arity(cx.name).into()) };
-    let (mut hash, mut added) = (open(cx, args)?, 0);
+    let mut hash = open(cx, args)?;
+    let mut added = 0;
     for [field, value] in pairs {
         added += i64::from(set(cx, &mut hash, field, value)?);
     }
@@ -81,7 +83,8 @@ pub(crate) fn hgetall(cx: &mut Context<'_>, args: Args<'_>) -> Done {
 }
 
 pub(crate) fn hincrby(cx: &mut Context<'_>, args: Args<'_>) -> Done {
-    let (by, mut hash) = (args.integer(2)?, open(cx, args)?);
+    let by = args.integer(2)?;
+    let mut hash = open(cx, args)?;
     let before = get(cx, &mut hash, args.at(1))?.map_or(Some(0), |value| number(&value));
     let before = before.ok_or_else(|| refusal("hash value is not an integer"))?;
     let sum = before.checked_add(by).ok_or_else(|| refusal(OVERFLOW))?;

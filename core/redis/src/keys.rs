@@ -16,7 +16,9 @@ const PAGE_KEYS: usize = 256;
 
 /// `RENAME` and `RENAMENX`.
 pub(crate) fn rename(cx: &mut Context<'_>, args: Args<'_>) -> Done {
-    let (source, target, replaces) = (args.at(0), args.at(1), cx.name == "rename");
+    let source = args.at(0);
+    let target = args.at(1);
+    let replaces = cx.name == "rename";
     let found = cx.view.get(source)?.ok_or_else(|| refusal("no such key"))?;
     let moves = source != target && (replaces || cx.view.get(target)?.is_none());
     if moves {
@@ -53,7 +55,8 @@ pub(crate) fn copy(cx: &mut Context<'_>, args: Args<'_>) -> Done {
 /// `RINGKEEP.DUMP`: the expiry, the type, and the contents.
 pub(crate) fn dump(cx: &mut Context<'_>, args: Args<'_>) -> Done {
     let Some(found) = cx.view.get(args.at(0))? else { return Ok(Reply::Null) };
-    let (kind, mut out) = (Type::of(&found.value), Vec::new());
+    let kind = Type::of(&found.value);
+    let mut out = Vec::new();
     put_number(&mut out, found.expires.unwrap_or(0));
     put_number(&mut out, kind.map_or(0, |kind| kind as u64));
     match kind {
@@ -100,8 +103,10 @@ pub(crate) fn msetnx(cx: &mut Context<'_>, args: Args<'_>) -> Done {
 /// All keys that match a pattern, and have this type if one is given.
 fn list(cx: &mut Context<'_>, pattern: &[u8], kind: Option<&Bytes>) -> Result<Vec<Reply>, Stop> {
     glob::check(pattern)?;
-    let (prefix, mut keys) = (glob::prefix(pattern), Vec::new());
-    let (mut from, end) = (Bytes::copy_from_slice(prefix), Bytes::from_static(inner::MARK));
+    let prefix = glob::prefix(pattern);
+    let mut keys = Vec::new();
+    let mut from = Bytes::copy_from_slice(prefix);
+    let end = Bytes::from_static(inner::MARK);
     loop {
         let page = cx.view.range(&from, &end, PAGE_KEYS)?;
         for (key, found) in page.iter().filter(|(key, _)| key.starts_with(prefix)) {

@@ -124,7 +124,8 @@ impl Extension for Redis {
             return collection::collect(view, call);
         }
         let (flags, tickets) = call.argument(1).split_first().unwrap_or((&0, &[]));
-        let (arguments, may_write) = (call.options(3), call.command.spec().rights == Rights::Write);
+        let arguments = call.options(3);
+        let may_write = call.command.spec().rights == Rights::Write;
         let command = find(call.argument(2))
             .filter(|command| takes(command.arity, arguments.len() + 1) && (may_write || !command.writes()))
             .ok_or_else(|| Error::invalid("the call has no valid command of Redis"))?;

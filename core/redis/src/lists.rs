@@ -44,10 +44,13 @@ fn search(
     most: u64,
     within: u64,
 ) -> Result<Vec<u64>> {
-    let (length, mut found, mut skipped) = (list.len(), Vec::new(), 0);
+    let length = list.len();
+    let mut found = Vec::new();
+    let mut skipped = 0;
     while skipped < within.min(length) && (found.len() as u64) < most {
         let count = skipped.clamp(CHUNK.0, CHUNK.1).min(within - skipped);
-        let (range, mut equal) = (Turn { at_right, skipped, spared: 0 }.ranks(count, length), Vec::new());
+        let range = Turn { at_right, skipped, spared: 0 }.ranks(count, length);
+        let mut equal = Vec::new();
         let mut ranks = range.clone();
         list.visit(cx.view, &range, &mut |_, slot| {
             equal.extend(ranks.next().filter(|_| slot.value == value));
@@ -66,7 +69,8 @@ fn search(
 
 /// `LPUSH`, `RPUSH`, `LPUSHX` and `RPUSHX`.
 pub(crate) fn lpush(cx: &mut Context<'_>, args: Args<'_>) -> Done {
-    let (mut list, at_right) = (open(cx, args)?, cx.name.starts_with('r'));
+    let mut list = open(cx, args)?;
+    let at_right = cx.name.starts_with('r');
     if list.exists || !cx.name.ends_with('x') {
         args.from(1).iter().try_for_each(|value| push(cx, &mut list, at_right, value))?;
     }
@@ -80,9 +84,10 @@ pub(crate) fn lpop(cx: &mut Context<'_>, args: Args<'_>) -> Done {
     if args.len() > 2 {
         return Err(Reply::wrong_arity(cx.name).into());
     }
-    let (count, mut list) = (args.count(1)?, open(cx, args)?);
-    let (mut values, existed) =
-        (pop(cx, &mut list, Turn::first(cx.name == "rpop"), count.unwrap_or(1))?, list.exists);
+    let count = args.count(1)?;
+    let mut list = open(cx, args)?;
+    let mut values = pop(cx, &mut list, Turn::first(cx.name == "rpop"), count.unwrap_or(1))?;
+    let existed = list.exists;
     list.save(cx)?;
     Ok(match count {
         None => Reply::value(values.pop()),
@@ -93,11 +98,13 @@ pub(crate) fn lpop(cx: &mut Context<'_>, args: Args<'_>) -> Done {
 
 /// `BLPOP` and `BRPOP`.
 pub(crate) fn blpop(cx: &mut Context<'_>, args: Args<'_>) -> Done {
-    let (keys, timeout_ms) = (args.0.split_at(args.len() - 1).0, args.timeout_ms(args.len() - 1)?);
+    let keys = args.0.split_at(args.len() - 1).0;
+    let timeout_ms = args.timeout_ms(args.len() - 1)?;
     let ready =
         cx.first_ready(keys, Type::List, Demand { at_right: cx.name == "brpop", count: 1 }, timeout_ms)?;
     let Some((mut list, turn)) = ready else { return Ok(Reply::NullArray) };
-    let (values, key) = (pop(cx, &mut list, turn, 1)?, list.key.clone());
+    let values = pop(cx, &mut list, turn, 1)?;
+    let key = list.key.clone();
     ringkeep_base::planted!(WokenPopsKeepElements if cx.has_waited() => return Ok(array([key].into_iter().chain(values))));
     list.save(cx)?;
     Ok(array([key].into_iter().chain(values)))
@@ -110,7 +117,8 @@ pub(crate) fn lmpop(cx: &mut Context<'_>, args: Args<'_>) -> Done {
     let timeout_ms = if blocks { args.timeout_ms(0)? } else { 0 };
     let ready = cx.first_ready(keys, Type::List, Demand { at_right, count }, timeout_ms)?;
     let Some((mut list, turn)) = ready else { return Ok(Reply::NullArray) };
-    let (values, key) = (pop(cx, &mut list, turn, count)?, list.key.clone());
+    let values = pop(cx, &mut list, turn, count)?;
+    let key = list.key.clone();
     list.save(cx)?;
     Ok(Reply::Array(vec![Reply::Bulk(key), array(values)]))
 }
@@ -147,7 +155,9 @@ pub(crate) fn llen(cx: &mut Context<'_>, args: Args<'_>) -> Done {
 }
 
 pub(crate) fn lrange(cx: &mut Context<'_>, args: Args<'_>) -> Done {
-    let (first, last, mut list) = (args.integer(1)?, args.integer(2)?, open(cx, args)?);
+    let first = args.integer(1)?;
+    let last = args.integer(2)?;
+    let mut list = open(cx, args)?;
     Ok(array(list.read(cx, positions(first, last, list.len()))?.into_iter().map(|(_, value)| value)))
 }
 
@@ -173,7 +183,9 @@ pub(crate) fn lset(cx: &mut Context<'_>, args: Args<'_>) -> Done {
 }
 
 pub(crate) fn ltrim(cx: &mut Context<'_>, args: Args<'_>) -> Done {
-    let (first, last, mut list) = (args.integer(1)?, args.integer(2)?, open(cx, args)?);
+    let first = args.integer(1)?;
+    let last = args.integer(2)?;
+    let mut list = open(cx, args)?;
     let kept = positions(first, last, list.len());
     list.remove(cx, kept.end..list.len())?;
     list.remove(cx, 0..kept.start)?;
@@ -198,7 +210,8 @@ pub(crate) fn linsert(cx: &mut Context<'_>, args: Args<'_>) -> Done {
 }
 
 pub(crate) fn lrem(cx: &mut Context<'_>, args: Args<'_>) -> Done {
-    let (count, mut list) = (args.integer(1)?, open(cx, args)?);
+    let count = args.integer(1)?;
+    let mut list = open(cx, args)?;
     let most = if count == 0 { u64::MAX } else { count.unsigned_abs() };
     let mut found = search(cx, &mut list, (args.at(2), count < 0), most, u64::MAX)?;
     found.sort_unstable();
@@ -211,7 +224,9 @@ pub(crate) fn lrem(cx: &mut Context<'_>, args: Args<'_>) -> Done {
 }
 
 pub(crate) fn lpos(cx: &mut Context<'_>, args: Args<'_>) -> Done {
-    let (mut rank, mut count, mut within) = (1, None, 0);
+    let mut rank = 1;
+    let mut count = None;
+    let mut within = 0;
     for option in args.from(2).chunks(2).map(Args) {
         match &option.word(0)[..] {
             _ if option.len() < 2 => return Err(syntax_error()),
@@ -228,7 +243,8 @@ pub(crate) fn lpos(cx: &mut Context<'_>, args: Args<'_>) -> Done {
         }
     }
     let or_all = |number| if number == 0 { u64::MAX } else { number };
-    let (mut list, skipped) = (open(cx, args)?, rank.unsigned_abs() - 1);
+    let mut list = open(cx, args)?;
+    let skipped = rank.unsigned_abs() - 1;
     let most = skipped.saturating_add(or_all(count.unwrap_or(1)));
     let found = search(cx, &mut list, (args.at(1), rank < 0), most, or_all(within))?;
     let mut found = found.into_iter().skip(index(skipped)).map(Reply::count);

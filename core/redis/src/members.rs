@@ -58,7 +58,8 @@ pub(crate) fn exists(cx: &mut Context<'_>, args: Args<'_>) -> Done {
 
 /// `HDEL` and `SREM`.
 pub(crate) fn remove(cx: &mut Context<'_>, args: Args<'_>) -> Done {
-    let (mut collection, mut removed) = (Collection::open(cx, args.at(0), kind_of(cx.name))?, 0);
+    let mut collection = Collection::open(cx, args.at(0), kind_of(cx.name))?;
+    let mut removed = 0;
     for name in args.from(1) {
         removed += i64::from(collection.unset(cx, name)?);
     }
@@ -83,7 +84,9 @@ pub(crate) fn cursor(text: &[u8]) -> Result<u64, Stop> {
 
 /// The options of a scan: its pattern, its count, and its type if `typed` allows one.
 pub(crate) fn scan_options(options: &[Bytes], typed: bool) -> Result<(&[u8], u64, Option<&Bytes>), Stop> {
-    let (mut pattern, mut count, mut kind) = (&b"*"[..], 10, None);
+    let mut pattern = &b"*"[..];
+    let mut count = 10;
+    let mut kind = None;
     for option in options.chunks(2).map(Args) {
         match &option.word(0)[..] {
             _ if option.len() < 2 => return Err(syntax_error()),
@@ -98,10 +101,12 @@ pub(crate) fn scan_options(options: &[Bytes], typed: bool) -> Result<(&[u8], u64
 
 /// `HSCAN`, `SSCAN` and `ZSCAN`. The cursor is the next hash, so it works on any node and forever.
 pub(crate) fn scan(cx: &mut Context<'_>, args: Args<'_>) -> Done {
-    let (cursor, kind) = (cursor(args.at(1))?, kind_of(cx.name));
+    let cursor = cursor(args.at(1))?;
+    let kind = kind_of(cx.name);
     let mut collection = Collection::open(cx, args.at(0), kind)?;
     let (pattern, count, _) = scan_options(if collection.exists { args.from(2) } else { &[] }, false)?;
-    let (length, mut next) = (collection.name_count(), 0);
+    let length = collection.name_count();
+    let mut next = 0;
     let mut range = 0..length;
     if length > SMALL_MAX {
         range.start = collection.rank_of_hash(cx, cursor)?;
@@ -113,7 +118,8 @@ pub(crate) fn scan(cx: &mut Context<'_>, args: Args<'_>) -> Done {
         }
     }
     let next = if range.end < length { next } else { 0 };
-    let (mut entries, mut replies) = (collection.names(cx, range)?, Vec::new());
+    let mut entries = collection.names(cx, range)?;
+    let mut replies = Vec::new();
     sort(kind, &mut entries);
     for (name, stored) in entries {
         if matches(cx, pattern, &name)? && !collection.is_stale(cx, &name, &stored)? {
@@ -130,11 +136,13 @@ pub(crate) fn scan(cx: &mut Context<'_>, args: Args<'_>) -> Done {
 
 /// Chooses names at random. With a negative count, they may repeat.
 pub(crate) fn choose(cx: &mut Context<'_>, collection: &mut Collection, count: i64) -> Result<Vec<Entry>> {
-    let (length, wanted) = (collection.len(), count.unsigned_abs());
+    let length = collection.len();
+    let wanted = count.unsigned_abs();
     if length == 0 || count >= 0 && wanted >= length {
         return collection.members(cx, 0..length);
     }
-    let (mut entries, mut taken) = (Vec::new(), BTreeSet::new());
+    let mut entries = Vec::new();
+    let mut taken = BTreeSet::new();
     for number in 0..wanted {
         // Floyd's algorithm chooses different ranks with one random number for each.
         let last = if count < 0 { length - 1 } else { length - wanted + number };

@@ -74,7 +74,8 @@ pub(crate) fn put_bytes(out: &mut Vec<u8>, bytes: &[u8]) {
 
 #[inline]
 fn take_number(rest: &mut &[u8]) -> Option<u64> {
-    let (mut number, mut shift) = (0, 0);
+    let mut number = 0;
+    let mut shift = 0;
     loop {
         let byte = *rest.split_off_first().filter(|_| shift < 64)?;
         number |= u64::from(byte & 0x7F) << shift;
@@ -188,9 +189,11 @@ impl Page {
     /// The slots, up to the first that is damaged.
     #[inline]
     pub(crate) fn slots(&self) -> impl Iterator<Item = Slot<'_>> {
-        let (mut rest, mut entries) = (&self.body[..], 0);
+        let mut rest = &self.body[..];
+        let mut entries = 0;
         (0..self.slot_count).map_while(move |_| {
-            let (start, key) = (self.body.len() - rest.len(), take_bytes(&mut rest)?);
+            let start = self.body.len() - rest.len();
+            let key = take_bytes(&mut rest)?;
             let (value, child, count) = match self.height {
                 0 => (take_bytes(&mut rest)?, 0, 1),
                 _ => (&[][..], take_number(&mut rest)?, take_number(&mut rest)?.min(COUNT_MAX)),

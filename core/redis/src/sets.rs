@@ -32,7 +32,8 @@ fn reply(mut entries: Vec<Entry>) -> Reply {
 }
 
 pub(crate) fn sadd(cx: &mut Context<'_>, args: Args<'_>) -> Done {
-    let (mut set, mut added) = (open(cx, args.at(0))?, 0);
+    let mut set = open(cx, args.at(0))?;
+    let mut added = 0;
     for member in args.from(1) {
         added += i64::from(add(cx, &mut set, member)?);
     }
@@ -51,7 +52,8 @@ pub(crate) fn smismember(cx: &mut Context<'_>, args: Args<'_>) -> Done {
 }
 
 pub(crate) fn smove(cx: &mut Context<'_>, args: Args<'_>) -> Done {
-    let (mut source, member) = (open(cx, args.at(0))?, args.at(2));
+    let mut source = open(cx, args.at(0))?;
+    let member = args.at(2);
     if !source.exists {
         return Ok(Reply::Integer(0));
     }
@@ -69,7 +71,8 @@ pub(crate) fn spop(cx: &mut Context<'_>, args: Args<'_>) -> Done {
     if args.len() > 2 {
         return Err(syntax_error());
     }
-    let (count, mut set) = (args.count(1)?, open(cx, args.at(0))?);
+    let count = args.count(1)?;
+    let mut set = open(cx, args.at(0))?;
     let mut chosen = members::choose(cx, &mut set, count.unwrap_or(1).cast_signed())?;
     chosen.iter().try_for_each(|(member, _)| set.unset(cx, member).map(drop))?;
     set.save(cx)?;
@@ -94,7 +97,9 @@ fn combine(cx: &mut Context<'_>, keys: &[Bytes], enough: usize) -> Result<Vec<En
         sets.sort_by_key(Collection::len);
     }
     let Some((first, others)) = sets.split_first_mut() else { return Ok(Vec::new()) };
-    let (mut entries, mut start, step) = (Vec::new(), 0, (enough as u64).max(SEARCH_STEP).min(first.len()));
+    let mut entries = Vec::new();
+    let mut start = 0;
+    let step = (enough as u64).max(SEARCH_STEP).min(first.len());
     while start < first.len() && entries.len() < enough {
         let mut candidates = first.names(cx, start..start + step)?;
         for other in &mut *others {
@@ -117,8 +122,8 @@ pub(crate) fn combined(cx: &mut Context<'_>, args: Args<'_>) -> Done {
 
 /// `SUNIONSTORE`, `SINTERSTORE` and `SDIFFSTORE`.
 pub(crate) fn store(cx: &mut Context<'_>, args: Args<'_>) -> Done {
-    let (entries, mut set) =
-        (combine(cx, args.from(1), usize::MAX)?, Collection::replacing(cx, args.at(0), Type::Set)?);
+    let entries = combine(cx, args.from(1), usize::MAX)?;
+    let mut set = Collection::replacing(cx, args.at(0), Type::Set)?;
     entries.iter().try_for_each(|(member, _)| set.set(cx, member, &[]))?;
     set.save(cx)?;
     Ok(Reply::count(entries.len()))
@@ -127,7 +132,8 @@ pub(crate) fn store(cx: &mut Context<'_>, args: Args<'_>) -> Done {
 pub(crate) fn sintercard(cx: &mut Context<'_>, args: Args<'_>) -> Done {
     let count = index(args.at_least(0, 1, "numkeys should be greater than 0")?);
     let too_many = || refusal("Number of keys can't be greater than number of args");
-    let ((keys, options), mut limit) = (args.from(1).split_at_checked(count).ok_or_else(too_many)?, 0);
+    let (keys, options) = args.from(1).split_at_checked(count).ok_or_else(too_many)?;
+    let mut limit = 0;
     for option in options.chunks(2).map(Args) {
         if option.len() < 2 || option.word(0) != b"LIMIT" {
             return Err(syntax_error());

@@ -25,7 +25,8 @@ struct Options<'a> {
 
 impl<'a> Options<'a> {
     fn parse(args: Args<'a>, may_store: bool) -> Result<Self, Stop> {
-        let (mut options, mut at) = (Self::default(), 1);
+        let mut options = Self::default();
+        let mut at = 1;
         while at < args.len() {
             let word = args.word(at);
             let taken = match &word[..] {
@@ -56,7 +57,8 @@ fn look_up(cx: &mut Context<'_>, pattern: &Bytes, element: &Bytes) -> Result<Opt
     let Some(star) = pattern.iter().position(|byte| *byte == b'*') else {
         return Ok((pattern == "#").then(|| element.clone()));
     };
-    let (start, rest) = (pattern.slice(..star), pattern.slice(star + 1..));
+    let start = pattern.slice(..star);
+    let rest = pattern.slice(star + 1..);
     let arrow = rest.windows(2).position(|pair| pair == b"->").filter(|at| at + 2 < rest.len());
     let key = Bytes::from([&start[..], element, &rest.slice(..arrow.unwrap_or(rest.len()))].concat());
     if let Err(refusal) = cx.check_keys(Keys::First, Args(std::slice::from_ref(&key))) {
@@ -82,7 +84,8 @@ fn look_up(cx: &mut Context<'_>, pattern: &Bytes, element: &Bytes) -> Result<Opt
 
 /// Sorts elements by their own values, or by those of a pattern.
 fn order(cx: &mut Context<'_>, elements: Vec<Bytes>, options: &Options<'_>) -> Result<Vec<Bytes>, Stop> {
-    let (mut weighted, comparisons) = (Vec::new(), index(elements.len().max(2).ilog2().into()));
+    let mut weighted = Vec::new();
+    let comparisons = index(elements.len().max(2).ilog2().into());
     for element in elements {
         let weight = options.by.map_or_else(|| Ok(Some(element.clone())), |by| look_up(cx, by, &element))?;
         cx.view.work(ENTRY_WORK + comparisons * (16 + weight.as_ref().map_or(0, Bytes::len) / 8))?;
@@ -101,7 +104,8 @@ fn order(cx: &mut Context<'_>, elements: Vec<Bytes>, options: &Options<'_>) -> R
 }
 
 pub(crate) fn sort(cx: &mut Context<'_>, args: Args<'_>) -> Done {
-    let (options, key) = (Options::parse(args, cx.name == "sort")?, args.at(0));
+    let options = Options::parse(args, cx.name == "sort")?;
+    let key = args.at(0);
     if let Some(target) = options.target {
         cx.check_keys(Keys::First, Args(std::slice::from_ref(target)))?;
     }
@@ -126,7 +130,8 @@ pub(crate) fn sort(cx: &mut Context<'_>, args: Args<'_>) -> Done {
     if options.is_descending {
         elements.reverse();
     }
-    let ((skipped, taken), mut values) = (options.limit.unwrap_or((0, usize::MAX)), Vec::new());
+    let (skipped, taken) = options.limit.unwrap_or((0, usize::MAX));
+    let mut values = Vec::new();
     for element in elements.into_iter().skip(skipped).take(taken) {
         for pattern in &options.gets {
             values.push(look_up(cx, pattern, &element)?);

@@ -103,7 +103,9 @@ pub(crate) fn zadd(cx: &mut Context<'_>, args: Args<'_>) -> Done {
         return Err(refusal("INCR option supports a single increment-element pair"));
     }
     let scores = pairs.iter().map(|pair| Args(pair).float(0)).collect::<Result<Vec<_>, _>>()?;
-    let (mut set, mut count, mut last) = (open(cx, args.at(0))?, 0, None);
+    let mut set = open(cx, args.at(0))?;
+    let mut count = 0;
+    let mut last = None;
     for ([_, member], mut new) in pairs.iter().zip(scores) {
         let before = score(cx, &mut set, member)?;
         if if before.is_some() { nx } else { xx } {
@@ -128,7 +130,8 @@ pub(crate) fn zadd(cx: &mut Context<'_>, args: Args<'_>) -> Done {
 }
 
 pub(crate) fn zrem(cx: &mut Context<'_>, args: Args<'_>) -> Done {
-    let (mut set, mut removed) = (open(cx, args.at(0))?, 0);
+    let mut set = open(cx, args.at(0))?;
+    let mut removed = 0;
     for member in args.from(1) {
         if let Some(score) = score(cx, &mut set, member)? {
             set.unset(cx, member)?;
@@ -142,7 +145,8 @@ pub(crate) fn zrem(cx: &mut Context<'_>, args: Args<'_>) -> Done {
 
 /// `ZSCORE` and `ZMSCORE`.
 pub(crate) fn zscore(cx: &mut Context<'_>, args: Args<'_>) -> Done {
-    let (mut set, mut scores) = (open(cx, args.at(0))?, Vec::new());
+    let mut set = open(cx, args.at(0))?;
+    let mut scores = Vec::new();
     for member in args.from(1) {
         scores.push(score(cx, &mut set, member)?.map_or(Reply::Null, |score| cx.score(score)));
     }
@@ -212,7 +216,8 @@ impl By {
 
 /// The number of members that are less. Their order must be that of their scores, as it is if all are equal.
 fn rank_by_member(cx: &mut Context<'_>, set: &mut Collection, member: &[u8]) -> Result<u64> {
-    let (mut low, mut high) = (0, set.len());
+    let mut low = 0;
+    let mut high = set.len();
     while low < high {
         let middle = low.midpoint(high);
         match read(cx, set, middle..middle + 1, false)?.pop() {
@@ -234,21 +239,24 @@ impl Span {
                 None => Ok(set.len()),
             }),
         };
-        let (start, end) = (start?, end?);
+        let start = start?;
+        let end = end?;
         Ok(start..end.max(start))
     }
 }
 
 /// `ZCOUNT` and `ZLEXCOUNT`.
 pub(crate) fn zcount(cx: &mut Context<'_>, args: Args<'_>) -> Done {
-    let (span, mut set) = (By::of(cx.name).parse([args.at(1), args.at(2)])?, open(cx, args.at(0))?);
+    let span = By::of(cx.name).parse([args.at(1), args.at(2)])?;
+    let mut set = open(cx, args.at(0))?;
     let ranks = span.ranks(cx, &mut set)?;
     Ok(Reply::count(ranks.end - ranks.start))
 }
 
 /// `ZREMRANGEBYRANK`, `ZREMRANGEBYSCORE` and `ZREMRANGEBYLEX`.
 pub(crate) fn zremrange(cx: &mut Context<'_>, args: Args<'_>) -> Done {
-    let (span, mut set) = (By::of(cx.name).parse([args.at(1), args.at(2)])?, open(cx, args.at(0))?);
+    let span = By::of(cx.name).parse([args.at(1), args.at(2)])?;
+    let mut set = open(cx, args.at(0))?;
     let ranks = span.ranks(cx, &mut set)?;
     remove(cx, &mut set, ranks.clone())?;
     set.save(cx)?;
@@ -258,15 +266,21 @@ pub(crate) fn zremrange(cx: &mut Context<'_>, args: Args<'_>) -> Done {
 /// `ZRANGE`, its variants by score, by member and in reverse, and `ZRANGESTORE`.
 pub(crate) fn zrange(cx: &mut Context<'_>, all: Args<'_>) -> Done {
     let stores = cx.name == "zrangestore";
-    let (args, is_general) = (Args(all.from(stores.into())), stores || cx.name == "zrange");
-    let (mut by, mut reversed) =
-        (if is_general { By::Rank } else { By::of(cx.name) }, cx.name.starts_with("zrev"));
-    let (mut has_scores, mut offset, mut limit, mut at) = (false, 0, -1, 3);
+    let args = Args(all.from(stores.into()));
+    let is_general = stores || cx.name == "zrange";
+    let mut by = if is_general { By::Rank } else { By::of(cx.name) };
+    let mut reversed = cx.name.starts_with("zrev");
+    let mut has_scores = false;
+    let mut offset = 0;
+    let mut limit = -1;
+    let mut at = 3;
     while at < args.len() {
         match &args.word(at)[..] {
             b"WITHSCORES" if !stores => has_scores = true,
             b"LIMIT" if at + 2 < args.len() => {
-                (offset, limit, at) = (args.integer(at + 1)?, args.integer(at + 2)?, at + 2);
+                offset = args.integer(at + 1)?;
+                limit = args.integer(at + 2)?;
+                at = at + 2;
             }
             b"REV" if is_general && !reversed => reversed = true,
             b"BYSCORE" if is_general && by == By::Rank => by = By::Score,
@@ -283,11 +297,14 @@ pub(crate) fn zrange(cx: &mut Context<'_>, all: Args<'_>) -> Done {
         return Err(refusal("syntax error, WITHSCORES not supported in combination with BYLEX"));
     }
     let ends = if reversed && by != By::Rank { [args.at(2), args.at(1)] } else { [args.at(1), args.at(2)] };
-    let (span, mut set) = (by.parse(ends)?, open(cx, args.at(0))?);
-    let (ranks, length) = (span.ranks(cx, &mut set)?, set.len());
+    let span = by.parse(ends)?;
+    let mut set = open(cx, args.at(0))?;
+    let ranks = span.ranks(cx, &mut set)?;
+    let length = set.len();
     let [offset, limit] = [offset, limit].map(|number| u64::try_from(number).unwrap_or(u64::MAX));
     let size = ranks.end - ranks.start;
-    let (skipped, taken) = (offset.min(size), limit.min(size.saturating_sub(offset)));
+    let skipped = offset.min(size);
+    let taken = limit.min(size.saturating_sub(offset));
     let ranks = match (by, reversed) {
         (By::Rank, false) => ranks,
         (By::Rank, true) => length - ranks.end..length - ranks.start,
@@ -311,7 +328,8 @@ pub(crate) fn zpop(cx: &mut Context<'_>, args: Args<'_>) -> Done {
     if args.len() > 2 {
         return Err(syntax_error());
     }
-    let (count, set) = (args.count(1)?, open(cx, args.at(0))?);
+    let count = args.count(1)?;
+    let set = open(cx, args.at(0))?;
     let taken = pop(cx, set, Turn::first(cx.name == "zpopmax"), count.unwrap_or(1))?;
     let pairs = with_scores(cx, taken);
     Ok(if count.is_some() { cx.pairs(pairs) } else { Reply::Array(pairs.flatten().collect()) })
@@ -319,7 +337,8 @@ pub(crate) fn zpop(cx: &mut Context<'_>, args: Args<'_>) -> Done {
 
 /// `BZPOPMIN` and `BZPOPMAX`.
 pub(crate) fn bzpop(cx: &mut Context<'_>, args: Args<'_>) -> Done {
-    let (keys, timeout_ms) = (args.0.split_at(args.len() - 1).0, args.timeout_ms(args.len() - 1)?);
+    let keys = args.0.split_at(args.len() - 1).0;
+    let timeout_ms = args.timeout_ms(args.len() - 1)?;
     let ready = cx.first_ready(
         keys,
         Type::SortedSet,
@@ -327,7 +346,8 @@ pub(crate) fn bzpop(cx: &mut Context<'_>, args: Args<'_>) -> Done {
         timeout_ms,
     )?;
     let Some((set, turn)) = ready else { return Ok(Reply::NullArray) };
-    let (key, taken) = (Reply::Bulk(set.key.clone()), pop(cx, set, turn, 1)?);
+    let key = Reply::Bulk(set.key.clone());
+    let taken = pop(cx, set, turn, 1)?;
     Ok(Reply::Array([key].into_iter().chain(with_scores(cx, taken).flatten()).collect()))
 }
 
@@ -338,7 +358,8 @@ pub(crate) fn zmpop(cx: &mut Context<'_>, args: Args<'_>) -> Done {
     let timeout_ms = if blocks { args.timeout_ms(0)? } else { 0 };
     let ready = cx.first_ready(keys, Type::SortedSet, Demand { at_right: highest, count }, timeout_ms)?;
     let Some((set, turn)) = ready else { return Ok(Reply::NullArray) };
-    let (key, taken) = (Reply::Bulk(set.key.clone()), pop(cx, set, turn, count)?);
+    let key = Reply::Bulk(set.key.clone());
+    let taken = pop(cx, set, turn, count)?;
     let pairs = with_scores(cx, taken).map(|pair| Reply::Array(pair.into()));
     Ok(Reply::Array(vec![key, Reply::Array(pairs.collect())]))
 }
@@ -360,7 +381,8 @@ impl Combination {
     fn parse(name: &str, keys: usize, options: Args<'_>) -> Result<Self, Stop> {
         let mut parsed =
             Self { weights: vec![1.0; keys], aggregate: |a, b| or_zero(a + b), has_scores: false, limit: 0 };
-        let (counts, mut at) = (name == "zintercard", 0);
+        let counts = name == "zintercard";
+        let mut at = 0;
         let weighs = !counts && !name.starts_with("zdiff");
         while at < options.len() {
             let left = options.len() - at - 1;
@@ -397,7 +419,8 @@ impl Combination {
 
     /// Combines sets and sorted sets. The members of a set have the score 1.
     fn apply(&self, cx: &mut Context<'_>, sets: Vec<Collection>) -> Result<Vec<Scored>> {
-        let (is_union, is_difference) = (cx.name.starts_with("zunion"), cx.name.starts_with("zdiff"));
+        let is_union = cx.name.starts_with("zunion");
+        let is_difference = cx.name.starts_with("zdiff");
         let score =
             |stored: &[u8], weight: f64| weight * if stored.is_empty() { 1.0 } else { score_of(stored) };
         let mut sets: Vec<_> = sets.into_iter().zip(self.weights.iter().copied()).collect();

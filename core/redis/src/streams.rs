@@ -60,7 +60,8 @@ fn rank_after(cx: &mut Context<'_>, stream: &mut Collection, id: Id) -> Result<u
 fn entries(cx: &mut Context<'_>, stream: &mut Collection, ranks: Range<u64>) -> Result<Vec<Reply>> {
     let entries = stream.read(cx, ranks)?;
     let reply = |(key, fields): Entry| {
-        let (mut reader, mut replies) = (Reader::new(&fields), Vec::new());
+        let mut reader = Reader::new(&fields);
+        let mut replies = Vec::new();
         while !reader.is_empty() {
             cx.view.work(size_of::<Reply>())?;
             replies.push(Reply::Bulk(reader.bytes()?));
@@ -87,7 +88,8 @@ impl Trim {
     fn parse(args: Args<'_>, adds: bool) -> Result<Self, Stop> {
         let mut trim = Self { end: 1, ..Self::default() };
         while trim.end < args.len() {
-            let (word, left) = (args.word(trim.end), args.len() - trim.end - 1);
+            let word = args.word(trim.end);
+            let left = args.len() - trim.end - 1;
             match &word[..] {
                 b"MAXLEN" | b"MINID" if left > 0 => {
                     if trim.length.is_some() || trim.least.is_some() {
@@ -97,8 +99,8 @@ impl Trim {
                     }
                     let sign = Some(&args.at(trim.end + 1)[..])
                         .filter(|sign| left > 1 && matches!(*sign, b"~" | b"="));
-                    (trim.is_approximate, trim.end) =
-                        (sign == Some(b"~"), trim.end + 1 + usize::from(sign.is_some()));
+                    trim.is_approximate = sign == Some(b"~");
+                    trim.end = trim.end + 1 + usize::from(sign.is_some());
                     if word == b"MINID" {
                         trim.least = Some(parse_id(args.at(trim.end), 0)?);
                     } else {
@@ -195,7 +197,8 @@ pub(crate) fn xadd(cx: &mut Context<'_>, args: Args<'_>) -> Done {
 }
 
 pub(crate) fn xtrim(cx: &mut Context<'_>, args: Args<'_>) -> Done {
-    let (trim, mut stream) = (Trim::parse(args, false)?, open(cx, args.at(0))?);
+    let trim = Trim::parse(args, false)?;
+    let mut stream = open(cx, args.at(0))?;
     let count = trim.apply(cx, &mut stream)?;
     stream.save(cx)?;
     Ok(Reply::count(count))
@@ -206,7 +209,8 @@ pub(crate) fn xlen(cx: &mut Context<'_>, args: Args<'_>) -> Done {
 }
 
 pub(crate) fn xdel(cx: &mut Context<'_>, args: Args<'_>) -> Done {
-    let (mut stream, mut removed) = (open(cx, args.at(0))?, 0);
+    let mut stream = open(cx, args.at(0))?;
+    let mut removed = 0;
     for text in if stream.exists { args.from(1) } else { &[] } {
         if let (rank, Some(_)) = stream.find(cx, &parse_id(text, 0)?.to_be_bytes())? {
             stream.remove(cx, rank..rank + 1)?;
@@ -235,9 +239,11 @@ fn parse_end(text: &[u8], is_upper: bool) -> Result<Id, Stop> {
 
 /// `XRANGE` and `XREVRANGE`.
 pub(crate) fn xrange(cx: &mut Context<'_>, args: Args<'_>) -> Done {
-    let (reversed, mut count) = (cx.name == "xrevrange", u64::MAX);
+    let reversed = cx.name == "xrevrange";
+    let mut count = u64::MAX;
     let (lower, upper) = if reversed { (2, 1) } else { (1, 2) };
-    let (first, last) = (parse_end(args.at(lower), false)?, parse_end(args.at(upper), true)?);
+    let first = parse_end(args.at(lower), false)?;
+    let last = parse_end(args.at(upper), true)?;
     for option in args.from(3).chunks(2).map(Args) {
         if option.len() < 2 || option.word(0) != b"COUNT" {
             return Err(syntax_error());
@@ -248,7 +254,8 @@ pub(crate) fn xrange(cx: &mut Context<'_>, args: Args<'_>) -> Done {
     if count == 0 && stream.exists {
         return Ok(Reply::NullArray);
     }
-    let (start, end) = (stream.find(cx, &first.to_be_bytes())?.0, rank_after(cx, &mut stream, last)?);
+    let start = stream.find(cx, &first.to_be_bytes())?.0;
+    let end = rank_after(cx, &mut stream, last)?;
     let count = count.min(end.saturating_sub(start));
     let mut replies =
         entries(cx, &mut stream, if reversed { end - count..end } else { start..start + count })?;
@@ -260,7 +267,8 @@ pub(crate) fn xrange(cx: &mut Context<'_>, args: Args<'_>) -> Done {
 
 /// The options of `XREAD`: its count, its timeout if it blocks, and the index of its first key.
 fn read_options(args: Args<'_>) -> Result<(u64, Option<u64>, usize), Stop> {
-    let (mut count, mut timeout_ms) = (0, None);
+    let mut count = 0;
+    let mut timeout_ms = None;
     for at in (0..args.len().saturating_sub(1)).step_by(2) {
         match &args.word(at)[..] {
             b"COUNT" => count = args.integer(at + 1)?.max(0).unsigned_abs(),
@@ -286,7 +294,8 @@ fn read_options(args: Args<'_>) -> Result<(u64, Option<u64>, usize), Stop> {
 pub(crate) fn xread(cx: &mut Context<'_>, args: Args<'_>) -> Done {
     let (count, timeout_ms, first) = read_options(args)?;
     let (keys, ids) = args.from(first).split_at((args.len() - first) / 2);
-    let (mut found, mut later) = (Vec::new(), args.0.split_at(first + keys.len()).0.to_vec());
+    let mut found = Vec::new();
+    let mut later = args.0.split_at(first + keys.len()).0.to_vec();
     for (key, id) in keys.iter().zip(ids) {
         let mut stream = cx.open_awaited(key, Type::Stream)?;
         let after = if id == "$" { last_id(&stream) } else { parse_id(id, 0)? };

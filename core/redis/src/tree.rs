@@ -191,7 +191,8 @@ impl Pager {
             !is_full(page.height, slots.len(), slots.iter().map(|slot| slot.bytes.len()).sum())
         };
         let slots: Vec<_> = page.slots().collect();
-        let (mut parts, mut uncut) = (Vec::new(), vec![(key, &slots[..])]);
+        let mut parts = Vec::new();
+        let mut uncut = vec![(key, &slots[..])];
         while let Some((key, slots)) = uncut.pop() {
             if fits(slots) {
                 parts.push((key, Page::new(page.height, slots)));
@@ -234,12 +235,16 @@ impl Pager {
 
     fn remove_below(&mut self, view: &mut dyn View, page: &Page, range: &Range<u64>) -> Result<Page> {
         view.work(SLOT_WORK * page.slot_count + page.body.len() / 4)?;
-        let (mut bytes, mut slots, mut entries, mut kept) = (None::<Range<usize>>, 0, 0, Vec::new());
+        let mut bytes = None::<Range<usize>>;
+        let mut slots = 0;
+        let mut entries = 0;
+        let mut kept = Vec::new();
         let touched = page.slots().take_while(|slot| slot.before < range.end);
         for slot in touched.skip_while(|slot| slot.before + slot.count <= range.start) {
             let part = overlap(range, slot.before, slot.count);
             bytes.get_or_insert(slot.bytes.clone()).end = slot.bytes.end;
-            (slots, entries) = (slots + 1, entries + slot.count);
+            slots = slots + 1;
+            entries = entries + slot.count;
             let child = match (page.height, part == (0..slot.count)) {
                 (0, _) => continue,
                 (1, true) => Page::default(),

@@ -39,7 +39,9 @@ impl NextEpoch {
         let following = self.next_bucket.checked_add(1);
         let mut next = self;
         next.next_bucket = following.ok_or_else(|| Error::invalid("every bucket number has been used"))?;
-        let (changed, earlier, has_had_local_reads) = (next.epoch, BTreeMap::new(), bucket.local_reads);
+        let changed = next.epoch;
+        let earlier = BTreeMap::new();
+        let has_had_local_reads = bucket.local_reads;
         next.buckets.insert(id, BucketSettings { id, changed, earlier, has_had_local_reads, ..bucket });
         Ok(next.0)
     }
@@ -54,8 +56,10 @@ impl NextEpoch {
         bucket.validate()?;
         let mut next = self;
         let known = next.buckets.get(&bucket.id).ok_or_else(|| no_such_bucket(bucket.id))?;
-        let (id, wanted) = (bucket.id, bucket.n.clone());
-        let (n, earlier) = (known.n.clone(), known.earlier.clone());
+        let id = bucket.id;
+        let wanted = bucket.n.clone();
+        let n = known.n.clone();
+        let earlier = known.earlier.clone();
         let has_had_local_reads = known.has_had_local_reads || known.local_reads || bucket.local_reads;
         if n != wanted {
             next.check_places(&bucket)?;

@@ -21,8 +21,8 @@ impl Topology {
     /// # Errors
     /// `InvalidArgument` if a majority of the voters can be reached, and after 4,095 eras.
     pub fn with_era(&self, by: NodeNumber, reached: &BTreeSet<NodeNumber>) -> Result<Self> {
-        let (voters, there) =
-            (self.voters.len(), self.voters.iter().filter(|node| reached.contains(node)).count());
+        let voters = self.voters.len();
+        let there = self.voters.iter().filter(|node| reached.contains(node)).count();
         if there >= majority(voters) {
             return Err(Error::invalid(format!(
                 "{there} of {voters} voters can be reached, which is a majority: no recovery is needed. To \
@@ -42,8 +42,8 @@ impl Topology {
         remaining.retain(|node, _| reached.contains(node));
         let place = self.members.keys().take_while(|member| **member <= by).count();
         let passed = u32::try_from(place).unwrap_or(u32::MAX).saturating_mul(PASSED_OVER);
-        let (next_node, next_bucket) =
-            (self.next_node.checked_add(passed), self.next_bucket.checked_add(passed));
+        let next_node = self.next_node.checked_add(passed);
+        let next_bucket = self.next_bucket.checked_add(passed);
         let (Some(next_node), Some(next_bucket)) = (next_node, next_bucket) else {
             return Err(Error::invalid("every number of a node or bucket has been used"));
         };
@@ -97,7 +97,8 @@ impl Topology {
     /// then not match this topology.
     #[must_use]
     pub fn gave_up(&self, before: &Self) -> bool {
-        let (from, was) = (self.rebuilt_from, before.epoch);
+        let from = self.rebuilt_from;
+        let was = before.epoch;
         was.era != self.epoch.era && (was.era != from.era || was.number > from.number)
     }
 }

@@ -168,7 +168,8 @@ impl Level {
 /// Converts a number of owners from one replica count to another; see `Level::scaled`.
 #[must_use]
 pub fn scaled(count: usize, n: &Replicas, there: &Replicas) -> usize {
-    let (from, to) = (n.total(), there.total());
+    let from = n.total();
+    let to = there.total();
     count.min(to) + to.saturating_sub(from).div_ceil(2)
 }
 

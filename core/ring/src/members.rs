@@ -47,7 +47,8 @@ impl NextEpoch {
     /// The same as for `with_member`, and if `lost` is no member or is in another data centre.
     pub fn with_replacement(self, member: Member, lost: &str) -> Result<(Topology, NodeNumber)> {
         let old = self.known(lost)?;
-        let (from, to) = (old.location.data_centre(), member.location.data_centre());
+        let from = old.location.data_centre();
+        let to = member.location.data_centre();
         if from != to {
             return Err(Error::invalid(format!(
                 "node {lost} is in data centre {from:?}, not in {to:?}: give the new node a location there, \

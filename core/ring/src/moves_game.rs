@@ -81,7 +81,8 @@ fn next(topology: &Topology, event: &Event, joined: usize, member: fn(usize) -> 
 
 /// Whether quorums of consecutive epochs overlap for a bucket: each partition has a set of owners in common.
 fn meet(before: &Topology, after: &Topology, bucket: BucketId) -> bool {
-    let (one, other) = (&before.buckets[&bucket], &after.buckets[&bucket]);
+    let one = &before.buckets[&bucket];
+    let other = &after.buckets[&bucket];
     before.partition_ids().all(|partition| {
         let sets = after.replica_set(partition, other).sets();
         before.replica_set(partition, one).sets().iter().any(|one| sets.iter().any(|other| alike(one, other)))
@@ -105,10 +106,8 @@ fn play(events: &[Event], member: fn(usize) -> Member) -> Result<(), TestCaseErr
         for partition in after.partition_ids() {
             // The order of nodes within a set does not affect quorums.
             let same = |(id, bucket): (&BucketId, &BucketSettings)| {
-                let (one, other) = (
-                    topology.replica_set(partition, &topology.buckets[id]).sets(),
-                    after.replica_set(partition, bucket).sets(),
-                );
+                let one = topology.replica_set(partition, &topology.buckets[id]).sets();
+                let other = after.replica_set(partition, bucket).sets();
                 one.len() == other.len() && one.iter().zip(&other).all(|(one, other)| alike(one, other))
             };
             let stays = topology.moves.get(&partition) == after.moves.get(&partition);

@@ -101,7 +101,8 @@ fn a_joiner_takes_its_share_by_moves_and_few_decrees() {
 #[test]
 fn a_move_finishes_only_after_both_owner_sets_confirm_it() {
     let topology = step(&sealed(3, plain).next().with_member(plain(3)).unwrap().0).unwrap();
-    let (new, partition) = (NodeNumber(4), *topology.moves.keys().next().unwrap());
+    let new = NodeNumber(4);
+    let partition = *topology.moves.keys().next().unwrap();
     let finishes =
         |reports: &Reports| MovePlanner::new(&topology, reports).advance().finish.contains(&partition);
     let all = reports(&topology, |_| true);
@@ -151,7 +152,8 @@ fn joint_returns_to_the_present_owners() {
 
 #[test]
 fn no_partition_waits_for_owners_that_are_away() {
-    let (all, without) = (|_: NodeNumber| true, |node: NodeNumber| node.0 != 3);
+    let all = |_: NodeNumber| true;
+    let without = |node: NodeNumber| node.0 != 3;
     // When the second of three nodes leaves, both remaining ones must answer.
     let leaving = sealed(3, plain).next().with_leave("node1").unwrap();
     assert!(leaving.keeps_quorums(&all) && !leaving.keeps_quorums(&without));
@@ -239,8 +241,8 @@ fn changes_that_cannot_be_are_refused() {
         "the replacement is in another data centre"
     );
     let mut local = BucketSettings::eventual("local", Replicas::PerDc([("dc1".to_owned(), 1)].into()));
-    (local.r, local.w) =
-        (Level::Consistency(Consistency::LocalOne), Level::Consistency(Consistency::LocalOne));
+    local.r = Level::Consistency(Consistency::LocalOne);
+    local.w = Level::Consistency(Consistency::LocalOne);
     let error = apart.next().with_bucket(local).unwrap().next().with_leave("node1").unwrap_err();
     assert!(error.message().contains("would have no node left"), "{error}");
     let nowhere = Replicas::PerDc([("dc0".to_owned(), 1), ("dc7".to_owned(), 1)].into());
@@ -251,7 +253,8 @@ fn changes_that_cannot_be_are_refused() {
 #[test]
 fn a_member_changes_its_data_centre_once_it_holds_no_data() {
     let before = sealed(6, member);
-    let (id, node) = ("node0", NodeNumber(1));
+    let id = "node0";
+    let node = NodeNumber(1);
     let to = |path: &str| Some(Location::parse(path).unwrap());
     let mut topology = before.next().with_altered(id, None, to("dc1/zone7")).unwrap();
     assert!(topology.voters.contains(&node), "the member remains a voter");
@@ -288,8 +291,8 @@ fn a_member_changes_its_data_centre_once_it_holds_no_data() {
     let left = both.next().with_removal("node1").unwrap();
     assert!(left.relocating.is_empty(), "the remaining member must keep its location");
     let mut local = BucketSettings::eventual("local", Replicas::PerDc([("dc1".to_owned(), 1)].into()));
-    (local.r, local.w) =
-        (Level::Consistency(Consistency::LocalOne), Level::Consistency(Consistency::LocalOne));
+    local.r = Level::Consistency(Consistency::LocalOne);
+    local.w = Level::Consistency(Consistency::LocalOne);
     let error = two
         .next()
         .with_bucket(local)
@@ -313,7 +316,8 @@ fn a_busy_node_takes_over_few_partitions_at_once_and_an_idle_one_all() {
     while let Some(next) = step(&topology) {
         let joint = next.moves.values().filter(|stage| **stage == Stage::Joint).count();
         assert!(joint <= TAKEN_AT_ONCE_MAX as usize, "{joint} partitions move at the same time");
-        (topology, epochs) = (next, epochs + 1);
+        topology = next;
+        epochs = epochs + 1;
     }
     assert_eq!(topology.moving(), 0);
     assert!(epochs <= 192 / TAKEN_AT_ONCE_MAX + 2, "{epochs} epochs");
@@ -389,7 +393,8 @@ fn every_majority_of_the_next_owners_has_all_acknowledged_writes() {
         before = resized(&before, 0, Replicas::Count(from)).unwrap();
         finish(&mut before);
         let after = resized(&before, 0, Replicas::Count(to)).unwrap();
-        let (partition, bucket) = (PartitionId(0), default_of(&after));
+        let partition = PartitionId(0);
+        let bucket = default_of(&after);
         let copiers = after.copiers(partition);
         let acked = majorities(&after.replica_set(partition, bucket).present());
         for quorum in majorities(&after.replica_set(partition, bucket).following()) {

@@ -154,15 +154,18 @@ impl NextEpoch {
     /// Gives the placement and the target the same data centres: those that have nodes in either.
     fn align(&mut self) {
         let Some(target) = &mut self.0.target else { return };
-        let (now, next) = (self.0.placement.narrowed(), target.narrowed());
+        let now = self.0.placement.narrowed();
+        let next = target.narrowed();
         let names = &now.names() | &next.names();
-        (self.0.placement, *target) = (now.widened(&names), next.widened(&names));
+        self.0.placement = now.widened(&names);
+        *target = next.widened(&names);
     }
 
     /// Changes the replica count of a bucket. Its partitions get their new owners through moves.
     pub(super) fn resize(&mut self, bucket: BucketId, n: &Replicas) {
         let partitions: BTreeSet<PartitionId> = self.partition_ids().collect();
-        let (goal, sealed) = (self.goal().clone(), self.sealed);
+        let goal = self.goal().clone();
+        let sealed = self.sealed;
         let Some(settings) = self.0.buckets.get_mut(&bucket).filter(|old| old.n != *n) else { return };
         let before = std::mem::replace(&mut settings.n, n.clone());
         let same = |now: &Topology, partition, next: &BucketSettings| {

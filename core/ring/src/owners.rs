@@ -240,12 +240,14 @@ impl<'a> ReplicaSet<'a> {
     /// them may have missed acknowledged writes.
     #[must_use]
     pub fn must_copy(&self, node: NodeNumber) -> bool {
-        let (present, next) = (self.present(), self.following());
+        let present = self.present();
+        let next = self.following();
         next.contains(&node) && (!present.contains(&node) || self.may_miss(&present, &next))
     }
 
     fn may_miss(&self, present: &Nodes, next: &Nodes) -> bool {
-        let (before, after) = (self.topology.by_data_centre(present), self.topology.by_data_centre(next));
+        let before = self.topology.by_data_centre(present);
+        let after = self.topology.by_data_centre(next);
         let apart = |before: usize, after: usize| majority(before) + majority(after) <= before;
         let in_one = |(name, nodes): (&&str, &Nodes)| {
             before.get(name).is_some_and(|before| apart(before.len(), nodes.len()))

@@ -246,8 +246,8 @@ impl<'a> MovePlanner<'a> {
     #[must_use]
     pub fn lost_without(&self, node: NodeNumber, by_majority: bool) -> Vec<PartitionId> {
         let is_lost = |partition: PartitionId, bucket: &BucketSettings| {
-            let (owners, is_strong) =
-                (self.topology.replica_set(partition, bucket).present(), bucket.kind == Kind::Strong);
+            let owners = self.topology.replica_set(partition, bucket).present();
+            let is_strong = bucket.kind == Kind::Strong;
             // Fewer owners may lack committed writes. So may a replica that has lost data.
             let needed = if is_strong || by_majority { owners.len() + 1 - majority(owners.len()) } else { 1 };
             let has_data = |owner: &&NodeNumber| {

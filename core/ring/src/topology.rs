@@ -296,7 +296,8 @@ impl Topology {
     #[must_use]
     pub fn share(&self, node: NodeNumber) -> f64 {
         let Some(bucket) = self.buckets.values().next() else { return 0.0 };
-        let (mut held, mut all) = (0u32, 0u32);
+        let mut held = 0u32;
+        let mut all = 0u32;
         for partition in self.partition_ids() {
             for owner in self.replica_set(partition, bucket).present() {
                 all += 1;
@@ -396,7 +397,8 @@ impl Topology {
     }
 
     fn check_order(&self, placement: &Placement, partitions: usize) -> Result<()> {
-        let (lists, order) = (&placement.lists, &placement.order);
+        let lists = &placement.lists;
+        let order = &placement.order;
         let fault = || Error::invalid("the order of data centres does not fit their lists");
         if lists.len() == 1 && order.is_empty() {
             let empty = lists.values().flatten().any(Vec::is_empty);

@@ -53,8 +53,8 @@ fn placement(name: &str, previous: &Placement, members: &[Member]) -> (Value, Pl
     let nodes = |nodes: &[NodeNumber]| nodes.iter().map(|node| node.0).collect::<Vec<_>>();
     let of = |replicas: &Replicas| -> Vec<Value> {
         let row = |at: u16| {
-            let (owners, rest) =
-                (placement.owners(PartitionId(at), replicas), placement.fallbacks(PartitionId(at), replicas));
+            let owners = placement.owners(PartitionId(at), replicas);
+            let rest = placement.fallbacks(PartitionId(at), replicas);
             json!({ "owners": nodes(&owners), "fallbacks": nodes(&rest) })
         };
         (0..8).map(row).collect()
@@ -118,7 +118,8 @@ fn the_behaviour_cases_are_the_vectors() {
             .unwrap()
             .iter()
             .filter_map(|vector| {
-                let (bucket, key) = (vector["bucket"].as_u64()?, vector["key"].as_str()?.to_owned());
+                let bucket = vector["bucket"].as_u64()?;
+                let key = vector["key"].as_str()?.to_owned();
                 // The empty key is invalid, and no test creates 2^32 buckets.
                 let reachable = bucket <= 1 && !key.is_empty();
                 reachable.then(|| (bucket, key, vector["partitions"][&count].as_u64().unwrap()))

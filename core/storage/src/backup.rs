@@ -217,7 +217,8 @@ pub fn list(directory: &Path) -> Result<Vec<(String, u64)>> {
         let fault = |error| Error::io(path.display(), error);
         for entry in fs::read_dir(&path).map_err(fault)? {
             let entry = entry.map_err(fault)?;
-            let (name, kind) = (folder.join(entry.file_name()), entry.metadata().map_err(fault)?);
+            let name = folder.join(entry.file_name());
+            let kind = entry.metadata().map_err(fault)?;
             if kind.is_dir() {
                 folders.push(name);
             } else {
@@ -239,7 +240,8 @@ pub fn check_tables(directory: &Path, files: &[FileSum]) -> Result<()> {
     let sums: BTreeMap<&Path, &str> =
         files.iter().map(|file| (Path::new(&file.path), file.xxh3.as_str())).collect_map();
     for (table, checksum) in disk::tables_in(&data_of(directory))? {
-        let (path, sum) = (Path::new(DATA).join(table), hex(&checksum.to_be_bytes()));
+        let path = Path::new(DATA).join(table);
+        let sum = hex(&checksum.to_be_bytes());
         if sums.get(path.as_path()) != Some(&sum.as_str()) {
             let text = format!(
                 "{} differs from what this node wrote: its disk is damaged. Back up another node, and check \
@@ -279,7 +281,8 @@ impl Summing {
             IoErrorKind::NotFound => Error::corrupt(format!("{} is missing from the backup", path.display())),
             _ => Error::io(path.display(), error),
         })?;
-        let (name, hash) = (name.to_owned(), Xxh3::new());
+        let name = name.to_owned();
+        let hash = Xxh3::new();
         Ok(Self { path, name, file, hash, bytes: 0, chunk: vec![0; CHUNK] })
     }
 
@@ -329,7 +332,8 @@ pub fn check(directory: &Path, found: &FileSum, expected: &FileSum) -> Result<()
 /// `Io`, `StorageFull`.
 pub fn unpack(directory: &Path, manifest: &Manifest, to: &Path) -> Result<()> {
     for file in &manifest.files {
-        let (from, target) = (directory.join(&file.path), to.join(&file.path));
+        let from = directory.join(&file.path);
+        let target = to.join(&file.path);
         let fault = |error| Error::io(target.display(), error);
         if let Some(folder) = target.parent() {
             DirBuilder::new().recursive(true).mode(0o700).create(folder).map_err(fault)?;

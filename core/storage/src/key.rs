@@ -222,7 +222,8 @@ mod tests {
 
     #[test]
     fn a_hint_key_comes_apart_as_it_was_made() {
-        let (owner, partition) = (NodeNumber(0x0102_0304), PartitionId(5));
+        let owner = NodeNumber(0x0102_0304);
+        let partition = PartitionId(5);
         let key = hint_key(owner, partition, Some((BucketId(6), b"user")));
         assert_eq!(&key[..], b"\x02\x01\x02\x03\x04\0\x05\0\0\0\x06user");
         let user = Bytes::from_static(b"user");

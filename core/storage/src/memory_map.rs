@@ -19,7 +19,8 @@ pub(super) enum PendingWrite {
 impl PendingWrite {
     /// Applies the change to a map. Returns the bytes added and removed.
     pub(super) fn apply_to(self, map: &mut Map) -> (u64, u64) {
-        let (mut came, mut went) = (0, 0);
+        let mut came = 0;
+        let mut went = 0;
         match self {
             Self::Batch(batch) => {
                 for Operation { key, value } in batch.into_operations() {

@@ -258,7 +258,8 @@ fn live(engine: &dyn Engine, model: &mut Model, step: Step) {
 }
 
 fn scan(engine: &dyn Engine, model: &Model, (from, to): (u16, u16), items: usize, bytes: usize) {
-    let (from, to) = (model.key(from), model.key(to));
+    let from = model.key(from);
+    let to = model.key(to);
     let page = engine.scan(&from, &to, items, bytes).unwrap();
     let mut expected = Vec::new();
     let mut size = 0;

@@ -45,7 +45,8 @@ impl Ord for TreeKey {
         let word =
             |bytes: &[u8], at| bytes.split_at(at).1.first_chunk().map_or(0, |word| u64::from_be_bytes(*word));
         for at in [0, 8, 16, 24, Self::INLINE_BYTES - 8] {
-            let (one, other) = (word(one, at), word(other, at));
+            let one = word(one, at);
+            let other = word(other, at);
             if one != other {
                 return one.cmp(&other);
             }

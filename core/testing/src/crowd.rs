@@ -139,9 +139,11 @@ impl Crowd {
     }
 
     fn turn(&mut self, node: NodeNumber) {
-        let (now, random) = (self.now, &mut self.random);
+        let now = self.now;
+        let random = &mut self.random;
         let Some(members) = self.members.get_mut(&node) else { return };
-        let (epoch, address) = (members.own().epoch, members.own().address.clone());
+        let epoch = members.own().epoch;
+        let address = members.own().address.clone();
         members.beat(epoch, &address, 0, BTreeSet::new(), Vec::new());
         members.judge(now);
         let peers = members.peers(now, |bound| random.next_u64() % bound.max(1));
@@ -171,7 +173,8 @@ impl Crowd {
     }
 
     fn converse(&mut self, node: NodeNumber, peer: NodeNumber) {
-        let (now, mut refused) = (self.now, 0);
+        let now = self.now;
+        let mut refused = 0;
         let random = &mut self.random;
         let mut draw = |bound: u64| random.next_u64() % bound.max(1);
         let Some(syn) = self.members.get_mut(&node).map(|members| members.syn(&mut draw)) else { return };

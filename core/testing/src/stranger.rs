@@ -50,7 +50,8 @@ pub async fn dial(
     node: &Node,
     hello: Hello,
 ) -> Result<Arc<Connection>> {
-    let (limits, deadline) = (Limits::default(), env.deadline(CONNECT_TIMEOUT));
+    let limits = Limits::default();
+    let deadline = env.deadline(CONNECT_TIMEOUT);
     let address = node.address().unwrap_or_default();
     Connection::dial(env, transport, address, hello, None, limits, deadline).await
 }

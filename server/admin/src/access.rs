@@ -173,7 +173,8 @@ mod tests {
             let headers = [("host", "localhost"), json, ("authorization", token)];
             asked(Some(Tokens::open(file.path()).unwrap()), right, &headers)
         };
-        let (unknown, forbidden) = (Err(StatusCode::UNAUTHORIZED), Err(StatusCode::FORBIDDEN));
+        let unknown = Err(StatusCode::UNAUTHORIZED);
+        let forbidden = Err(StatusCode::FORBIDDEN);
         for (token, watches, administers) in [
             ("", unknown, unknown),
             ("Bearer nobody", unknown, unknown),

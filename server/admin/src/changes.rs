@@ -46,7 +46,8 @@ pub(super) struct Changed {
 impl Changes {
     /// Returns the keys that have changed last, with the beginning of their present values.
     pub(super) async fn recent(&self, node: &Node, bucket: &str, prefix: &str) -> Result<Vec<Changed>> {
-        let (range, bucket) = ((bucket.to_owned(), prefix.to_owned()), node.bucket(bucket));
+        let range = (bucket.to_owned(), prefix.to_owned());
+        let bucket = node.bucket(bucket);
         let Some(keys) = self.take(node, &range) else {
             let names = bucket.subscribe_keys(range.1.clone()).await?;
             let mut all = self.0.lock();
@@ -79,7 +80,8 @@ impl Changes {
         let mut all = self.0.lock();
         let index = all.iter().position(|followed| followed.range == *range)?;
         let mut followed = all.remove(index)?;
-        let (now_ms, recent) = (node.env().unix_ms(), &mut followed.recent);
+        let now_ms = node.env().unix_ms();
+        let recent = &mut followed.recent;
         // The limit ends the loop even if names arrive faster than it takes them.
         for name in std::iter::from_fn(|| followed.names.buffered()).take(1 << 16) {
             recent.retain(|(key, _)| *key != name.channel);

@@ -48,7 +48,8 @@ impl History {
         let mut operations = BTreeMap::new();
         for (operation, latency) in now {
             let last = kept.last.entry(operation).or_default();
-            let (done, failed) = (latency.done.since(&last.done), latency.failed.since(&last.failed));
+            let done = latency.done.since(&last.done);
+            let failed = latency.failed.since(&last.failed);
             if done.count() + failed.count() > 0 {
                 operations.insert(operation.name(), Pace::of(&done, &failed, after));
             }
@@ -89,7 +90,8 @@ mod tests {
 
     #[test]
     fn each_point_covers_one_interval_and_the_oldest_are_dropped() {
-        let (history, reads) = (History::default(), Histogram::default());
+        let history = History::default();
+        let reads = Histogram::default();
         let latency = || {
             vec![(Operation::Read, OperationLatency { done: reads.read(), ..OperationLatency::default() })]
         };

@@ -141,7 +141,8 @@ impl Page {
             history,
             changes,
         });
-        let (recorded, until) = (Arc::clone(&shared), open.clone());
+        let recorded = Arc::clone(&shared);
+        let until = open.clone();
         node.env().spawn(async move {
             let _ended = until.run_until_cancelled(record(&recorded)).await;
         });
@@ -192,7 +193,8 @@ async fn accept(shared: &Arc<Shared>, listener: &TcpListener, open: &Cancellatio
         let Ok(permit) = connections.take(Some(address)) else { continue };
         let peer = Peer { permit, address, charge: OnceLock::new() };
         close_in_children(&stream);
-        let (shared, open) = (Arc::clone(shared), open.clone());
+        let shared = Arc::clone(shared);
+        let open = open.clone();
         env.spawn(async move {
             tokio::select! {
                 biased;

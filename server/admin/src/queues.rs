@@ -29,8 +29,8 @@ pub async fn queues(store: &Store, bucket: Option<&str>, limit: usize) -> Result
     let mut rows = Vec::new();
     for bucket in bucket.map_or_else(|| strong.collect(), |name| vec![name.to_owned()]) {
         for (name, stats) in store.bucket(&bucket).queues((limit - rows.len()) as u64).await? {
-            let (QueueStats { waiting, claimed, dead, age }, name) =
-                (stats, String::from_utf8_lossy(&name).into());
+            let QueueStats { waiting, claimed, dead, age } = stats;
+            let name = String::from_utf8_lossy(&name).into();
             let age_ms = u64::try_from(age.as_millis()).unwrap_or(u64::MAX);
             rows.push(QueueRow { bucket: bucket.clone(), name, waiting, claimed, dead, age_ms });
         }

@@ -182,7 +182,8 @@ type Admitted = (&'static Route, Option<Grant>);
 
 /// Finds the route of a request, and checks that its sender may use it.
 fn admit(shared: &Shared, request: &Request<Incoming>) -> Result<Admitted, Box<Answer>> {
-    let (path, headers) = (request.uri().path(), request.headers());
+    let path = request.uri().path();
+    let headers = request.headers();
     let here: Vec<&Route> = ROUTES.iter().filter(|route| route.path == path).collect();
     let method = if request.method() == Method::HEAD { "GET" } else { request.method().as_str() };
     let Some(route) = here.iter().find(|route| route.method == method) else {
@@ -213,7 +214,8 @@ async fn carry_out(
     account: Arc<Account>,
     request: Request<Incoming>,
 ) -> Result<Answer, Refused> {
-    let ((head, body), path) = (request.into_parts(), route.path);
+    let (head, body) = request.into_parts();
+    let path = route.path;
     let query = || Query::parse(head.uri.query().unwrap_or_default());
     if route.right == Right::Probe {
         // Probes take no memory from the account, so they never fail because of others at their address.
@@ -252,7 +254,8 @@ fn asker(token: Option<&str>) -> String {
 /// Counts a denied request and logs it at increasing intervals. An admin request with a known token is always
 /// logged.
 fn note(shared: &Shared, route: &Route, refused: &Refused) {
-    let (path, reason) = (route.path, refused.message.as_str());
+    let path = route.path;
+    let reason = refused.message.as_str();
     let telling = shared.refusals.note("page_access", &format!("{path}: {reason}"));
     if route.right == Right::Administer && (telling || refused.token.is_some()) {
         let by = asker(refused.token.as_deref());

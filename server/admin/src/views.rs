@@ -95,7 +95,8 @@ pub(super) async fn ring(node: &Node, bucket: &str) -> Result<Ring> {
     };
     let topology = node.topology().ok_or_else(no_cluster)?;
     let bucket = node.bucket(bucket);
-    let (owners, leaders) = (bucket.owners()?, bucket.leaders().await?);
+    let owners = bucket.owners()?;
+    let leaders = bucket.leaders().await?;
     let number = |id: &String| topology.member_with_id(id).map(|member| member.number.0);
     let moving = topology.partition_ids().filter(|partition| !topology.is_at_rest(*partition));
     Ok(Ring {
@@ -133,7 +134,9 @@ pub(super) async fn siblings(node: &Node, bucket: &str, after: Option<Vec<u8>>) 
     let limit = if is_strong { 0 } else { LOOKED_AT_MAX };
     let options = ScanOptions { start: start.into(), limit: Some(limit), read, ..Default::default() };
     let mut scan = node.bucket(bucket).scan(options);
-    let (mut looked_at, mut last, mut keys) = (0, Bytes::new(), Vec::new());
+    let mut looked_at = 0;
+    let mut last = Bytes::new();
+    let mut keys = Vec::new();
     while let Some(item) = scan.next().await? {
         looked_at += 1;
         // Copy the key, because it shares its memory with a whole page of values.

@@ -18,7 +18,8 @@ pub(super) fn backup(Backup { file, path, client }: &Backup) -> Outcome {
     }
     let is_stream = file == Path::new("-") || !Replacement::suits(file);
     Builder::new_current_thread().enable_all().build()?.block_on(async {
-        let (out, job) = (Output::new(client.json), connect(client).await?.backup_file(file).await?);
+        let out = Output::new(client.json);
+        let job = connect(client).await?.backup_file(file).await?;
         tokio::select! {
             biased;
             // Ending the runtime removes the temporary file.

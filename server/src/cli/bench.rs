@@ -75,7 +75,8 @@ pub(super) async fn run(client: Client, out: Output, wanted: Bench) -> Outcome {
     }
     let took = send(&load, &mut progress).await;
     progress.end();
-    let (reads, writes) = (load.reads.lock(), load.writes.lock());
+    let reads = load.reads.lock();
+    let writes = load.writes.lock();
     if reads.micros.is_empty()
         && writes.micros.is_empty()
         && let Some(error) = load.last_error.lock().take()
@@ -100,7 +101,8 @@ pub(super) async fn run(client: Client, out: Output, wanted: Bench) -> Outcome {
 
 /// Starts all requests on schedule and waits for the last one. Returns the total time.
 async fn send(load: &Arc<Load>, progress: &mut Progress) -> Duration {
-    let (rate, lasting) = (load.wanted.rate, load.wanted.lasting);
+    let rate = load.wanted.rate;
+    let lasting = load.wanted.lasting;
     let all = u64::try_from(lasting.as_nanos() * u128::from(rate) / 1_000_000_000).unwrap_or(u64::MAX).max(1);
     let after = |number: u64| lasting.mul_f64(number as f64 / all as f64);
     let places = Arc::new(Semaphore::new(IN_FLIGHT_MAX as usize));
@@ -185,9 +187,10 @@ impl Seen {
     fn row(&self, name: &str, took: Duration) -> [String; 9] {
         let [half, most, slow, slowest] = PERCENTILES
             .map(|(_, percentile)| format!("{:.2} ms", ms(self.micros.value_at_percentile(percentile))));
-        let (done, a_second) = (self.micros.len().to_string(), format!("{:.0}", self.a_second(took)));
-        let (failed, max) =
-            (self.failed.values().sum::<u64>().to_string(), format!("{:.2} ms", ms(self.micros.max())));
+        let done = self.micros.len().to_string();
+        let a_second = format!("{:.0}", self.a_second(took));
+        let failed = self.failed.values().sum::<u64>().to_string();
+        let max = format!("{:.2} ms", ms(self.micros.max()));
         [name.to_owned(), done, a_second, failed, half, most, slow, slowest, max]
     }
 }

@@ -169,7 +169,9 @@ impl Drop for Clearing {
 async fn clear(client: &Client, out: Output, name: &str) -> Outcome {
     // Created before the progress bar, so that its message is printed after the bar has ended.
     let mut clearing = Clearing { out, keys: AtomicU64::new(0), ended: false };
-    let (bucket, progress, whole) = (client.bucket(name), Progress::new(out), Whole::default());
+    let bucket = client.bucket(name);
+    let progress = Progress::new(out);
+    let whole = Whole::default();
     let count = whole.count(&bucket, progress.is_seen());
     let shown = keys_so_far(progress, |keys| whole.share(keys));
     let advance = |keys: u64| {
@@ -200,7 +202,9 @@ fn list(buckets: &[BucketSettings], out: Output) -> Outcome {
     let heads =
         ["name", "kind", "n", "ttl", "local reads", "r", "w", "sloppy", "resolver"].map(str::to_owned);
     let row = |bucket: &BucketSettings| {
-        let (name, kind, n) = (bucket.name.clone(), text(&bucket.kind), text(&bucket.n));
+        let name = bucket.name.clone();
+        let kind = text(&bucket.kind);
+        let n = text(&bucket.n);
         let kind = if bucket.colocated { format!("{kind}, colocated") } else { kind };
         let kind = bucket.max_bytes.map_or(kind.clone(), |bytes| format!("{kind}, cache of {bytes} bytes"));
         let ttl = bucket.ttl_ms.map_or_else(|| "never".to_owned(), |ttl| format!("{ttl} ms"));

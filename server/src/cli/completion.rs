@@ -80,7 +80,9 @@ impl Completion {
 
 /// Parses the words before the cursor according to the command grammar.
 fn candidates(grammar: &Command, before: &[String], begun: &str) -> Candidates {
-    let (mut command, mut arguments, mut open) = (grammar, 0, None::<&Arg>);
+    let mut command = grammar;
+    let mut arguments = 0;
+    let mut open = None::<&Arg>;
     let mut candidates = Candidates::default();
     for word in before {
         if let Some(option) = open.take() {
@@ -91,7 +93,8 @@ fn candidates(grammar: &Command, before: &[String], begun: &str) -> Candidates {
             open = command.get_arguments().find(|option| is_called(option, word));
             open = open.filter(|option| option.get_action().takes_values());
         } else if let Some(inner) = command.find_subcommand(word) {
-            (command, arguments) = (inner, 0);
+            command = inner;
+            arguments = 0;
         } else {
             arguments += 1;
         }
@@ -119,7 +122,8 @@ fn is_called(option: &Arg, word: &str) -> bool {
 
 /// Returns the start of the last word: after the last space outside quotes.
 fn last_word(line: &str) -> usize {
-    let (mut start, mut quote) = (0, None);
+    let mut start = 0;
+    let mut quote = None;
     for (at, letter) in line.char_indices() {
         match quote {
             Some(open) if open == letter => quote = None,

@@ -110,7 +110,8 @@ async fn show(demo: &Demo) -> Outcome {
         ..BucketSettings::eventual("carts", Replicas::Count(3))
     };
     client.create_bucket(carts).await?;
-    let (env, seen) = (Env::system(Handle::current())?, Arc::<Seen>::default());
+    let env = Env::system(Handle::current())?;
+    let seen = Arc::<Seen>::default();
     for node in (0..NODES).flat_map(|node| [node; CUSTOMERS]) {
         env.spawn(order(env.clone(), Arc::clone(&cluster), Arc::clone(&seen), node));
         env.spawn(shop(env.clone(), Arc::clone(&cluster), Arc::clone(&seen), node));
@@ -118,7 +119,9 @@ async fn show(demo: &Demo) -> Outcome {
     env.spawn(listen(client, Arc::clone(&seen)));
     let end = demo.timeout.map(|timeout| env.deadline(timeout));
     let screen = Screen::new(Output::new(demo.json))?;
-    let (mut cut, mut next_tick, mut past) = (false, env.deadline(TICK), VecDeque::new());
+    let mut cut = false;
+    let mut next_tick = env.deadline(TICK);
+    let mut past = VecDeque::new();
     while !end.is_some_and(Deadline::passed) {
         match key_before(&env, next_tick).await {
             None => {
@@ -181,7 +184,8 @@ async fn shop(env: Env, cluster: Arc<Cluster>, seen: Arc<Seen>, index: usize) {
     let Some(customers) = seen.customers.get(index) else { return };
     loop {
         if let Ok(node) = cluster.node(index) {
-            let (cart, item) = (env.random_below(CARTS), env.random_below(ITEMS).to_string());
+            let cart = env.random_below(CARTS);
+            let item = env.random_below(ITEMS).to_string();
             let merging = Arc::clone(&seen);
             let merge = move |siblings: &[Value]| -> Result<Option<Bytes>> {
                 if siblings.len() > 1 {
@@ -253,7 +257,8 @@ impl View {
             orders: customers.orders.take(),
             carts: customers.carts.take(),
         };
-        let (mut hints_pending, mut healthy) = (0, true);
+        let mut hints_pending = 0;
+        let mut healthy = true;
         for node in nodes.iter().flatten() {
             let status = node.status().await.ok();
             let members = status.iter().flat_map(|status| &status.members);
@@ -320,7 +325,8 @@ fn lines(past: &VecDeque<View>, events: &VecDeque<String>) -> Vec<String> {
             CUT => Look::Warning,
             _ => Look::Bad,
         };
-        let (orders, carts) = (&node.orders, &node.carts);
+        let orders = &node.orders;
+        let carts = &node.carts;
         let loads = [orders.per_second, orders.refused, carts.per_second, carts.refused];
         let loads = loads.map(|load| load.to_string());
         let loads = columns(node.state, loads.each_ref().map(String::as_str));

@@ -287,7 +287,8 @@ pub(super) async fn get(client: Client, out: Output, get: Get) -> Outcome {
 pub(super) async fn put(client: Client, out: Output, put: Put) -> Outcome {
     let context = put.context.as_deref().map(bytes_of).transpose()?.map(Context::from_bytes);
     let condition = put.conditions.chosen();
-    let (ttl, retry) = (expiry(put.ttl), put.repeat.retry);
+    let ttl = expiry(put.ttl);
+    let retry = put.repeat.retry;
     let options = WriteOptions { ttl, condition, context, retry, ..write_options(&put.level)? };
     let value = input(put.value)?;
     let receipt = client.bucket(&put.level.bucket).put(put.key, value).options(options).await?;
@@ -307,7 +308,8 @@ fn receipt_shown(out: Output, receipt: &Receipt) -> Outcome {
 }
 
 pub(super) async fn delete(client: Client, out: Output, delete: Delete) -> Outcome {
-    let (condition, retry) = (delete.conditions.chosen(), delete.repeat.retry);
+    let condition = delete.conditions.chosen();
+    let retry = delete.repeat.retry;
     let options = WriteOptions { condition, retry, ..write_options(&delete.level)? };
     let receipt = client.bucket(&delete.level.bucket).delete(delete.key).options(options).await?;
     receipt_shown(out, &receipt)
@@ -465,7 +467,9 @@ pub(super) async fn export(client: Client, out: Output, export: &Export) -> Outc
         }
         None => Box::new(BufWriter::new(io::stdout())),
     };
-    let (bucket, progress, whole) = (client.bucket(&export.bucket), Progress::new(out), Whole::default());
+    let bucket = client.bucket(&export.bucket);
+    let progress = Progress::new(out);
+    let whole = Whole::default();
     let count = whole.count(&bucket, progress.is_seen());
     let written = keys_so_far(progress, |keys| whole.share(keys));
     let keys = tokio::select! {
@@ -486,7 +490,8 @@ pub(super) async fn export(client: Client, out: Output, export: &Export) -> Outc
 }
 
 pub(super) async fn import(client: Client, out: Output, import: &Import) -> Outcome {
-    let (read, mut whole) = (Arc::<AtomicU64>::default(), 0);
+    let read = Arc::<AtomicU64>::default();
+    let mut whole = 0;
     let mut source: Box<dyn BufRead + Send> = match &import.file {
         Some(path) => {
             let file = File::open(path).map_err(file_fault(path))?;

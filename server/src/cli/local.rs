@@ -149,7 +149,8 @@ pub(super) fn restore(path: &Path, options: &ClientOptions, directories: &[PathB
 }
 
 fn ask(path: &Path, options: &ClientOptions, request: &LocalRequest) -> Outcome {
-    let (out, timeout) = (Output::new(options.json), options.timeout.unwrap_or(SILENCE_MAX));
+    let out = Output::new(options.json);
+    let timeout = options.timeout.unwrap_or(SILENCE_MAX);
     let socket = path.join(SOCKET);
     let reached = SocketPath::new(&socket).and_then(|socket| UnixStream::connect(&*socket));
     let mut stream = reached

@@ -132,9 +132,11 @@ impl Lock {
         }
         let foreground = is_foreground();
         // Before the command starts, so that no signal ends this program alone.
-        let (mut signals, mut child_ended) = (Signals::new(foreground)?, signal(SignalKind::child())?);
+        let mut signals = Signals::new(foreground)?;
+        let mut child_ended = signal(SignalKind::child())?;
         // `check` fails while a tenth of the ttl is left. The next check and SIGKILL both fit into this time.
-        let (interval, grace) = (self.ttl / 40, GRACE_MAX.min(self.ttl / 20));
+        let interval = self.ttl / 40;
+        let grace = GRACE_MAX.min(self.ttl / 20);
         let mut watchdog = Watchdog::start(grace, foreground)
             .map_err(|error| Error::io("cannot start a watchdog with /bin/sh", error))?;
         let group = watchdog.group();

@@ -110,7 +110,8 @@ fn carry_out(command: Command) -> Outcome {
         Command::Error(kind) => errors::tell(&kind),
         Command::Settings(common) => reference::print(&common),
         Command::Completions(asked) => {
-            let (out, mut script) = (Output::new(asked.common.json), Vec::new());
+            let out = Output::new(asked.common.json);
+            let mut script = Vec::new();
             clap_complete::generate(asked.shell, &mut Arguments::command(), "ringkeep", &mut script);
             if out.json {
                 return Ok(out.value(&String::from_utf8_lossy(&script))?);
@@ -145,7 +146,8 @@ async fn ask(client: Client, out: Output, command: RingCommand) -> Outcome {
         RingCommand::Alter(alter) => jobs::alter(&client, out, &alter).await,
         RingCommand::Leave(leave) => jobs::leave(client, out, leave).await,
         RingCommand::Remove(remove) => {
-            let (id, patience) = (&remove.member.id, remove.member.client.timeout);
+            let id = &remove.member.id;
+            let patience = remove.member.client.timeout;
             jobs::follow(client.remove(id, remove.force).await?, out, patience).await
         }
         RingCommand::Recover(_) => jobs::recover(&client, out).await,

@@ -68,7 +68,8 @@ impl Failure {
             }
             Self::Store(error) => {
                 if as_json {
-                    let (code, message) = (error.kind().code(), error.to_string());
+                    let code = error.kind().code();
+                    let message = error.to_string();
                     let maybe_applied = error.maybe_applied();
                     let error = json!({
                         "error": code,

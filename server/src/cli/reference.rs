@@ -10,7 +10,8 @@ use super::outcome::Outcome;
 use super::output::Output;
 
 pub(super) fn print(common: &Common) -> Outcome {
-    let (out, groups) = (Output::new(common.json), Settings::default().groups());
+    let out = Output::new(common.json);
+    let groups = Settings::default().groups();
     if !out.json {
         return Ok(out.line(template(&groups))?);
     }

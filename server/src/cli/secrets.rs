@@ -22,7 +22,8 @@ const RANDOM_BYTES: usize = 32;
 
 /// `ringkeep secret`: prints a new secret.
 pub(super) fn secret(common: &Common) -> Outcome {
-    let (out, secret) = (Output::new(common.json), random()?);
+    let out = Output::new(common.json);
+    let secret = random()?;
     if out.json {
         return Ok(out.value(&json!({ "secret": secret }))?);
     }
@@ -40,7 +41,8 @@ fn random() -> Result<String, Error> {
 /// `ringkeep certs`: creates a certificate authority with one certificate per role, or a certificate for one
 /// member.
 pub(super) fn certs(certs: &Certs) -> Outcome {
-    let (directory, out) = (&certs.directory, Output::new(certs.common.json));
+    let directory = &certs.directory;
+    let out = Output::new(certs.common.json);
     if let Some(id) = &certs.node {
         return certify(directory, id, out);
     }

@@ -112,7 +112,9 @@ impl Log {
         let (lines, receiver) = channel::<String>();
         let (writes, written) = channel::<()>();
         let log = Self { json, env, lines, waiting: Arc::default(), lost: Arc::default() };
-        let (waiting, lost, env) = (Arc::clone(&log.waiting), Arc::clone(&log.lost), log.env.clone());
+        let waiting = Arc::clone(&log.waiting);
+        let lost = Arc::clone(&log.lost);
+        let env = log.env.clone();
         std::thread::Builder::new().name("ringkeep-lines".to_owned()).spawn(move || {
             let _until_it_ends = writes;
             for text in receiver {
@@ -268,7 +270,8 @@ async fn stop(
 
 /// Serves requests until the node ends by itself. Returns the reason.
 async fn serve(node: &Node, gateway: Option<&Gateway>, page: Option<&Page>, log: &Log) -> Error {
-    let (address, redis) = (node.address().unwrap_or_default(), gateway.map(Gateway::address));
+    let address = node.address().unwrap_or_default();
+    let redis = gateway.map(Gateway::address);
     let speaks = redis.map(|redis| format!(", redis on {redis}")).unwrap_or_default();
     let admin = page.map(Page::address);
     let shows = admin.map(|admin| format!(", dashboard on http://{admin}")).unwrap_or_default();

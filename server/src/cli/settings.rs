@@ -112,8 +112,8 @@ mod tests {
         let Command::Serve(serve) = Arguments::parse_from(["ringkeep", "serve"]).command else {
             panic!("serve")
         };
-        let (seeds, secret) =
-            (("RINGKEEP_SEEDS", "a:1"), ("RINGKEEP_SECRET", "0123456789abcdef0123456789abcdef"));
+        let seeds = ("RINGKEEP_SEEDS", "a:1");
+        let secret = ("RINGKEEP_SECRET", "0123456789abcdef0123456789abcdef");
         let listen = |variables: &[(&str, &str)]| {
             let variables = Variables::new(variables.iter().copied());
             gather(&serve, &variables).unwrap().listen.unwrap()

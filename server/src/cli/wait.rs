@@ -27,7 +27,9 @@ struct Obstacle {
 pub(super) async fn run(shared: Option<Client>, out: Output, options: &ClientOptions) -> Outcome {
     let env = Env::system(tokio::runtime::Handle::current())?;
     let deadline = options.timeout.map(|timeout| env.deadline(timeout));
-    let (mut client, mut progress, mut most) = (shared.clone(), Progress::new(out), 1);
+    let mut client = shared.clone();
+    let mut progress = Progress::new(out);
+    let mut most = 1;
     loop {
         let Obstacle { reason, left } = match obstacle(&mut client, options).await {
             Ok(None) => break,

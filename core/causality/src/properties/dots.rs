@@ -33,7 +33,9 @@ enum Step {
 }
 
 fn any_step() -> impl Strategy<Value = Step> {
-    let (at, key, wall) = (0..NODES, 0..KEYS, 0..50_u64);
+    let at = 0..NODES;
+    let key = 0..KEYS;
+    let wall = 0..50_u64;
     prop_oneof![
         8 => (at.clone(), key.clone(), wall.clone(), proptest::bool::ANY)
             .prop_map(|(at, key, wall_ms, blind)| Step::Write { at, key, wall_ms, blind }),
@@ -63,7 +65,8 @@ struct Node {
 
 impl Node {
     fn new(number: u32, wall_ms: u64) -> Self {
-        let (number, hlc) = (NodeNumber(number), Hlc::above(Time(0)));
+        let number = NodeNumber(number);
+        let hlc = Hlc::above(Time(0));
         let mut node = Self { number, hlc, copies: vec![Copy::default(); KEYS], synced: Vec::new() };
         node.renew(wall_ms);
         node.synced.clone_from(&node.copies);

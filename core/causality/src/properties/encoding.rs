@@ -25,7 +25,8 @@ proptest! {
 
     #[test]
     fn merging_bytes_is_merging_records(a in any_record(), b in any_record()) {
-        let (left, right) = (encode(&a), encode(&b));
+        let left = encode(&a);
+        let right = encode(&b);
         let merged = merge(Some(&left), &right).unwrap();
         let expected = a.merge(&b);
         prop_assert_eq!(merged.winner, expected.winner().map(|winner| winner.dot));
@@ -48,7 +49,8 @@ proptest! {
         bucket in any::<u32>(),
     ) {
         let secret = ContextKey([9; 16]);
-        let (cluster, bucket) = (ClusterId(cluster), BucketId(bucket));
+        let cluster = ClusterId(cluster);
+        let bucket = BucketId(bucket);
         let context = crate::CausalContext::from(clock);
         let token = seal(&secret, cluster, bucket, &key, &context);
         prop_assert_eq!(open(&secret, cluster, bucket, &key, &token).unwrap(), context);

@@ -36,7 +36,8 @@ proptest! {
     #[test]
     fn clocks_agree_with_a_map(a in any_clock(), b in any_clock(), dot in any_dot()) {
         let map = |clock: &Clock| clock.iter().collect::<BTreeMap<Actor, Time>>();
-        let (left, right) = (map(&a), map(&b));
+        let left = map(&a);
+        let right = map(&b);
         let mut joined = a.clone();
         joined.join(&b);
         let mut expected = left.clone();

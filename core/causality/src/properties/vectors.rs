@@ -78,7 +78,8 @@ fn value(dot: Dot, bytes: &'static [u8], expires: Option<u64>) -> Sibling {
 }
 
 fn samples() -> Vec<(&'static str, Record)> {
-    let (copy, time) = (0x018b_cfe5_6800_0000, 0x018b_cfe5_6800_0001);
+    let copy = 0x018b_cfe5_6800_0000;
+    let time = 0x018b_cfe5_6800_0001;
     let one = Record::first(value(dot(1, copy, time), b"Ada", None));
     let other = Record::first(value(dot(2, copy + 9, time + 1), b"", Some(1_700_000_060_000)));
     let tombstone = Sibling { dot: dot(3, copy, time + 5), payload: Payload::Tombstone, expires: None };

@@ -72,7 +72,8 @@ mod tests {
 
     #[test]
     fn a_node_that_may_lack_writes_counts_for_writes_and_not_for_reads() {
-        let (topology, all) = (three_nodes(), [1, 2, 3].map(NodeNumber));
+        let topology = three_nodes();
+        let all = [1, 2, 3].map(NodeNumber);
         let forgot = |nodes: &[u32]| {
             let is_sure =
                 |node: NodeNumber, partition| !nodes.contains(&node.0) || partition == PartitionId(0);

@@ -92,7 +92,8 @@ impl<T: Send + 'static, C: Count> QuorumCall<T, C> {
         accept: fn(Response) -> Result<T, Response>,
     ) -> (Self, oneshot::Receiver<Result<Replies<T>>>) {
         let (sender, result) = oneshot::channel();
-        let (replies, newest_epoch) = (Replies::new(), Epoch::default());
+        let replies = Replies::new();
+        let newest_epoch = Epoch::default();
         let state = CallState { tally, replies, newest_epoch, finish: Some(sender), permit: None };
         let call = Self {
             env: coordinator.context.env.clone(),
@@ -221,7 +222,8 @@ impl Coordinator {
             return Answers { replies: BTreeMap::new(), failures: BTreeMap::new(), error: None };
         }
         let (first, later) = coverage.open.split_at(coverage.enough());
-        let (first, later) = (first.to_vec(), later.to_vec());
+        let first = first.to_vec();
+        let later = later.to_vec();
         let (call, mut result) = QuorumCall::new(self, request, deadline, coverage, accept);
         let call = Arc::new(call);
         call.ask(&first);

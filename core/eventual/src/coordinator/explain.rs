@@ -219,7 +219,9 @@ pub fn answer(
         let coordinator = owners.remove(first);
         owners.insert(0, coordinator);
     }
-    let (mut merged, mut counted, mut reasons) = (Record::default(), 0, String::new());
+    let mut merged = Record::default();
+    let mut counted = 0;
+    let mut reasons = String::new();
     for (position, owner) in owners.iter().enumerate() {
         if counted == r {
             break;

@@ -211,7 +211,8 @@ impl Coordinator {
     /// The replies that a level needs. For a sloppy request, fallbacks may stand in for owners.
     fn requirement(&self, name: &str, level: Level, replicas: &KeyReplicas) -> Result<Requirement> {
         let me = self.me();
-        let (topology, settings) = (replicas.topology.as_ref(), replicas.settings());
+        let topology = replicas.topology.as_ref();
+        let settings = replicas.settings();
         let strict = Requirement::of(name, level, topology, settings, replicas.partition, me)?;
         if !replicas.sloppy {
             return Ok(strict);

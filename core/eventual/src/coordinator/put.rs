@@ -256,7 +256,8 @@ impl Coordinator {
     /// and other threads not while it is slow.
     fn may_block(&self, mint: &Mint, request: &WriteRequest) -> bool {
         let reads = || self.context.replica.read_cached(mint.copy, mint.bucket, &mint.key).is_none();
-        let (engine, event_loop) = (self.context.replica.engine(), request.caller == Caller::EventLoop);
+        let engine = self.context.replica.engine();
+        let event_loop = request.caller == Caller::EventLoop;
         let may_wait = !event_loop && !engine.is_slow();
         request.deadline.passed() || event_loop && engine.is_behind() || !may_wait && reads()
     }

@@ -132,8 +132,9 @@ impl Coordinator {
         let deadline = self.context.env.deadline(self.peer_timeout);
         let (apply, owners) = self.repair_of(replicas, request, merged, up_to_date);
         for owner in owners {
-            let (hints, route, key) =
-                (Arc::clone(&self.context.hints), replicas.route(), request.key.clone());
+            let hints = Arc::clone(&self.context.hints);
+            let route = replicas.route();
+            let key = request.key.clone();
             let done = Box::new(move |reply: Result<Response>| {
                 // Only an owner keeps hints; a fallback copy is drained.
                 if is_owner && !matches!(reply, Ok(Response::Applied { .. })) {

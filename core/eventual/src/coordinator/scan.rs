@@ -291,7 +291,9 @@ fn merge_lists(
             keys.push(key, index);
         }
     }
-    let (mut items, mut differing, mut cut) = (Vec::new(), Vec::new(), false);
+    let mut items = Vec::new();
+    let mut differing = Vec::new();
+    let mut cut = false;
     while let Some((key, _)) = keys.first() {
         if bound.as_ref().is_some_and(|bound| key > bound) {
             break;
@@ -300,9 +302,13 @@ fn merge_lists(
             cut = true;
             break;
         }
-        let (key, mut first, mut record) = (key.clone(), None, Record::default());
+        let key = key.clone();
+        let mut first = None;
+        let mut record = Record::default();
         // The members that hold exactly the first record, and whether another one has a different record.
-        let (mut holders, mut differs, mut is_left_out) = (Nodes::new(), false, false);
+        let mut holders = Nodes::new();
+        let mut differs = false;
+        let mut is_left_out = false;
         while let Some((_, index)) = keys.first().filter(|(next, _)| **next == key) {
             let source = &mut sources[index];
             let bytes = std::mem::take(&mut source.record);

@@ -61,7 +61,9 @@ impl Tally {
     /// Creates a tally without replies. `name` is `r` or `w`.
     #[must_use]
     pub fn new(name: &'static str, requirement: Requirement) -> Self {
-        let (answered, failed, asked) = (Nodes::new(), BTreeMap::new(), Nodes::new());
+        let answered = Nodes::new();
+        let failed = BTreeMap::new();
+        let asked = Nodes::new();
         Self { name, requirement, answered, failed, asked, full: false, has_other_failure: false }
     }
 
@@ -140,7 +142,8 @@ impl Count for Tally {
     fn error(&self) -> Error {
         let replicas = self.reasons();
         let there = self.requirement.owners().len();
-        let (needed, received) = (self.requirement.needed(), self.answered.len());
+        let needed = self.requirement.needed();
+        let received = self.answered.len();
         let error = unavailable(self.name, self.whom(), needed, received, there, replicas);
         // One full owner is an ordinary failure. With more, a coordinator that has space reports the same as a full one.
         let lacks_only_space = self.failed.len() > 1 && !self.has_other_failure;
@@ -152,7 +155,8 @@ impl Count for Tally {
     }
 
     fn timeout(&self) -> Error {
-        let (needed, received) = (self.requirement.needed(), self.answered.len());
+        let needed = self.requirement.needed();
+        let received = self.answered.len();
         let replicas = self.reasons();
         let message = format!(
             "the deadline passed: {} needs {needed} {}, {received} answered{}. Check the members with \
@@ -179,7 +183,9 @@ pub struct Coverage {
 
 impl Coverage {
     pub(super) fn new(requirements: Vec<Requirement>, members: impl Iterator<Item = NodeNumber>) -> Self {
-        let (open, answered, failed) = (members.collect(), BTreeSet::new(), BTreeMap::new());
+        let open = members.collect();
+        let answered = BTreeSet::new();
+        let failed = BTreeMap::new();
         Self { requirements, open, answered, failed }
     }
 

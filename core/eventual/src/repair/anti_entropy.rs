@@ -140,7 +140,8 @@ impl AntiEntropy {
     /// # Errors
     /// The error of the first comparison that failed. The others run all the same.
     pub async fn repair_now(&self) -> Result<Exchanged> {
-        let (mut all, mut failed) = (Exchanged::default(), None);
+        let mut all = Exchanged::default();
+        let mut failed = None;
         for (peer, partition) in self.pairs()? {
             match self.exchange.run(partition, peer).await {
                 Ok(exchanged) => {

@@ -292,7 +292,8 @@ impl Collector {
         let Some(bucket_settings) = topology.buckets.get(&bucket) else { return Ok(()) };
         let mut request =
             GcRequest { epoch: topology.epoch, partition, bucket, confirmed: None, order: None, items };
-        let (mut latest, mut behind_ms) = (Time::default(), 0);
+        let mut latest = Time::default();
+        let mut behind_ms = 0;
         for node in self.confirmers(topology, partition, bucket_settings) {
             let asked_ms = self.context.replica.clock.now().unix_ms();
             let GcReplies { answers, now } = self.ask(node, &request).await.map_err(|_| node)?;
@@ -365,7 +366,8 @@ impl Collector {
                 state.ordered += confirmed.request.items.len();
                 confirmed
             };
-            let (partition, keys) = (confirmed.request.partition, confirmed.request.items.len());
+            let partition = confirmed.request.partition;
+            let keys = confirmed.request.items.len();
             if !self.order(confirmed).await {
                 self.context
                     .replica
@@ -390,7 +392,8 @@ impl Collector {
         // Later epochs did not change these owners. Nodes at another epoch refuse to answer.
         request.epoch = topology.epoch;
         let me = self.context.replica.number();
-        let (asked, owners) = (request.items.len(), topology.owners(request.partition, bucket_settings));
+        let asked = request.items.len();
+        let owners = topology.owners(request.partition, bucket_settings);
         // A down owner would keep its record, and the others would need theirs back.
         if owners.iter().any(|owner| self.context.peers.is_down(*owner)) {
             return false;

@@ -336,7 +336,8 @@ impl CrossDcReplicator {
                 return Round::Halted;
             }
         };
-        let (mut took, mut lack) = (BTreeSet::new(), BTreeSet::new());
+        let mut took = BTreeSet::new();
+        let mut lack = BTreeSet::new();
         for (record, hints) in sent.hints.iter().enumerate() {
             let mask = confirmed.get(record).copied().unwrap_or_default();
             for (owner, (hint, noted)) in hints.iter().enumerate() {

@@ -192,7 +192,8 @@ impl Drain {
         so_far.owners.retain(|owner, before| memories.get(owner).is_none_or(|now| now == before));
         let lacking: BTreeSet<_> =
             owners.iter().copied().filter(|owner| !so_far.owners.contains_key(owner)).collect();
-        let (mark, sent) = (so_far.mark, so_far.sent);
+        let mark = so_far.mark;
+        let sent = so_far.sent;
         if !lacking.is_empty() {
             self.context.replica.fallbacks().note_lacking(partition, mark, lacking);
             return Ok(());

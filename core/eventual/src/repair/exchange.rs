@@ -234,7 +234,8 @@ mod tests {
 
     #[tokio::test]
     async fn waiting_tasks_share_the_next_request_to_sync() {
-        let (syncs, asked) = (Syncs::default(), AtomicU64::new(0));
+        let syncs = Syncs::default();
+        let asked = AtomicU64::new(0);
         let next = || {
             syncs.next(async {
                 let start = asked.fetch_add(1, Ordering::Relaxed) + 1;

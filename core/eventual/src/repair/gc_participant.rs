@@ -103,7 +103,8 @@ impl GcParticipant {
 
     /// Whether this node may still have the bucket as a former owner. A move does not wait for one that is down.
     fn has_stray_copy(&self, topology: &Topology, request: &GcRequest) -> bool {
-        let (replica, partition) = (&self.context.replica, request.partition);
+        let replica = &self.context.replica;
+        let partition = request.partition;
         let has_bucket = || {
             replica.leftover_buckets(topology, partition).is_none_or(|left| left.contains(&request.bucket))
         };

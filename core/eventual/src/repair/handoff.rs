@@ -115,8 +115,10 @@ impl Handoff {
 
     /// Sends the current records of hinted keys in batches.
     async fn send_page(&self, owner: NodeNumber, page: Hinted, flight: &Arc<Flight>) {
-        let (mut batcher, mut hints) = (Batcher::default(), Hinted::new());
-        let (mut began, mut is_unreadable) = (self.context.env.now(), false);
+        let mut batcher = Batcher::default();
+        let mut hints = Hinted::new();
+        let mut began = self.context.env.now();
+        let mut is_unreadable = false;
         for (number, (hint, noted)) in (1..).zip(page) {
             let full = match self.context.resolve(&hint, noted, flight.heard()) {
                 Ok(HintState::Record { route, captured, record }) => {
@@ -156,7 +158,8 @@ impl Handoff {
         if flight.halted.load(Ordering::Acquire) {
             return;
         }
-        let (flight, deadline) = (Arc::clone(flight), self.context.env.deadline(self.peer_timeout));
+        let flight = Arc::clone(flight);
+        let deadline = self.context.env.deadline(self.peer_timeout);
         let done = Box::new(move |reply| {
             flight.take(&hints, reply);
             drop(permits);

@@ -162,7 +162,8 @@ impl HandoffScheduler {
 
     /// Runs until the environment stops.
     pub async fn run(self: Arc<Self>) {
-        let (mut judged, mut review) = (None, self.context.env.deadline(RECOVERY_INTERVAL));
+        let mut judged = None;
+        let mut review = self.context.env.deadline(RECOVERY_INTERVAL);
         loop {
             let epoch = current(self.context.source.as_ref()).ok().map(|topology| topology.epoch);
             if judged != epoch || review.passed() {
@@ -237,7 +238,8 @@ impl HandoffScheduler {
 
     async fn compare(&self, partition: PartitionId, owner: NodeNumber) -> bool {
         let Ok(topology) = current(self.context.source.as_ref()) else { return false };
-        let (mark, copy) = (self.context.hints.mark(), self.actor(partition));
+        let mark = self.context.hints.mark();
+        let copy = self.actor(partition);
         if !self.others(&topology, partition).contains(&owner) {
             // One of the two no longer owns the partition. Compare with the current owners, which may lack
             // the same writes.
@@ -354,7 +356,8 @@ impl HandoffScheduler {
     /// The other owners of a partition, over all eventual buckets that this node owns there.
     pub(super) fn others(&self, topology: &Topology, partition: PartitionId) -> BTreeSet<NodeNumber> {
         let me = self.context.replica.number();
-        let (mut others, mut replicas) = (BTreeSet::new(), Vec::new());
+        let mut others = BTreeSet::new();
+        let mut replicas = Vec::new();
         for bucket in eventual(topology) {
             // Most buckets have the same replica count, and so the same owners.
             let counts = (bucket.n_at(partition), &bucket.n);

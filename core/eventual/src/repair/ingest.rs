@@ -71,9 +71,11 @@ impl Exchange {
 
     async fn store(&self, batch: &Ingest) -> Result<Vec<bool>, Refusal> {
         let Ingest { route: Route { partition, bucket, .. }, captured, ref records } = *batch;
-        let (replica, mut began) = (&self.context.replica, self.context.env.now());
+        let replica = &self.context.replica;
+        let mut began = self.context.env.now();
         let others = replica.ingest(partition, bucket, records, captured)?;
-        let (mut confirmed, mut last) = (vec![true; records.len()], Lsn::default());
+        let mut confirmed = vec![true; records.len()];
+        let mut last = Lsn::default();
         for (number, indexes) in others.chunks(LOOKUPS_MAX).enumerate() {
             if number > 0 {
                 self.rest(began).await;

@@ -144,7 +144,8 @@ impl Exchange {
         let Some((ours, theirs)) = self.trees(&topology, pair, exchanged).await? else { return Ok(false) };
         let buckets: BTreeSet<BucketId> = ours.keys().chain(theirs.keys()).copied().collect();
         for bucket in buckets {
-            let (our, their) = (ours.get(&bucket), theirs.get(&bucket));
+            let our = ours.get(&bucket);
+            let their = theirs.get(&bucket);
             let known = match (our, their) {
                 (Some(our), Some(their)) if our.total == their.sum => true,
                 (Some(our), Some(their)) => self.bucket_by_trees(pair, our, their, exchanged).await?,
@@ -335,7 +336,8 @@ impl Exchange {
         (after, until): (&Bytes, &Bytes),
     ) -> Result<(BTreeMap<Bytes, u128>, Bytes)> {
         let regions: BTreeSet<Region> = regions.iter().copied().collect();
-        let (mut found, mut after) = (BTreeMap::new(), after.clone());
+        let mut found = BTreeMap::new();
+        let mut after = after.clone();
         loop {
             let began = self.context.env.now();
             let page = self.context.replica.region_page(partition, bucket, &regions, &after)?;

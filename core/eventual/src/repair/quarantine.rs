@@ -84,7 +84,8 @@ impl Quarantine {
     }
 
     async fn accept(&self, lost: &[Lost]) -> Result<()> {
-        let (replica, ranges) = (&self.context.replica, lost.iter().flat_map(|lost| lost.ranges.clone()));
+        let replica = &self.context.replica;
+        let ranges = lost.iter().flat_map(|lost| lost.ranges.clone());
         let ranges: Vec<Bounds> = ranges.collect();
         let doubted = loop {
             match replica.doubt_copies(&ranges) {
@@ -126,7 +127,8 @@ impl Quarantine {
     /// the newest, as a deleted key must not return. Elsewhere, and in fallback copies, it shows them.
     fn older(&self, copies: &BTreeSet<PartitionId>, strong_damage: Vec<Bounds>) -> Result<Older> {
         let topology = current(self.context.source.as_ref())?;
-        let (replica, mut elsewhere) = (&self.context.replica, false);
+        let replica = &self.context.replica;
+        let mut elsewhere = false;
         let fallbacks = replica.fallbacks().all().into_iter();
         let mut alone = strong_damage;
         alone.extend(fallbacks.map(|(partition, copy)| copy_bounds(partition, copy.generation)));
@@ -224,8 +226,8 @@ mod tests {
 
     #[test]
     fn a_new_owner_holds_nothing_before_it_has_copied() {
-        let (bucket, alone) =
-            (BucketSettings::eventual("default", Replicas::Count(3)), vec![Member::named("one")]);
+        let bucket = BucketSettings::eventual("default", Replicas::Count(3));
+        let alone = vec![Member::named("one")];
         let founded = Topology::found(ClusterId([1; 16]), [2; 16], 8, bucket, alone, true).unwrap();
         let (joined, _) = founded.next().with_member(Member::named("two")).unwrap();
         let joint = joined
@@ -242,7 +244,8 @@ mod tests {
         let is_joint = |partition: &PartitionId| joint.replica_set(*partition, bucket).sets().len() == 2;
         let moving = joint.moves.keys().copied().find(is_joint).unwrap();
         assert_eq!(joint.owners(moving, bucket).len(), 2);
-        let (old, new) = (NodeNumber(1), NodeNumber(2));
+        let old = NodeNumber(1);
+        let new = NodeNumber(2);
         assert!(!is_elsewhere(&joint, moving, bucket, old) && is_elsewhere(&joint, moving, bucket, new));
     }
 }

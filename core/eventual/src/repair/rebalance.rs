@@ -91,7 +91,8 @@ impl Rebalance {
 
     /// Runs until the environment stops.
     pub async fn run(self: Arc<Self>, topologies: Arc<Watched<Option<Arc<Topology>>>>) {
-        let (mut seen, mut rest) = (Epoch::default(), Rest::default());
+        let mut seen = Epoch::default();
+        let mut rest = Rest::default();
         loop {
             // The counter only knows that requests came since the last look, so look often.
             let _idle = self.context.throttle.is_quiet();
@@ -182,7 +183,9 @@ impl Rebalance {
         let is_stray = |(partition, _): &(PartitionId, _)| !topology.moves.contains_key(partition);
         let strays =
             topology.departing.contains_key(&me) && self.context.replica.copies().all().iter().any(is_stray);
-        (report.epoch, report.keeps, report.busy) = (topology.epoch, keeps || strays, busy);
+        report.epoch = topology.epoch;
+        report.keeps = keeps || strays;
+        report.busy = busy;
         let progress = self.progress.lock();
         for (partition, stage) in &topology.moves {
             let since = topology.changed_at(*partition);
@@ -260,14 +263,16 @@ impl Rebalance {
     /// as an owner at an older epoch refuses to list its copy. Existing data is kept: this node may have
     /// reported a complete copy before a restart, so the move can take effect at any time.
     async fn take(&self, partition: PartitionId, since: Epoch) -> Result<()> {
-        let (me, replica) = (self.context.replica.number(), &self.context.replica);
+        let me = self.context.replica.number();
+        let replica = &self.context.replica;
         let turn = self.copying.acquire().await;
         let topology = current(self.context.source.as_ref())?;
         if !is_joint_since(&topology, partition, since) {
             return Ok(());
         }
         let mut met = BTreeSet::new();
-        let (losses, began) = (replica.copies().losses(), replica.copies().get(partition));
+        let losses = replica.copies().losses();
+        let began = replica.copies().get(partition);
         if topology.holders(partition).contains(&me) {
             // This node already owns the partition, for another bucket or in a larger set, and has most of
             // it.
@@ -358,7 +363,8 @@ impl Rebalance {
             true => vec![None],
             false => leftovers.iter().copied().map(Some).collect(),
         };
-        let (mut sent, mut handed) = (0, Vec::new());
+        let mut sent = 0;
+        let mut handed = Vec::new();
         for owner in &owners {
             handed.push((*owner, self.exchange.persist(*owner).await?));
             let _turns = (self.copying.acquire().await, self.turn_with(*owner).await);
@@ -452,7 +458,8 @@ mod tests {
 
     #[test]
     fn unchanged_copies_are_checked_in_each_epoch_and_from_time_to_time() {
-        let (first, second) = (Epoch { era: 0, number: 1 }, Epoch { era: 0, number: 2 });
+        let first = Epoch { era: 0, number: 1 };
+        let second = Epoch { era: 0, number: 2 };
         let mut rest = Rest::default();
         assert!(!rest.passes(first), "a copy that was never checked must not be skipped");
         rest = Rest { epoch: first, left: SKIPS_IDLE };

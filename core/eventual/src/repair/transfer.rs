@@ -102,7 +102,8 @@ impl Exchange {
         bucket: BucketId,
         exchanged: &mut Exchanged,
     ) -> Result<()> {
-        let (everything, mut after) = (BTreeSet::from([Region::WHOLE]), Bytes::new());
+        let everything = BTreeSet::from([Region::WHOLE]);
+        let mut after = Bytes::new();
         loop {
             let page = self.context.replica.region_page(partition, bucket, &everything, &after)?;
             exchanged.compared += page.keys.len() as u64;
@@ -159,7 +160,8 @@ impl Exchange {
                 Delivery::Stored(confirmed) => {
                     exchanged.pushed += confirmed.iter().filter(|has| **has).count() as u64;
                     exchanged.left_out += confirmed.iter().filter(|has| !**has).count() as u64;
-                    (keys, is_repeated) = (rest, false);
+                    keys = rest;
+                    is_repeated = false;
                 }
                 Delivery::Stale(_) if is_repeated => return Err(too_slow(peer)),
                 // The peer's clock may be ahead. Read the records again, and stamp them with its time.
@@ -177,8 +179,10 @@ impl Exchange {
         keys: &'a [Push],
         heard: Time,
     ) -> Result<Option<(Ingest, &'a [Push])>> {
-        let (epoch, replica) = (self.topology()?.epoch, &self.context.replica);
-        let (mut batcher, mut began) = (Batcher::default(), self.context.env.now());
+        let epoch = self.topology()?.epoch;
+        let replica = &self.context.replica;
+        let mut batcher = Batcher::default();
+        let mut began = self.context.env.now();
         for (index, ((bucket, key), theirs)) in keys.iter().enumerate() {
             // The time must be earlier than the read.
             let captured = replica.clock.capture(heard);

@@ -62,7 +62,8 @@ impl Exchange {
     /// # Errors
     /// The error of the first request that failed. Records sent before it stay there.
     pub async fn hand_over(&self, copy: CopyId, bucket: Option<BucketId>, owner: NodeNumber) -> Result<u64> {
-        let (mut exchanged, mut after) = (Exchanged::default(), None);
+        let mut exchanged = Exchanged::default();
+        let mut after = None;
         loop {
             let began = self.context.env.now();
             let query =
@@ -112,7 +113,8 @@ impl Exchange {
         request: PageRequest,
         exchanged: &mut Exchanged,
     ) -> Result<(Vec<PageItem>, Option<Position>)> {
-        let (from, inclusive) = (request.after.clone(), request.inclusive);
+        let from = request.after.clone();
+        let inclusive = request.inclusive;
         let Response::Page { items, more, counts, .. } =
             self.ask(peer, Request::Page(request), exchanged).await?
         else {
@@ -133,7 +135,8 @@ impl Exchange {
     /// # Errors
     /// Errors of the engine.
     pub async fn keep(&self, partition: PartitionId) -> Result<u64> {
-        let (mut kept, mut after) = (0, None);
+        let mut kept = 0;
+        let mut after = None;
         loop {
             let topology = current(self.context.source.as_ref())?;
             let read = self.context.replica.clock.now();

@@ -309,14 +309,16 @@ mod tests {
     }
 
     fn write(replica: &Replica, payload: Payload, copy: CopyId) -> Bytes {
-        let (key, basis) = (Bytes::from_static(b"key"), Basis::Stored);
+        let key = Bytes::from_static(b"key");
+        let basis = Basis::Stored;
         let mint = Mint { copy, bucket: BUCKET, key, payload, expires: None, basis, floor: Time(0) };
         replica.mint(&mint).unwrap().record
     }
 
     fn settled(record: &Bytes) -> Settled {
         let hash = ringkeep_causality::hash_of(record).unwrap();
-        let (key, collect) = (Bytes::from_static(b"key"), Collect::Remove);
+        let key = Bytes::from_static(b"key");
+        let collect = Collect::Remove;
         Settled { partition: PARTITION, bucket: BUCKET, key, hash, collect, lww: true }
     }
 
@@ -360,7 +362,8 @@ mod tests {
     async fn a_collected_record_is_ignored_until_late_copies_can_no_longer_arrive() {
         let (replica, clock) = replica();
         let deleted = write(&replica, Payload::Tombstone, PARTITION.into());
-        let (order, confirmed) = (settled(&deleted), replica.clock.captured());
+        let order = settled(&deleted);
+        let confirmed = replica.clock.captured();
         clock.0.store(confirmed.unix_ms() + LIFE_MS + 1, Ordering::Relaxed);
         assert!(replica.collect(&order, confirmed).unwrap());
 
@@ -383,7 +386,8 @@ mod tests {
     async fn nothing_is_collected_while_an_answer_may_still_be_merged() {
         let (replica, clock) = replica();
         let deleted = write(&replica, Payload::Tombstone, PARTITION.into());
-        let (order, confirmed) = (settled(&deleted), replica.clock.captured());
+        let order = settled(&deleted);
+        let confirmed = replica.clock.captured();
         clock.0.store(confirmed.unix_ms() + LIFE_MS + 1, Ordering::Relaxed);
         let pending = replica.locks.begin_fetch(BUCKET, b"key", replica.clock.now());
         assert!(!replica.collect(&order, confirmed).unwrap());
@@ -404,7 +408,8 @@ mod tests {
         ahead.clock.join(&far);
         let ahead = encode(&ahead);
         replica.merge(PARTITION, BUCKET, b"key", &ahead, replica.clock.now()).unwrap();
-        let (order, confirmed) = (settled(&ahead), replica.clock.captured());
+        let order = settled(&ahead);
+        let confirmed = replica.clock.captured();
         clock.0.store(confirmed.unix_ms() + LIFE_MS + 1, Ordering::Relaxed);
         assert!(!replica.collect(&order, confirmed).unwrap());
         let confirmed = far.greatest();

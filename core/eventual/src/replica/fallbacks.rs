@@ -67,7 +67,8 @@ impl Held {
     }
 
     fn new(state: CopyState, bytes: u64) -> Self {
-        let (writes, bytes) = (AtomicU64::new(0), AtomicU64::new(bytes));
+        let writes = AtomicU64::new(0);
+        let bytes = AtomicU64::new(bytes);
         Self { state, writes, bytes, lacking: Mutex::new(None), ending: false }
     }
 }
@@ -305,7 +306,8 @@ impl Fallbacks {
 
 /// Bytes of keys and records in a range.
 fn measure(engine: &dyn Engine, bounds: &Bounds) -> Result<u64> {
-    let (mut from, mut bytes) = (bounds.from.clone(), 0);
+    let mut from = bounds.from.clone();
+    let mut bytes = 0;
     loop {
         let page = engine.scan(&from, &bounds.to, 1_024, 1 << 20)?;
         bytes += page.items.iter().map(|(key, record)| size(key, record)).sum::<u64>();

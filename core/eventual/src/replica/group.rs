@@ -67,8 +67,8 @@ impl Replica {
         };
         // The first scan does the disk reads, so that no writer waits for them. It is slow if it passes many
         // deleted keys.
-        let (is_sorted, limit) =
-            (records.is_sorted_by(|(a, _), (b, _)| a < b), self.env.deadline(STORED_TIME_MAX));
+        let is_sorted = records.is_sorted_by(|(a, _), (b, _)| a < b);
+        let limit = self.env.deadline(STORED_TIME_MAX);
         if !is_sorted || self.engine.is_slow() || stored().is_none() || limit.passed() {
             return all();
         }
@@ -79,7 +79,8 @@ impl Replica {
         self.retired.check(bucket)?;
         self.clock.check_age(captured)?;
         let Some(stored) = stored() else { return all() };
-        let (mut changes, mut others) = (Vec::with_capacity(records.len()), Vec::new());
+        let mut changes = Vec::with_capacity(records.len());
+        let mut others = Vec::new();
         for (index, (key, record)) in records.iter().enumerate() {
             let target = Target { copy: partition.into(), bucket, key };
             let ordered = stripes.get_mut(&stripe_of(bucket, key)).expect("every key's stripe is locked");
@@ -102,7 +103,8 @@ impl Replica {
 
     /// Like `mint` for each of the writes, in order. They share writes to the log.
     pub fn mint_all<'a>(&self, mints: impl Iterator<Item = &'a Mint>) -> Vec<Result<Minted, Refusal>> {
-        let (mut results, mut group) = (Vec::with_capacity(mints.size_hint().0), Vec::new());
+        let mut results = Vec::with_capacity(mints.size_hint().0);
+        let mut group = Vec::new();
         for mint in mints {
             let locks = self.try_lock(mint).or_else(|| {
                 // The group itself may hold the lock.
@@ -194,7 +196,8 @@ mod tests {
     }
 
     fn mint(number: u32) -> Mint {
-        let (copy, payload) = (PARTITION.into(), Payload::Value(Bytes::from("minted")));
+        let copy = PARTITION.into();
+        let payload = Payload::Value(Bytes::from("minted"));
         Mint {
             copy,
             bucket: BUCKET,

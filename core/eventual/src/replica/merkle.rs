@@ -172,7 +172,8 @@ impl Tree {
         if bytes.len() < 9 {
             return Err(fault());
         }
-        let (bits, keys) = (bytes.get_u8(), bytes.get_u64_le());
+        let bits = bytes.get_u8();
+        let keys = bytes.get_u64_le();
         if bits > BITS_MAX || bytes.len() != 16 << bits {
             return Err(fault());
         }
@@ -226,7 +227,8 @@ mod tests {
 
     /// Applies changes (a key and its new record) to a tree and to a plain map.
     fn replay(bits: u8, changes: &[(u16, Option<u64>)]) -> (Tree, BTreeMap<u16, u64>) {
-        let (mut tree, mut map) = (Tree::new(bits), BTreeMap::new());
+        let mut tree = Tree::new(bits);
+        let mut map = BTreeMap::new();
         for (number, record) in changes {
             let before = match record {
                 Some(record) => map.insert(*number, *record),
@@ -267,7 +269,8 @@ mod tests {
         fn trees_of_any_depth_and_history_agree_exactly_if_their_contents_do(
             (a, b, a_bits, b_bits) in (changes(), changes(), 0..12_u8, 0..12_u8)
         ) {
-            let ((ours, our_map), (theirs, their_map)) = (replay(a_bits, &a), replay(b_bits, &b));
+            let (ours, our_map) = replay(a_bits, &a);
+            let (theirs, their_map) = replay(b_bits, &b);
             prop_assert_eq!(ours.keys(), our_map.len() as u64);
             prop_assert_eq!(ours.total() == theirs.total(), our_map == their_map);
             // The same contents in another order, without the overwritten records.
@@ -281,7 +284,8 @@ mod tests {
         fn the_descent_finds_exactly_the_leaves_that_differ(
             (a, b, a_bits, b_bits) in (changes(), changes(), 0..12_u8, 0..12_u8)
         ) {
-            let ((ours, our_map), (theirs, their_map)) = (replay(a_bits, &a), replay(b_bits, &b));
+            let (ours, our_map) = replay(a_bits, &a);
+            let (theirs, their_map) = replay(b_bits, &b);
             let least = a_bits.min(b_bits);
             let differ = our_map.keys().chain(their_map.keys()).filter(|key| our_map.get(key) != their_map.get(key));
             let expected: BTreeSet<Region> = differ.map(|number| Region::of(least, BUCKET, &key(*number))).collect();

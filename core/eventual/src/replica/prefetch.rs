@@ -44,7 +44,8 @@ impl Replica {
             return;
         }
         let Some(aside) = Aside::reserve() else { return };
-        let (replica, key) = (Arc::clone(self), key.clone());
+        let replica = Arc::clone(self);
+        let key = key.clone();
         // An error here appears again when the record is read.
         let read = move || aside.run(|| drop(replica.read(copy, bucket, &key)));
         let _read = Box::pin(self.env.aside(read)).await;

@@ -143,8 +143,10 @@ mod tests {
 
     #[test]
     fn a_dropped_bucket_is_deleted_everywhere_and_refuses_writes() {
-        let (replica, topology) = (open(), dropped());
-        let (own, stands_in) = (CopyId::from(PARTITION), CopyId::fallback(PARTITION));
+        let replica = open();
+        let topology = dropped();
+        let own = CopyId::from(PARTITION);
+        let stands_in = CopyId::fallback(PARTITION);
         let mut record = Bytes::new();
         for copy in [own, stands_in] {
             for bucket in 0..3 {

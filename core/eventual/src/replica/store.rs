@@ -115,7 +115,8 @@ impl Target<'_> {
         before: Option<&'a Bytes>,
         after: Option<&'a Bytes>,
     ) -> RecordChange<'a> {
-        let (partition, generation) = (self.copy.partition, open.state.generation);
+        let partition = self.copy.partition;
+        let generation = open.state.generation;
         RecordChange { partition, generation, bucket: self.bucket, key: self.key, before, after }
     }
 }
@@ -284,7 +285,8 @@ impl Replica {
             None => Record::default(),
         };
         let now = self.env.reading();
-        let (captured, losses) = (self.clock.hlc.read(now), self.copies.losses());
+        let captured = self.clock.hlc.read(now);
+        let losses = self.copies.losses();
         let tick = self.clock.hlc.mint(now, mint.floor).map_err(|needed| Refusal::Lease(needed.0))?;
         let actor = Actor { node: self.number, copy: open.state.actor };
         let (record, dot) = next_record(stored, mint, actor, tick, now.wall.unix_ms(), &self.limits)?;
@@ -320,7 +322,8 @@ impl Replica {
         self.clock.check_age(captured)?;
         let copy: CopyId = copy.into();
         let open = OpenCopy { is_buffered: true, ..self.open_copy(copy)? };
-        let (open, target) = (&open, Target { copy, bucket, key });
+        let open = &open;
+        let target = Target { copy, bucket, key };
         let mut ordered = self.locks.stripe(bucket, key).lock.lock();
         self.retired.check(bucket)?;
         self.clock.check_age(captured)?;

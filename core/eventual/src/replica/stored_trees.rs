@@ -84,7 +84,8 @@ fn take_all(engine: &dyn Engine) -> Result<BTreeMap<PartitionId, (CopyNumber, Fo
     let clean = engine.opening().clean;
     let bounds = meta_bounds(NAME_PREFIX);
     let mut from = bounds.from.clone();
-    let (mut parts, mut expected) = (StoredTreeParts::new(), BTreeMap::new());
+    let mut parts = StoredTreeParts::new();
+    let mut expected = BTreeMap::new();
     loop {
         let page = engine.scan(&from, &bounds.to, REMOVED_MAX, 8 << 20)?;
         let mut batch = Batch::new();
@@ -110,7 +111,8 @@ fn read(key: &Bytes, value: &Bytes, parts: &mut StoredTreeParts, expected: &mut 
     let name =
         key.get(1 + NAME_PREFIX.len()..).and_then(|name| std::str::from_utf8(name).ok()).unwrap_or_default();
     let mut numbers = name.split('/').map(str::parse::<u32>);
-    let (partition, bucket) = (numbers.next(), numbers.next());
+    let partition = numbers.next();
+    let bucket = numbers.next();
     let Some(partition) =
         partition.and_then(std::result::Result::ok).and_then(|p| u16::try_from(p).ok()).map(PartitionId)
     else {

@@ -150,7 +150,8 @@ impl Trees {
             .and_then(|ready| ready.get(&change.bucket))
             .is_some_and(|tree| tree.crowded(self.bits_max));
         if !followed {
-            (state.ready, state.build) = (None, None);
+            state.ready = None;
+            state.build = None;
         }
         if !followed || crowded {
             self.wanted.notify_one();
@@ -161,7 +162,8 @@ impl Trees {
     pub fn doubt(&self, partition: PartitionId) {
         if let Some(slot) = self.slot(partition) {
             let mut state = slot.state.lock();
-            (state.ready, state.build) = (None, None);
+            state.ready = None;
+            state.build = None;
         }
         self.wanted.notify_one();
     }
@@ -313,7 +315,8 @@ impl State {
     /// Updates the trees. Returns false if they must be wrong.
     fn follow(&mut self, change: &RecordChange<'_>) -> Result<bool> {
         let hash = |record: Option<&Bytes>| record.map(|bytes| encoding::hash_of(bytes)).transpose();
-        let (before, after) = (hash(change.before)?, hash(change.after)?);
+        let before = hash(change.before)?;
+        let after = hash(change.after)?;
         let mut right = true;
         if let Some(ready) = &mut self.ready {
             right &= count(ready, change.bucket, change.key, before, after);

@@ -67,7 +67,8 @@ impl ReplicaService {
             MerkleRequest::Records { partition, bucket, bytes_max, keys, .. } => {
                 let read =
                     move |replica: &Replica| records(replica, (partition, bucket), &keys, bytes_max as usize);
-                let (began, found) = (self.context.env.now(), replica.read_off_thread(read).await);
+                let began = self.context.env.now();
+                let found = replica.read_off_thread(read).await;
                 self.context.throttle.rest(began).await;
                 return found;
             }
@@ -82,7 +83,8 @@ impl ReplicaService {
         let deadline = self.context.env.deadline(LEAVES_TIME_MAX);
         let regions: BTreeSet<Region> = checked(named)?.into_iter().collect();
         let counts = replica.counts(named.partition);
-        let (mut keys, mut bytes) = (Vec::new(), 0);
+        let mut keys = Vec::new();
+        let mut bytes = 0;
         for _ in 0..PAGES_MAX {
             let began = self.context.env.now();
             let page = replica.region_page(named.partition, named.bucket, &regions, &after)?;
@@ -156,7 +158,8 @@ fn sums(replica: &Replica, named: &Regions, parts_bits: u8) -> Result<MerkleResp
         parts_bits.checked_sub(named.bits).filter(|further| *further <= 8 && parts_bits <= BITS_MAX);
     let parts = further.map(|further| regions.len() << further).filter(|parts| *parts <= REGIONS_MAX);
     if parts.is_none() {
-        let (bits, count) = (named.bits, regions.len());
+        let bits = named.bits;
+        let count = regions.len();
         return Err(Error::invalid(format!("sums of {count} regions of {bits} bits by {parts_bits} bits")));
     }
     let counts = replica.counts(named.partition);
@@ -171,8 +174,11 @@ fn records(
     bytes_max: usize,
 ) -> Result<Response> {
     // The capture time must be earlier than the reads.
-    let (now, counts) = (replica.clock.now(), replica.counts(partition));
-    let (mut items, mut bytes, mut more) = (Vec::new(), 0, false);
+    let now = replica.clock.now();
+    let counts = replica.counts(partition);
+    let mut items = Vec::new();
+    let mut bytes = 0;
+    let mut more = false;
     for key in keys {
         let Some(content) = replica.read(partition, bucket, key)? else { continue };
         bytes += key.len() + content.len();

@@ -28,7 +28,8 @@ impl ReplicaService {
         let deliveries = batches.iter().map(|ShippedBatch { owners, batch }| {
             join_all(owners.iter().map(|owner| self.pass_on(&topology, *owner, batch)))
         });
-        let (mut confirmed, mut stale) = (Vec::new(), None);
+        let mut confirmed = Vec::new();
+        let mut stale = None;
         for (shipped, replies) in batches.iter().zip(join_all(deliveries).await) {
             let mut masks = vec![0; shipped.batch.records.len()];
             for (owner, reply) in replies.into_iter().enumerate() {

@@ -92,7 +92,8 @@ impl Node {
 pub async fn verify_backup(directory: &Path, on_progress: OnProgress<'_>) -> Result<Manifest> {
     check_path("the backup directory", directory)?;
     let manifest = Manifest::read(directory)?;
-    let (mut done, all) = (0, manifest.bytes());
+    let mut done = 0;
+    let all = manifest.bytes();
     for file in &manifest.files {
         let mut summing = Summing::begin(directory, &file.path)?;
         while let read @ 1.. = summing.step()? {
@@ -152,9 +153,12 @@ impl Administration {
 
     /// Runs a backup on a thread of its own, because its disk may be slow.
     async fn backup(self: &Arc<Self>, directory: &Path, on_progress: OnProgress<'_>) -> Result<BackedUp> {
-        let (caller, progress) = (Caller(Arc::default()), Arc::new(Watched::new((0, 0))));
-        let (admin, directory) = (Arc::clone(self), directory.to_owned());
-        let (has_gone, reported) = (Arc::clone(&caller.0), Arc::clone(&progress));
+        let caller = Caller(Arc::default());
+        let progress = Arc::new(Watched::new((0, 0)));
+        let admin = Arc::clone(self);
+        let directory = directory.to_owned();
+        let has_gone = Arc::clone(&caller.0);
+        let reported = Arc::clone(&progress);
         let mut work = std::pin::pin!(self.env.aside(move || {
             admin.write_backup(&directory, &|done, all| {
                 reported.replace((done, all));
@@ -189,12 +193,15 @@ impl Administration {
         // If this fails, another node may have made its backup here in the meantime.
         self.engine.checkpoint(&data_of(directory), &|done, all| go_on(done / 2, all))?;
         let unfinished = Unfinished(Some(directory.to_owned()));
-        let (clock, taken_ms) = (self.clock.now(), self.env.unix_ms());
-        let (cluster, id) = (topology.cluster.to_string(), self.id.clone());
+        let clock = self.clock.now();
+        let taken_ms = self.env.unix_ms();
+        let cluster = topology.cluster.to_string();
+        let id = self.id.clone();
         let mut manifest =
             Manifest::new(cluster, number.0, id, taken_ms, clock.0, &encode_topology(&topology));
         let files = list(directory)?;
-        let (mut done, all) = (0, files.iter().map(|(_, bytes)| bytes).sum::<u64>());
+        let mut done = 0;
+        let all = files.iter().map(|(_, bytes)| bytes).sum::<u64>();
         let failed = |error: Error| {
             if error.kind() != ErrorKind::Corruption {
                 return error;

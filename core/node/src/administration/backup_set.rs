@@ -139,7 +139,9 @@ mod tests {
 
     #[test]
     fn a_partition_that_moved_between_two_backups_is_missed() {
-        let (before, there, here) = (topology(1, 2, 1), topology(1, 3, 1), topology(3, 1, 1));
+        let before = topology(1, 2, 1);
+        let there = topology(1, 3, 1);
+        let here = topology(3, 1, 1);
         let whole = [1, 2, 3].map(|node| backup(node, 0, &there));
         check_set(&whole, &there, &here).unwrap();
         assert_eq!(notes(&whole, &there, 30_000), Vec::<String>::new());

@@ -43,7 +43,8 @@ impl Administration {
             }
             self.topology.standing.begin_leave();
         }
-        let (admin, number) = (Arc::clone(self), self.serving()?.number);
+        let admin = Arc::clone(self);
+        let number = self.serving()?.number;
         Ok(body(async move |progress: Progress| {
             let whole = before.held_by(number);
             let look = |topology: &Topology| tell(&progress, topology, number, whole, "handed over");

@@ -41,7 +41,8 @@ impl Progress {
     pub(super) fn set(&self, done: f64, detail: impl Into<String>) {
         let detail = detail.into();
         self.0.change(|report| {
-            (report.progress, report.detail) = (done.clamp(report.progress, 0.999), detail);
+            report.progress = done.clamp(report.progress, 0.999);
+            report.detail = detail;
         });
     }
 
@@ -82,7 +83,8 @@ impl Jobs {
         let report =
             JobReport { id, kind: kind.to_owned(), progress: 0.0, detail: String::new(), outcome: None };
         let watch = Arc::new(Watched::new(report));
-        let (progress, stop) = (Progress(Arc::clone(&watch)), CancellationToken::new());
+        let progress = Progress(Arc::clone(&watch));
+        let stop = CancellationToken::new();
         let mut table = self.0.lock();
         check_limit(&mut table, env)?;
         table.insert(id.number, JobEntry { progress: progress.clone(), stop: stop.clone(), kept: None });
@@ -187,7 +189,8 @@ mod tests {
 
     #[tokio::test(start_paused = true)]
     async fn a_job_says_how_far_it_is_and_how_it_ended() {
-        let (env, jobs) = (env(), Jobs::default());
+        let env = env();
+        let jobs = Jobs::default();
         let (go, gone) = oneshot::channel::<()>();
         let work = body(async |progress: Progress| {
             progress.set(0.5, "half");
@@ -210,7 +213,8 @@ mod tests {
 
     #[tokio::test(start_paused = true)]
     async fn canceling_ends_a_running_job_and_does_not_change_a_finished_one() {
-        let (env, jobs) = (env(), Jobs::default());
+        let env = env();
+        let jobs = Jobs::default();
         let for_ever = body(async |_| std::future::pending().await);
         let watch = jobs.start(&env, id(1), "test", for_ever).unwrap();
         jobs.cancel(1).unwrap();
@@ -224,7 +228,8 @@ mod tests {
 
     #[tokio::test(start_paused = true)]
     async fn jobs_are_bounded_and_forgotten_in_time() {
-        let (env, jobs) = (env(), Jobs::default());
+        let env = env();
+        let jobs = Jobs::default();
         for number in 0..ENDED_MAX as u64 + 10 {
             ended(jobs.start(&env, id(number), "test", body(async |_| Ok(()))).unwrap()).await;
         }

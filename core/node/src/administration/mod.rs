@@ -141,7 +141,8 @@ impl Administration {
     /// Reports a short operation as done.
     fn ended_job(&self, kind: &str) -> Result<JobWatch> {
         let id = JobId { node: self.serving()?.number, number: self.env.random() };
-        let (kind, outcome) = (kind.to_owned(), Some(Ok(())));
+        let kind = kind.to_owned();
+        let outcome = Some(Ok(()));
         let report = JobReport { id, kind, progress: 1.0, detail: String::new(), outcome };
         Ok(Arc::new(Watched::new(report)))
     }

@@ -44,7 +44,8 @@ impl Drop for MemberRepairs {
     fn drop(&mut self) {
         for (node, part) in self.by_member.iter().filter(|(_, part)| !part.done) {
             if let Some(id) = part.number {
-                let (admin, node) = (Arc::clone(&self.admin), *node);
+                let admin = Arc::clone(&self.admin);
+                let node = *node;
                 self.admin.env.spawn(async move {
                     // If this fails, the part merely keeps waiting.
                     let _canceled = admin.ask_part(node, Kind::CancelJob(proto::CancelJob { id })).await;
@@ -66,7 +67,8 @@ impl Administration {
         deadline: Deadline,
     ) -> Result<Body> {
         self.bucket_to_compare(bucket.as_deref(), deadline).await?;
-        let (admin, lost) = (Arc::clone(self), if bucket.is_none() { self.lost() } else { BTreeSet::new() });
+        let admin = Arc::clone(self);
+        let lost = if bucket.is_none() { self.lost() } else { BTreeSet::new() };
         Ok(body(async move |progress: Progress| {
             let operation = AdminOperation::Compare { bucket };
             let mut repairs = MemberRepairs { admin: Arc::clone(&admin), by_member: BTreeMap::new() };

@@ -97,7 +97,8 @@ pub(super) async fn restore(
 /// must be ahead of all backups.
 fn check_clock_of(core: &NodeCore, backups: &[Backup]) -> Result<()> {
     let greatest = backups.iter().map(|backup| backup.manifest.taken_ms).max();
-    let (greatest, now) = (greatest.unwrap_or(0), core.env.unix_ms());
+    let greatest = greatest.unwrap_or(0);
+    let now = core.env.unix_ms();
     if greatest.saturating_add(core.settings.limits.clock_skew_ms) >= now {
         let ahead = greatest.saturating_add(core.settings.limits.clock_skew_ms) - now;
         let text = format!("the backup is too recent for this node's clock: try again in {ahead} ms");
@@ -187,7 +188,8 @@ async fn make_buckets(
             restored.buckets += 1;
             continue;
         }
-        let (resolver, ttl_ms) = (Some(bucket_settings.resolver), Some(bucket_settings.ttl_ms.unwrap_or(0)));
+        let resolver = Some(bucket_settings.resolver);
+        let ttl_ms = Some(bucket_settings.ttl_ms.unwrap_or(0));
         let changes = BucketChanges {
             resolver,
             ttl_ms,
@@ -240,7 +242,8 @@ async fn load(
     for copies in copies_of(opened)?.into_values() {
         let mut runs: Vec<_> =
             copies.into_iter().map(|(engine, bounds)| Run::new(engine, bounds)).collect::<Result<_>>()?;
-        let (mut records, mut bytes) = (Vec::new(), 0);
+        let mut records = Vec::new();
+        let mut bytes = 0;
         while let Some(merged) = next_of(&mut runs)? {
             // The bucket was dropped before the newest backup.
             let Some(bucket) = buckets.get(&merged.bucket) else { continue };
@@ -264,7 +267,8 @@ async fn send_all(core: &NodeCore, mut records: Vec<MergedRecord>) -> Result<()>
     let topology = current(core.topology.as_ref())?;
     // The sort is stable, so the keys of a partition stay in order.
     records.sort_by_cached_key(|one| topology.partition_of(one.bucket, &one.key));
-    let (mut batcher, mut batches) = (Batcher::default(), Vec::new());
+    let mut batcher = Batcher::default();
+    let mut batches = Vec::new();
     for MergedRecord { bucket, key, record, .. } in records {
         let partition = topology.partition_of(bucket, &key);
         let route =
@@ -388,7 +392,8 @@ struct MergedRecord {
 fn next_of(runs: &mut [Run<'_>]) -> Result<Option<MergedRecord>> {
     let heads = runs.iter().filter_map(|run| run.next.as_ref());
     let Some((bucket, key)) = heads.map(|(position, _)| position).min().cloned() else { return Ok(None) };
-    let (mut merged, mut copies) = (None, 0);
+    let mut merged = None;
+    let mut copies = 0;
     for run in runs {
         let has = run.next.as_ref().is_some_and(|(position, _)| (position.0, &position.1) == (bucket, &key));
         if has && let Some(record) = run.take()? {
@@ -416,7 +421,8 @@ mod tests {
     #[test]
     fn copies_of_a_key_in_several_backups_are_merged() {
         let folder = tempfile::tempdir().unwrap();
-        let (old, new) = (written(1), written(2));
+        let old = written(1);
+        let new = written(2);
         let both = old.merge(&new);
         // Each backup has its own generation of the copy. The second has an older one, too.
         let held = [

@@ -56,7 +56,8 @@ pub(super) async fn load_strong(
             behind = Some(last.clone());
             restored.records += page.len() as u64;
             for transactions in writes_of(core, *bucket, page)? {
-                let (deadline, trace) = (core.env.deadline(core.settings.timeout()), core.env.trace());
+                let deadline = core.env.deadline(core.settings.timeout());
+                let trace = core.env.trace();
                 let request = TransactRequest::of(*bucket, transactions, deadline, trace);
                 core.transact_anywhere(&request)
                     .await?
@@ -83,7 +84,8 @@ fn writes_of(
     bucket: BucketId,
     values: Vec<(Bytes, FoundValue)>,
 ) -> Result<Vec<Transactions>> {
-    let (topology, now) = (current(core.topology.as_ref())?, core.env.unix_ms());
+    let topology = current(core.topology.as_ref())?;
+    let now = core.env.unix_ms();
     let put = |(key, FoundValue { expires, value, .. })| {
         let expires = match expires {
             None => Expiry::Never,
@@ -102,8 +104,9 @@ fn latest<'a>(engines: &[&'a dyn Engine]) -> Result<Latest<'a>> {
         for shard in StoredShard::list(*engine)? {
             let known = latest.entry(shard.id).or_insert((*engine, shard, 0));
             known.2 += 1;
-            if (shard.position, shard.is_partial) > (known.1.position, known.1.is_partial) {
-                (known.0, known.1) = (*engine, shard);
+            if shard.position > known.1.position {
+                known.0 = *engine;
+                known.1 = shard;
             }
         }
     }

@@ -118,7 +118,8 @@ impl NodeClock {
     }
 
     fn follow_median(&self, state: &mut State) {
-        let (system, uptime_ms) = (self.trusted.system(), self.env.uptime_ms());
+        let system = self.trusted.system();
+        let uptime_ms = self.env.uptime_ms();
         let expected_ms = state.suspicion_ms.unwrap_or_else(|| self.env.unix_ms());
         let median_ms = state.peers.median_ms(system.unix_ms(), expected_ms, uptime_ms);
         let agrees = |(_, ms): &(NodeNumber, u64)| ms.abs_diff(median_ms) <= self.skew_ms_max;
@@ -180,7 +181,8 @@ impl NodeClock {
 
     /// Describes the difference between this machine's clock and the other members'. `None` if it is small.
     pub(super) fn problem(&self) -> Option<String> {
-        let (system_ms, uptime_ms) = (self.system_ms(), self.env.uptime_ms());
+        let system_ms = self.system_ms();
+        let uptime_ms = self.env.uptime_ms();
         // Two members cannot tell whose clock is wrong, so both report the difference.
         let peers: Vec<_> = self.state.lock().peers.at(uptime_ms).take(2).collect();
         let members_ms = if let [(_, only)] = peers[..] { only } else { self.env.unix_ms() };

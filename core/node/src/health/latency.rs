@@ -85,12 +85,14 @@ impl Latencies {
     /// Records a request, as `record` does. Logs it if it was slow. The caller logs the same trace id.
     pub(crate) fn served<T>(&self, served: &Served, deadline: Deadline, result: Result<T>) -> Result<T> {
         let operation = served.operation;
-        let (took, trace) = (deadline.age(), served.trace);
+        let took = deadline.age();
+        let trace = served.trace;
         if !self.slow.is_zero() && took >= self.slow {
             let topology = self.topology.current();
             let bucket = topology.as_ref().and_then(|topology| topology.buckets.get(&served.bucket));
             let bucket = bucket.map_or("", |bucket| bucket.name.as_str());
-            let (operation, ms) = (operation.name(), took.as_millis());
+            let operation = operation.name();
+            let ms = took.as_millis();
             tracing::warn!(
                 target: "ringkeep::slow", %trace, operation, bucket, ms,
                 "slow operation, coordinated by this node"

@@ -243,7 +243,8 @@ impl ProblemMonitor {
 
     /// The time that copies will take at their speed so far.
     fn time_left(&self, bytes: u64) -> Option<Duration> {
-        let (mut copying, now) = (self.copying.lock(), self.env.now());
+        let mut copying = self.copying.lock();
+        let now = self.env.now();
         *copying = copying.filter(|(most, _)| *most >= bytes).or(Some((bytes, now))).filter(|_| bytes > 0);
         let (most, began) = (*copying)?;
         let elapsed_ms = u64::try_from(now.saturating_duration_since(began).as_millis()).ok()?;

@@ -68,7 +68,8 @@ impl Agreement {
     pub(crate) async fn propose(&self, change: &TopologyChange, deadline: Deadline) -> Result<Arc<Topology>> {
         // One proposal at a time: a hundred concurrent first writes then need only one seal.
         let _turn = deadline.limit(self.proposing.lock()).await?;
-        let (mut outbid, mut maybe_applied) = (Ballot::default(), false);
+        let mut outbid = Ballot::default();
+        let mut maybe_applied = false;
         loop {
             let topology = self.topology.current().ok_or_else(no_cluster)?;
             let Some(next) = change.apply(&topology)? else { return Ok(topology) };
@@ -94,7 +95,8 @@ impl Agreement {
                 }
                 Ok(Attempt::Behind) => continue,
                 Ok(Attempt::Outbid(ballot, accepted)) => {
-                    (outbid, maybe_applied) = (ballot, maybe_applied || accepted);
+                    outbid = ballot;
+                    maybe_applied = maybe_applied || accepted;
                 }
                 Err(error) => {
                     // A voter that accepted the value may propose it again, whatever happens
@@ -299,8 +301,9 @@ impl Agreement {
     /// the whole topology.
     fn send(&self, member: NodeNumber, learn: proto::Learn, deadline: Deadline) {
         let request = |learn| Request::Control(control::encode(Kind::Learn(learn)));
-        let (peers, topology, first) =
-            (Arc::clone(&self.peers), Arc::clone(&self.topology), request(learn.clone()));
+        let peers = Arc::clone(&self.peers);
+        let topology = Arc::clone(&self.topology);
+        let first = request(learn.clone());
         let answered = move |reply| {
             if let Ok(Response::Control(bytes)) = reply
                 && let Ok(Kind::TopologyReply(proto::TopologyReply { epoch: Some(theirs), .. })) =
@@ -411,7 +414,8 @@ impl Agreement {
     pub(crate) fn report(&self) -> Report {
         let down = self.peers.down();
         let Some(serving) = self.serving.get() else { return Report { down, ..Report::default() } };
-        let (missed, closing) = (self.topology.missed(), self.topology.standing.is_closing());
+        let missed = self.topology.missed();
+        let closing = self.topology.standing.is_closing();
         let stored_bytes = self.topology.engine.stats().stored_bytes();
         let mut report = Report { down, missed, closing, stored_bytes, ..Report::default() };
         serving.engines().iter().for_each(|engine| engine.report(&mut report));

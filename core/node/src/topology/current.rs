@@ -201,7 +201,8 @@ impl NodeTopology {
                 self.events.publish(now, EventKind::MemberJoined, Some(*number), member.id.clone());
             }
         }
-        let (members, buckets) = (topology.members.len(), topology.buckets.len());
+        let members = topology.members.len();
+        let buckets = topology.buckets.len();
         let detail = format!("epoch {}: {members} members, {buckets} buckets", topology.epoch);
         self.events.publish(now, EventKind::TopologyChanged, None, detail);
     }
@@ -506,7 +507,8 @@ impl TopologySource for NodeTopology {
     fn refresh(&self, least: Epoch, deadline: Deadline) -> BoxFuture<'_, Result<()>> {
         Box::pin(async move {
             let mut last_error = None;
-            let (mut addresses, known) = (self.peers.addresses(), self.current());
+            let mut addresses = self.peers.addresses();
+            let known = self.current();
             addresses.retain(|(node, _)| known.as_ref().is_none_or(|known| !known.is_former(*node)));
             addresses.sort_by_key(|(node, _)| self.peers.is_down(*node));
             for (_, address) in addresses {

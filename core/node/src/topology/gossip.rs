@@ -148,8 +148,8 @@ impl Gossip {
     fn round(self: &Arc<Self>) {
         let (Some(topology), Some(address)) = (self.topology.current(), self.address.get()) else { return };
         let now = self.env.now();
-        let (load, recovering) =
-            (self.gate.workload(), self.serving.get().map(Serving::recovering).unwrap_or_default());
+        let load = self.gate.workload();
+        let recovering = self.serving.get().map(Serving::recovering).unwrap_or_default();
         let problems = shared_problems(self.problems.current());
         let peers = self.topology.with_members(|members| {
             members.admit(topology.epoch, topology.members.keys().copied(), now);
@@ -218,7 +218,8 @@ impl Gossip {
         let Some((request, bytes)) = self.syn() else { return };
         self.bytes_sent.fetch_add(bytes, Ordering::Relaxed);
         let deadline = self.env.deadline(self.interval() * 2);
-        let (gossip, sent) = (Arc::downgrade(self), self.env.uptime());
+        let gossip = Arc::downgrade(self);
+        let sent = self.env.uptime();
         let done = Box::new(move |reply: Result<Response>| {
             if let (Some(gossip), Ok(Response::Control(bytes))) = (gossip.upgrade(), reply)
                 && let Ok(Kind::GossipReply(reply)) = control::decode(&bytes)
@@ -232,7 +233,8 @@ impl Gossip {
     /// Gossips with the nodes for which a seed stands: with all of them, or with any one.
     fn gossip_at(self: &Arc<Self>, seed: &str, with_all: bool) {
         let Some((request, _)) = self.syn() else { return };
-        let (gossip, seed) = (Arc::clone(self), seed.to_owned());
+        let gossip = Arc::clone(self);
+        let seed = seed.to_owned();
         self.env.spawn(async move {
             let mut addresses = gossip.peers.pool().expand(&seed).await;
             addresses.retain(|address| gossip.address.get() != Some(address));
@@ -245,7 +247,8 @@ impl Gossip {
     }
 
     async fn call_seed(self: &Arc<Self>, address: String, request: &Request) {
-        let (deadline, sent) = (self.env.deadline(self.interval() * 2), self.env.uptime());
+        let deadline = self.env.deadline(self.interval() * 2);
+        let sent = self.env.uptime();
         let reply = match self.peers.pool().call(&address, request, deadline).await {
             Ok(Response::Control(bytes)) => control::decode(&bytes).and_then(control::accept_reply),
             Ok(_) => return,
@@ -297,7 +300,8 @@ impl Gossip {
         let own = self.own_state(gossip.self_, hello)?;
         self.take_own_state(&own, None);
         let syn = Syn { own, digests: gossip.digests.iter().map(|digest| (*digest).into()).collect() };
-        let (now, random) = (self.env.now(), |bound| self.env.random_below(bound));
+        let now = self.env.now();
+        let random = |bound| self.env.random_below(bound);
         let ack = self
             .topology
             .with_members(|members| members.ack(syn, now, random, &mut |node, why| self.refuse(node, why)))
@@ -341,7 +345,8 @@ impl Gossip {
             wanted: reply.wanted.into_iter().map(NodeNumber).collect(),
             digests: reply.digests.iter().map(|digest| (*digest).into()).collect(),
         };
-        let (now, node) = (self.env.now(), ack.own.number);
+        let now = self.env.now();
+        let node = ack.own.number;
         let lacking = self
             .topology
             .with_members(|members| members.take_ack(ack, now, &mut |node, why| self.refuse(node, why)));

@@ -128,8 +128,8 @@ impl Handshakes {
             news.map(|(node, known)| (*node, known.clone())).collect()
         };
         if !changed.is_empty() || !former.is_empty() {
-            let (mut batch, key) =
-                (Batch::new(), |node: &NodeNumber| meta_key(&format!("{PREFIX}{:010}", node.0)));
+            let mut batch = Batch::new();
+            let key = |node: &NodeNumber| meta_key(&format!("{PREFIX}{:010}", node.0));
             changed.iter().for_each(|(node, known)| batch.put(key(node), encode(known)));
             former.iter().for_each(|node| batch.delete(key(node)));
             let lsn = self.engine.apply(batch)?;
@@ -239,7 +239,8 @@ impl Handshakes {
         };
         let mut members = self.known.lock();
         let known = members.now.entry(number).or_default();
-        let (seen, shown) = (known.start, theirs.start);
+        let seen = known.start;
+        let shown = theirs.start;
         if shown < seen {
             return Err((
                 "hello_old_start",
@@ -268,7 +269,8 @@ impl Handshakes {
                 format!("{} claims to be n{number}, which is {}", theirs.id, member.id),
             ));
         }
-        (known.start, known.nonce) = (shown, theirs.nonce);
+        known.start = shown;
+        known.nonce = theirs.nonce;
         members.restarts += u64::from(shown != seen);
         Ok(())
     }

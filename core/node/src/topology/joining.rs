@@ -103,7 +103,8 @@ impl Joining {
 
     /// Says why this node is not a member yet.
     pub(crate) fn obstacle(&self) -> String {
-        let (missing, reasons) = (self.missing.lock(), reasons(&self.turned_away.lock()));
+        let missing = self.missing.lock();
+        let reasons = reasons(&self.turned_away.lock());
         let missing = if missing.is_empty() { String::new() } else { format!("{missing}; ") };
         format!("this node does not belong to a cluster yet: {missing}no seed has accepted it{reasons}")
     }
@@ -285,7 +286,8 @@ impl Joining {
                         .to_owned(),
                 );
             }
-            let (place, turns) = (founders.me().0 as usize - 1, founders.addresses().len());
+            let place = founders.me().0 as usize - 1;
+            let turns = founders.addresses().len();
             if round as usize % turns == place {
                 // Too few founders are up yet. The next round tries again.
                 let _founded = self.agreement.found(founders.addresses(), place, founders.me(), outbid).await;

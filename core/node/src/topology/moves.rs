@@ -96,8 +96,10 @@ impl Moves {
 
     /// Drives the moves while it is this node's turn. Runs until the node closes.
     pub(crate) async fn run(self: Arc<Self>) {
-        let (mut proposed, mut seen) = (self.env.now(), (Epoch::default(), self.env.now()));
-        let (mut awaited, mut backoff) = (Awaited::default(), BACKOFF);
+        let mut proposed = self.env.now();
+        let mut seen = (Epoch::default(), self.env.now());
+        let mut awaited = Awaited::default();
+        let mut backoff = BACKOFF;
         while !self.gate.is_closed() {
             let topology = self.topology.current();
             let Some(topology) = topology.filter(|topology| !self.must_stop(topology)) else {
@@ -135,7 +137,8 @@ impl Moves {
                 continue;
             }
             let step = topology.next().with_advance(&advance);
-            (proposed, backoff) = (self.env.now(), BACKOFF);
+            proposed = self.env.now();
+            backoff = BACKOFF;
             let deadline = self.env.deadline(self.timeout);
             match self.agreement.propose(&TopologyChange::Advance(advance), deadline).await {
                 // A voter that took over continues until another one makes progress.

@@ -157,7 +157,8 @@ impl Paxos {
         let mut replies = self.ask_voters(voters, &prepare, deadline);
         let patience = self.env.deadline(FOUNDING_GRACE).min(deadline);
         let founding = self.topology.current().is_none();
-        let (mut promises, mut founders) = (Vec::new(), Vec::new());
+        let mut promises = Vec::new();
+        let mut founders = Vec::new();
         let mut reasons = String::new();
         // A founding waits for every founder for a while. Other decrees need only a majority.
         loop {
@@ -269,7 +270,8 @@ impl Paxos {
             match voter {
                 Voter::Member(member) => self.peers.submit(*member, request, deadline, done),
                 Voter::Address(_, address) => {
-                    let (peers, address) = (Arc::clone(&self.peers), address.clone());
+                    let peers = Arc::clone(&self.peers);
+                    let address = address.clone();
                     self.env.spawn(async move {
                         done(peers.pool().call(&address, &request, deadline).await);
                     });

@@ -89,7 +89,9 @@ impl Lookup {
         let all: BTreeSet<_> = all.filter(|one| own.is_none_or(|own| is_ipv6(own) == is_ipv6(one))).collect();
         let hosts = self.0.iter().filter_map(|(seed, _)| Some(parse_address(seed).ok()?.0));
         let names: Vec<_> = hosts.filter(|host| host.parse::<IpAddr>().is_err()).collect();
-        let (names, count, expect) = (names.join(", "), all.len(), settings.expect as usize);
+        let names = names.join(", ");
+        let count = all.len();
+        let expect = settings.expect as usize;
         Err(match own {
             _ if names.is_empty() => String::new(),
             _ if count == 0 => format!("{names} has 0 of {expect} addresses: {HINT}"),
@@ -123,7 +125,9 @@ mod tests {
 
     #[test]
     fn founders_are_enough_nodes_among_which_this_one_finds_itself() {
-        let (a, b, c) = ("10.0.0.1:7400", "10.0.0.2:7400", "10.0.0.3:7400");
+        let a = "10.0.0.1:7400";
+        let b = "10.0.0.2:7400";
+        let c = "10.0.0.3:7400";
         assert_eq!(founders(&[a, b, c], b).unwrap(), [a, b, c]);
         assert!(founders(&[], a).unwrap_err().starts_with("app.internal has 0 of 3 addresses: a headless"));
         assert!(founders(&[a, b, c], "10.0.0.4:7400").unwrap_err().contains("do not include this node's"));

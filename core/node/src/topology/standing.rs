@@ -111,7 +111,8 @@ impl NodeTopology {
         let is_member =
             |node: &NodeNumber| topology.as_ref().is_some_and(|now| now.members.contains_key(node));
         absent.extend(self.peers.unreached().into_iter().chain(self.peers.down()).filter(is_member));
-        let (mut missed, now) = (self.standing.missed.lock(), self.env.now());
+        let mut missed = self.standing.missed.lock();
+        let now = self.env.now();
         let is_inherited =
             |(since, earlier): &(Instant, Duration)| !earlier.is_zero() && now < *since + STARTUP_GRACE;
         missed.retain(|node, entry| absent.contains(node) || is_inherited(entry));

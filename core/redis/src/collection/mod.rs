@@ -71,7 +71,8 @@ fn collect_entries(
 ) -> Result<Vec<Entry>> {
     view.work(index(count).saturating_mul(ENTRY_WORK))?;
     account::hold(index(count) * ITEM_BYTES)?;
-    let (mut entries, mut last_leaf) = (Vec::with_capacity(index(count)), None);
+    let mut entries = Vec::with_capacity(index(count));
+    let mut last_leaf = None;
     visit(view, &mut |leaf, slot| {
         // The entries keep their leaf in memory.
         if last_leaf.replace(leaf.body.as_ptr()) != Some(leaf.body.as_ptr()) {
@@ -87,7 +88,9 @@ impl Collection {
     /// Creates an empty collection.
     pub(crate) fn new(key: &Bytes, kind: Type) -> Self {
         let (numbers, sequence, names, pager) = Default::default();
-        let (key, expiry, [exists, is_changed, has_stale_names]) = (key.clone(), Expiry::Bucket, [false; 3]);
+        let key = key.clone();
+        let expiry = Expiry::Bucket;
+        let [exists, is_changed, has_stale_names] = [false; 3];
         Self { key, kind, expiry, exists, numbers, is_changed, has_stale_names, sequence, names, pager }
     }
 
@@ -99,9 +102,11 @@ impl Collection {
         }
         let (pages, contents) = split_head(&found.value).ok_or_else(damaged)?;
         let mut reader = Reader::new(&contents);
-        let (pager, numbers) = (Pager::new(pages, reader.number()?), [reader.number()?, reader.number()?]);
+        let pager = Pager::new(pages, reader.number()?);
+        let numbers = [reader.number()?, reader.number()?];
         let mut page = || Page::decode(&mut reader);
-        let (sequence, names) = ([page()?, page()?, page()?], page()?);
+        let sequence = [page()?, page()?, page()?];
+        let names = page()?;
         if !sequence[0].is_leaf() || !sequence[2].is_leaf() {
             return Err(damaged().into());
         }
@@ -176,7 +181,8 @@ impl Collection {
     /// Inserts an element into a list. An end that is full moves into the tree.
     pub(crate) fn insert_at(&mut self, cx: &mut Context<'_>, rank: u64, value: &[u8]) -> Result<()> {
         self.is_changed = true;
-        let ([left, tree, right], entry) = (&mut self.sequence, [Slot::entry(&[], value)]);
+        let [left, tree, right] = &mut self.sequence;
+        let entry = [Slot::entry(&[], value)];
         let (end, within, border) = match rank.saturating_sub(left.len) {
             0 => (left, rank, 0),
             rank if rank < tree.len => return self.pager.insert(cx.view, tree, Place::Rank(rank), &entry),
@@ -225,7 +231,8 @@ impl Collection {
 
     /// Replaces all names of a sorted set with those of its members, if these are few.
     pub(crate) fn rebuild_names(&mut self, cx: &mut Context<'_>) -> Result<()> {
-        let (length, mut bytes) = (self.len(), 0);
+        let length = self.len();
+        let mut bytes = 0;
         if length > REBUILT_MAX.0 {
             return Ok(());
         }
@@ -244,7 +251,8 @@ impl Collection {
     /// Checks the next few names, and removes those that are stale.
     pub(crate) fn sweep(&mut self, cx: &mut Context<'_>) -> Result<()> {
         if self.has_stale_names {
-            let (start, mut kept) = (self.numbers[0].min(self.names.len), 0);
+            let start = self.numbers[0].min(self.names.len);
+            let mut kept = 0;
             let is_last = start + SWEPT_NAMES >= self.names.len;
             for (name, value) in self.names(cx, start..start + SWEPT_NAMES)? {
                 match self.is_stale(cx, &name, &value)? {
@@ -327,10 +335,13 @@ impl Collection {
         mut dumped: Reader<'_>,
         expiry: Expiry,
     ) -> Result<()> {
-        (self.numbers, self.expiry, self.is_changed) = ([dumped.number()?, dumped.number()?], expiry, true);
+        self.numbers = [dumped.number()?, dumped.number()?];
+        self.expiry = expiry;
+        self.is_changed = true;
         while !dumped.is_empty() {
             cx.view.work(ENTRY_WORK)?;
-            let (key, value) = (dumped.bytes()?, dumped.bytes()?);
+            let key = dumped.bytes()?;
+            let value = dumped.bytes()?;
             match self.kind {
                 Type::Hash | Type::Set => self.set(cx, &key, &value)?,
                 Type::List => self.insert_at(cx, self.len(), &value)?,
@@ -425,7 +436,8 @@ fn keep_pages(view: &mut dyn View, pages: &Pages, owner: &[u8]) -> Result<()> {
 
 /// Runs `Command::Collect`: frees some pages of an anchor, unless its key still has them.
 pub(crate) fn collect(view: &mut dyn View, call: &Call) -> Done {
-    let ((pages, number), [most]) = (Pages::of_anchor(call.key())?, unpack(call.argument(1))?);
+    let (pages, number) = Pages::of_anchor(call.key())?;
+    let [most] = unpack(call.argument(1))?;
     let Some(anchor) = view.get(call.key())? else { return Ok(Reply::Ok) };
     let owner = anchor_owner(&anchor.value);
     if number > 0 {

@@ -100,7 +100,8 @@ impl Shard {
 
     /// The lookups and the written bytes of a command.
     fn cost(&mut self, line: &str) -> (usize, usize) {
-        (self.lookups, self.written) = (0, 0);
+        self.lookups = 0;
+        self.written = 0;
         self.run(line);
         (self.lookups, self.written)
     }
@@ -172,7 +173,8 @@ fn counting_an_intersection_ends_at_its_limit() {
 
 #[test]
 fn a_large_element_is_not_written_again_when_it_gets_a_neighbour() {
-    let (mut shard, large) = (Shard::default(), "v".repeat(50_000));
+    let mut shard = Shard::default();
+    let large = "v".repeat(50_000);
     for number in 0..200 {
         for line in [
             format!("rpush k {large}"),
@@ -223,7 +225,8 @@ proptest! {
 
     #[test]
     fn a_list_of_any_height_has_the_elements_of_its_model(steps in prop::collection::vec((0..8, 0..3_000_usize, 1..900_usize), 1..25)) {
-        let (mut shard, mut model) = (Shard::default(), VecDeque::new());
+        let mut shard = Shard::default();
+        let mut model = VecDeque::new();
         for (kind, at, count) in steps {
             match kind {
                 0 | 1 => {

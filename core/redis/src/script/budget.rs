@@ -76,7 +76,8 @@ impl Budget {
     }
 
     fn check_time(&self) -> mlua::Result<()> {
-        let (now, (last, longest)) = (self.clock.age(), self.times.get());
+        let now = self.clock.age();
+        let (last, longest) = self.times.get();
         let longest = longest.max(now.saturating_sub(last));
         self.times.set((now, longest));
         if let Some(failure) = self.failure.get() {
@@ -139,7 +140,8 @@ impl Budget {
 
     /// The work that counts towards the limit of the transaction.
     pub(super) fn work(&self) -> usize {
-        let (now, (last, longest)) = (self.clock.age(), self.times.get());
+        let now = self.clock.age();
+        let (last, longest) = self.times.get();
         // A single pause counts only in part.
         let time = now.saturating_sub(longest.max(now.saturating_sub(last)).saturating_sub(TIME_MAX / 2));
         (self.steps.get() / 2).max(usize::try_from(time.as_millis()).unwrap_or(0) * MILLISECOND_WORK)

@@ -66,7 +66,8 @@ fn write(value: &Value, budget: &Budget, depth: usize, out: &mut Vec<u8>) -> Res
 
 /// A table is an array if it has only positive integers as keys.
 fn write_table(table: &Table, budget: &Budget, depth: usize, out: &mut Vec<u8>) -> Result<()> {
-    let (mut count, mut highest) = (0, Some(0));
+    let mut count = 0;
+    let mut highest = Some(0);
     table.for_each(|key: Value, _: Value| {
         count += 1;
         highest = highest.zip(key.as_usize().filter(|key| *key > 0)).map(|(one, other)| other.max(one));
@@ -160,7 +161,8 @@ impl Parser<'_> {
     }
 
     fn table(&mut self, close: &str, depth: usize) -> Result<Value> {
-        let (table, mut count) = (self.lua.create_table()?, 0);
+        let table = self.lua.create_table()?;
+        let mut count = 0;
         while !self.accept(close) {
             if count > 0 {
                 self.expect(",")?;

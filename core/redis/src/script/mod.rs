@@ -84,7 +84,8 @@ impl Compiled {
         if let Some(known) = self.0.lock().0.get(source) {
             return Ok(Arc::clone(known));
         }
-        let (bytecode, (all, bytes)) = (compile(source)?, &mut *self.0.lock());
+        let bytecode = compile(source)?;
+        let (all, bytes) = &mut *self.0.lock();
         if *bytes > COMPILED_BYTES_MAX {
             (*all, *bytes) = Default::default();
         }
@@ -116,7 +117,8 @@ struct Run<'c, 'a> {
 impl Run<'_, '_> {
     /// Runs a command of the script.
     fn command(&mut self, words: &[Bytes]) -> Done {
-        let (name, args) = (Args(words).word(0).to_ascii_lowercase(), Args(Args(words).from(1)));
+        let name = Args(words).word(0).to_ascii_lowercase();
+        let args = Args(Args(words).from(1));
         let check = |arity, writes| match takes(arity, words.len()) {
             false => Err(refusal("Wrong number of args calling Redis command from script")),
             true if writes && !self.may_write => {
@@ -236,7 +238,8 @@ fn interpret(
     lua.set_memory_limit(budget.bytes_max)?;
     let load = |bytecode: &[u8]| lua.load(bytecode).set_mode(ChunkMode::Binary).into_function();
     let list = |items: &[Bytes]| lua.create_sequence_from(items.iter().map(LuaString::wrap));
-    let (natives, protocol) = (natives(&lua, budget)?, Cell::new(false));
+    let natives = natives(&lua, budget)?;
+    let protocol = Cell::new(false);
     natives.raw_set("seed", run.borrow().cx.shard.env.random() >> 32)?;
     let failed_line = Cell::new(None);
     let client_resp3 = run.borrow().cx.resp3;
@@ -280,12 +283,11 @@ pub(crate) fn eval(cx: &mut Context<'_>, args: Args<'_>) -> Done {
     let (keys, arguments) = args.from(2).split_at_checked(index(count)).ok_or_else(too_many)?;
     // Many short scripts in one transaction must end, too.
     cx.view.work((64 << 10) + args.at(0).len())?;
-    let (budget, may_write) = (
-        Rc::new(Budget::new(cx.shard.env, cx.shard.script_bytes_max)),
-        cx.name == "eval" && !source::has_no_writes(args.at(0)),
-    );
+    let budget = Rc::new(Budget::new(cx.shard.env, cx.shard.script_bytes_max));
+    let may_write = cx.name == "eval" && !source::has_no_writes(args.at(0));
     let compiled = cx.compiled.get(args.at(0)).inspect_err(|_| drop(cx.view.work(budget.work())));
-    let (prelude, script) = (cx.compiled.get(PRELUDE.as_bytes())?, compiled?);
+    let prelude = cx.compiled.get(PRELUDE.as_bytes())?;
+    let script = compiled?;
     cx.is_in_script = true;
     let run = RefCell::new(Run { cx, may_write, messages: Vec::new() });
     let ended = interpret(&run, &budget, [&prelude, &script], [keys, arguments]);

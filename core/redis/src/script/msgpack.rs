@@ -89,7 +89,8 @@ fn write(value: &Value, budget: &Budget, depth: usize, out: &mut Vec<u8>) -> Res
 
 pub(super) fn unpack(lua: &Lua, budget: &Budget, arguments: MultiValue) -> Result<MultiValue> {
     let text = lua.unpack_multi::<LuaString>(arguments)?.as_bytes();
-    let (mut parser, mut values) = (Parser { lua, budget, rest: &text }, MultiValue::new());
+    let mut parser = Parser { lua, budget, rest: &text };
+    let mut values = MultiValue::new();
     budget.spend(text.len() / 8)?;
     while !parser.rest.is_empty() {
         if values.len() == VALUES_MAX {

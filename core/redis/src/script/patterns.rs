@@ -128,7 +128,8 @@ impl Matcher<'_> {
                 },
             };
             let Some(length) = length else { return Ok(None) };
-            (pattern, at) = (rest, at + length);
+            pattern = rest;
+            at = at + length;
         }
     }
 
@@ -208,7 +209,9 @@ impl Matcher<'_> {
 pub(super) fn search(lua: &Lua, budget: &Budget, arguments: MultiValue) -> Result<MultiValue> {
     let (text, pattern, first, is_plain): (LuaString, LuaString, Option<i64>, bool) =
         lua.unpack_multi(arguments)?;
-    let (text, pattern, first) = (text.as_bytes(), pattern.as_bytes(), first.unwrap_or(1));
+    let text = text.as_bytes();
+    let pattern = pattern.as_bytes();
+    let first = first.unwrap_or(1);
     let distance = crate::arguments::index(first.unsigned_abs());
     let first = if first < 0 {
         text.len().saturating_sub(distance)

@@ -108,7 +108,8 @@ fn word_length(text: &[u8]) -> usize {
 
 /// Rewrites a script. `None` if it has too many words.
 pub(super) fn adapt(source: &[u8]) -> Option<Vec<u8>> {
-    let (mut rest, mut out) = (split_flags(source).1, Vec::with_capacity(source.len() + 256));
+    let mut rest = split_flags(source).1;
+    let mut out = Vec::with_capacity(source.len() + 256);
     let mut words = 0;
     while words <= WORDS_MAX {
         let length = match rest {

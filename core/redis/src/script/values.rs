@@ -27,7 +27,8 @@ pub(super) fn text_of(value: &Value) -> String {
 
 /// The number of elements of a table, if its keys are 1 up to that number.
 pub(super) fn array_length(table: &Table, budget: &Budget) -> mlua::Result<Option<usize>> {
-    let (mut count, mut highest) = (0, Some(0));
+    let mut count = 0;
+    let mut highest = Some(0);
     table.for_each(|key: Value, _: Value| {
         count += 1;
         highest = highest.zip(key.as_usize().filter(|key| *key > 0)).map(|(one, other)| other.max(one));

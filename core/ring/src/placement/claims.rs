@@ -96,7 +96,9 @@ fn fair(members: &[Member], partitions: u32, n: usize) -> BTreeMap<NodeNumber, f
 /// Returns a lower bound for the moves: the replicas that nodes lack to their fair number rounded down, and
 /// those beyond it that no node holds yet.
 fn least_moves(before: &BTreeMap<NodeNumber, i64>, fair: &BTreeMap<NodeNumber, f64>, total: i64) -> i64 {
-    let (mut moves, mut floors, mut free) = (0, 0, 0);
+    let mut moves = 0;
+    let mut floors = 0;
+    let mut free = 0;
     for (node, fair) in fair {
         #[expect(clippy::cast_possible_truncation)]
         let floor = (fair + 1e-6).floor() as i64;
@@ -162,7 +164,8 @@ fn holds(spots: &[Spot], steps: &[Step], partitions: u32, slack: i64) {
         shares_are_fair(&after, &members, partitions, OWNERS_FIRST, 1.0);
         if step.is_some() {
             let n = OWNERS_FIRST.min(members.len());
-            let (old, new) = (owners(&placement, partitions, n), owners(&after, partitions, n));
+            let old = owners(&placement, partitions, n);
+            let new = owners(&after, partitions, n);
             let total = i64::try_from(n).unwrap() * i64::from(partitions);
             let least = least_moves(&counts(&old), &fair(&members, partitions, n), total);
             let moved = moves(&old, &new);
@@ -178,7 +181,8 @@ fn holds(spots: &[Spot], steps: &[Step], partitions: u32, slack: i64) {
         let again = place(&after, &refs, partitions);
         let exact = if after.lists.len() == 1 { OWNERS_MAX } else { OWNERS_FIRST };
         for n in 1..=exact {
-            let (old, new) = (owners(&after, partitions, n), owners(&again, partitions, n));
+            let old = owners(&after, partitions, n);
+            let new = owners(&again, partitions, n);
             assert_eq!(moves(&old, &new), 0, "n={n}: nothing moves without a change");
         }
         placement = after;
@@ -235,7 +239,8 @@ fn alike_nodes_move_the_least_for_every_replica_count() {
         };
         let placed =
             |before: &Placement, members: &[Member]| place(before, &members.iter().collect::<Vec<_>>(), 256);
-        let (fewer, more) = (alike(nodes), alike(nodes + 1));
+        let fewer = alike(nodes);
+        let more = alike(nodes + 1);
         let first = placed(&Placement::default(), &fewer);
         let joined = placed(&first, &more);
         let mut rest = more.clone();
@@ -243,7 +248,8 @@ fn alike_nodes_move_the_least_for_every_replica_count() {
         let left = placed(&joined, &rest);
         for (before, after, members) in [(&first, &joined, &more), (&joined, &left, &rest)] {
             for n in 1..=OWNERS_MAX.min(nodes) {
-                let (old, new) = (owners(before, 256, n), owners(after, 256, n));
+                let old = owners(before, 256, n);
+                let new = owners(after, 256, n);
                 let total = 256 * i64::try_from(n).unwrap();
                 let least = least_moves(&counts(&old), &fair(members, 256, n), total);
                 let moved = moves(&old, &new);

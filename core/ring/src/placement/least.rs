@@ -80,7 +80,8 @@ pub(super) fn by_flow(before: &[Vec<NodeNumber>], members: &[Member], n: usize) 
     let tree = Tree::new(&all);
     let bounds = tree.fair_bounds(n, before.len());
     let mut flow = Flow::default();
-    let (source, sink) = (flow.vertex(), flow.vertex());
+    let source = flow.vertex();
+    let sink = flow.vertex();
     let nodes: Vec<usize> = members.iter().map(|_| flow.vertex()).collect();
     let mut bound = 0;
     for (index, vertex) in nodes.iter().enumerate() {
@@ -94,7 +95,8 @@ pub(super) fn by_flow(before: &[Vec<NodeNumber>], members: &[Member], n: usize) 
         flow.edge(source, partition, i64::try_from(n).unwrap(), 0);
         let mut groups = BTreeMap::new();
         for (index, member) in members.iter().enumerate() {
-            let (mut above, mut in_parent) = (partition, n);
+            let mut above = partition;
+            let mut in_parent = n;
             for group in tree.path(u32::try_from(index).unwrap()) {
                 let most = tree.most(*group, in_parent);
                 in_parent = most;

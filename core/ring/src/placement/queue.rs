@@ -30,7 +30,8 @@ impl<'a> Queue<'a> {
     /// Returns a group `levels` below the root. On each level, picks the child furthest below its target that
     /// the spread allows. `holes` is the number of gaps in the row, including the one to fill.
     pub(super) fn pick(&self, row: &[u32], holes: usize, levels: usize) -> Option<usize> {
-        let (mut group, mut in_group) = (0, row.len() + holes);
+        let mut group = 0;
+        let mut in_group = row.len() + holes;
         for level in 0..levels {
             let (child, most, held) = self.ordered.get(group)?.iter().find_map(|(_, _, child)| {
                 self.tree.tests.set(self.tree.tests.get() + 1);
@@ -39,7 +40,8 @@ impl<'a> Queue<'a> {
                 (held < most).then_some((*child, most, held))
             })?;
             // All remaining gaps of the row may go to this group.
-            (group, in_group) = (child, most.min(held + holes));
+            group = child;
+            in_group = most.min(held + holes);
         }
         Some(group)
     }

@@ -142,7 +142,8 @@ impl<'a> Market<'a> {
 
     /// Returns by how much a node exceeds (positive) or misses (negative) its fair range.
     fn off(&self, node: u32) -> i64 {
-        let (held, (least, most)) = (self.held(node), self.fair(node));
+        let held = self.held(node);
+        let (least, most) = self.fair(node);
         (held - most).max(0) + (held - least).min(0)
     }
 

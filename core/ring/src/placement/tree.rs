@@ -48,7 +48,8 @@ impl Tree {
             tests: Cell::new(0),
             paths: Vec::with_capacity(members.len()),
         };
-        let (mut named, mut clouds) = (BTreeMap::new(), BTreeMap::new());
+        let mut named = BTreeMap::new();
+        let mut clouds = BTreeMap::new();
         for (index, member) in members.iter().enumerate() {
             let location = &member.location;
             // If members place a data centre in different clouds, the first member decides.
@@ -189,7 +190,8 @@ impl Tree {
         let children = self.children(group);
         let whole = (0..=POSITIONS_MAX).rev().find(|count| f64_of(*count) <= share + WHOLE).unwrap_or(0);
         let rest = (share - f64_of(whole)).max(0.0);
-        let (low, high) = (self.bounds(children, whole), self.bounds(children, whole + 1));
+        let low = self.bounds(children, whole);
+        let high = self.bounds(children, whole + 1);
         let mut parts: Vec<Part> = children
             .iter()
             .zip(low.iter().zip(&high))

@@ -70,7 +70,8 @@ fn wait_for_merges(shared: &Shared) -> bool {
     let began = Instant::now();
     loop {
         let runs = shared.tables.view().runs;
-        let (left, progress) = (flush_delay(runs).saturating_sub(began.elapsed()), shared.progress());
+        let left = flush_delay(runs).saturating_sub(began.elapsed());
+        let progress = shared.progress();
         if progress.stop {
             return false;
         }
@@ -177,7 +178,8 @@ pub(super) fn merge(shared: &Shared, tick: &mut dyn FnMut() -> Result<()>) -> Re
 }
 
 fn compact_level(shared: &Shared) -> Result<bool> {
-    let (view, table_bytes) = (shared.tables.view(), shared.tables.table_bytes);
+    let view = shared.tables.view();
+    let table_bytes = shared.tables.table_bytes;
     let step = match shared.take_reclaim(&view) {
         true => Compaction::of_level_0(&view, table_bytes),
         false => None,
@@ -195,7 +197,8 @@ fn rewrite(shared: &Shared, go_on: &mut dyn FnMut() -> bool) -> Result<bool> {
 
 /// Returns a function that a step calls for each entry. It rests, and returns false if the step should end.
 fn paced<'a>(shared: &'a Shared, gives_way: &'a dyn Fn() -> bool) -> impl FnMut() -> bool + 'a {
-    let (mut rest, mut entries) = (shared.merge_pace.start(), 0);
+    let mut rest = shared.merge_pace.start();
+    let mut entries = 0;
     move || {
         rest();
         entries = (entries + 1) % CHECKED_ENTRIES;

@@ -45,7 +45,8 @@ enum Kind {
 
 /// The size limits of the levels that the data needs, from the last one upwards.
 fn limits(view: &View, table_bytes: u64) -> Vec<u64> {
-    let (least, mut limit) = (RUNS as u64 * table_bytes, bytes_of(view.run(0)));
+    let least = RUNS as u64 * table_bytes;
+    let mut limit = bytes_of(view.run(0));
     let mut limits = vec![u64::MAX];
     while limit > least && limits.len() < LEVELS {
         limit /= FANOUT;
@@ -68,7 +69,8 @@ pub(super) fn depth(index: usize, base: usize) -> u8 {
 impl Compaction {
     /// The step for the fullest level, if one is full. Level 0 is full with `runs` runs.
     pub(super) fn of_full_level(view: &View, runs: usize, table_bytes: u64) -> Option<Self> {
-        let (limits, base) = (limits(view, table_bytes), base(view, table_bytes));
+        let limits = limits(view, table_bytes);
+        let base = base(view, table_bytes);
         let oldest = view.all.get(LEVELS).filter(|run| bytes_of(run) >= table_bytes / 4);
         let moved = oldest.map(|run| Self::down(view, vec![Arc::clone(run)], base));
         if let Some(moved) = moved.filter(|step| step.kind == Kind::Move) {

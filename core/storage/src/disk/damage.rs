@@ -144,10 +144,13 @@ impl Shared {
             let number = self.tables.view().number;
             let found = self.tables.find_damage(&|id| (all || one == Some(id)) && !self.progress().stop)?;
             self.damage.0.change(|state| {
-                (state.suspected, state.suspect) = (state.suspected && !all, None);
+                state.suspected = state.suspected && !all;
+                state.suspect = None;
                 state.in_vain = (all && found.is_empty()).then_some(number);
                 state.count += found.len() as u64;
-                (state.found, state.reported, state.accepted) = (Arc::new(found), false, None);
+                state.found = Arc::new(found);
+                state.reported = false;
+                state.accepted = None;
             });
             self.store_suspicion();
         }

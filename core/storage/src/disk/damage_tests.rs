@@ -34,7 +34,8 @@ impl Sample {
     /// Creates the directory: a run stores node metadata and `COUNT` durable values, then calls `end`.
     fn after(end: impl FnOnce(&DiskEngine)) -> Self {
         let directory = tempfile::tempdir().unwrap();
-        let (whole, used) = (directory.path().join("whole"), directory.path().join("used"));
+        let whole = directory.path().join("whole");
+        let used = directory.path().join("used");
         let engine = open(&whole).unwrap();
         know(&engine, "node/id", "before");
         for number in 0..COUNT {

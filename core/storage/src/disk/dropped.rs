@@ -164,7 +164,8 @@ impl Shared {
             // The next flush may be waiting for this thread.
             return Ok(false);
         }
-        let (mut entries, mut batch) = (self.entries(&drop.next, to, STEP_ENTRIES)?, Batch::new());
+        let mut entries = self.entries(&drop.next, to, STEP_ENTRIES)?;
+        let mut batch = Batch::new();
         let mut last = None;
         for read in 0..STEP_ENTRIES {
             last = entries.next_start((read, STEP_ENTRIES - read))?;

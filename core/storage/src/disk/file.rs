@@ -97,7 +97,8 @@ impl Faults {
     }
 
     pub(super) fn of_open(&self) -> io::Result<()> {
-        let (set, fetch) = (std::sync::atomic::Ordering::AcqRel, std::sync::atomic::Ordering::Acquire);
+        let set = std::sync::atomic::Ordering::AcqRel;
+        let fetch = std::sync::atomic::Ordering::Acquire;
         let left = self.planted.exhausted.fetch_update(set, fetch, |left| left.checked_sub(1));
         left.map_or(Ok(()), |_| Err(rustix::io::Errno::MFILE.into()))
     }

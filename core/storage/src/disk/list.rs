@@ -70,9 +70,11 @@ impl List {
         let mut state =
             section(STATE).ok_or_else(damaged)?.as_chunks().0.iter().copied().map(u64::from_le_bytes);
         let mut next = || state.next().unwrap_or(0);
-        let (flushed, mut next_table) = (Lsn(next()), next());
+        let flushed = Lsn(next());
+        let mut next_table = next();
         for table in levels.iter_mut().flatten().flatten() {
-            (table.garbage, table.is_counted) = (next(), next() != 0);
+            table.garbage = next();
+            table.is_counted = next() != 0;
             next_table = next_table.max(table.id.saturating_add(1));
         }
         Ok(Some(Self { number, flushed, next_table, levels }))

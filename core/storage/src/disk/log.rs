@@ -149,7 +149,8 @@ impl Log {
         let Some(OpenSegment { segment, framing, .. }) = &writer.current else {
             unreachable!("a segment was started above");
         };
-        let (lsn, before) = (writer.next, writer.buffer.len());
+        let lsn = writer.next;
+        let before = writer.buffer.len();
         framing.write(&mut writer.buffer, lsn, self.synced(), batch);
         let bytes = segment.bytes + writer.buffer.len() as u64;
         // A disk that is known to be full or broken must refuse the batch now.
@@ -408,7 +409,8 @@ impl Log {
     /// Closes all files. The closed engine's handle may stay in memory for long.
     pub(super) fn release_files(&self) {
         let mut writer = self.writer.lock();
-        (writer.current, writer.directory) = (None, None);
+        writer.current = None;
+        writer.directory = None;
         writer.unsynced.clear();
         writer.metadata.release_files();
     }

@@ -47,7 +47,8 @@ fn a_buffered_batch_survives_a_kill_once_the_buffer_is_written() {
 
 #[test]
 fn buffered_batches_that_the_disk_refuses_are_written_later() {
-    let (directory, settings) = (tempfile::tempdir().unwrap(), settings());
+    let directory = tempfile::tempdir().unwrap();
+    let settings = settings();
     let faults = settings.faults.clone();
     let engine = DiskEngine::open(directory.path(), settings).unwrap();
     let lsn = put_buffered(&engine, 0);
@@ -77,7 +78,8 @@ fn reopened(path: &Path, change: impl FnOnce(&mut Vec<u8>, usize)) -> (DiskEngin
     for number in 0..100 {
         wait(engine.synced(put(&engine, number).unwrap())).unwrap();
     }
-    let (mut batch, last) = (Batch::new(), Bytes::from([&[1; 2_000][..], &[FILLER; 3]].concat()));
+    let mut batch = Batch::new();
+    let last = Bytes::from([&[1; 2_000][..], &[FILLER; 3]].concat());
     batch.put(key(100), last.clone());
     engine.apply(batch).unwrap();
     drop(engine);

@@ -42,7 +42,8 @@ impl NodeMetadata {
 
     /// One page of the items with `from <= key < to`.
     pub(super) fn page(&self, from: &[u8], to: &[u8], items_max: usize, bytes_max: usize) -> ScanPage {
-        let (mut page, mut bytes) = (ScanPage::default(), 0);
+        let mut page = ScanPage::default();
+        let mut bytes = 0;
         if from >= to {
             return page;
         }
@@ -75,7 +76,8 @@ impl Recalled {
     /// Reads the metadata files. Of the newest pair, the file that reaches further counts.
     pub(super) fn read(folder: &Path) -> Result<Self> {
         let fault = |error| Error::io(folder.display(), error);
-        let (mut furthest, mut best) = (Self::default(), None);
+        let mut furthest = Self::default();
+        let mut best = None;
         let mut next_number = 1;
         for entry in fs::read_dir(folder).map_err(fault)? {
             let Some(number) = entry.map_err(fault)?.file_name().to_str().and_then(Segment::number_of) else {
@@ -146,7 +148,8 @@ impl Recalled {
         while let Some((key, value)) = found.next()? {
             entries.insert(key, (persisted, value));
         }
-        (self.entries, self.floor) = (entries, persisted);
+        self.entries = entries;
+        self.floor = persisted;
         Ok(())
     }
 }
@@ -256,7 +259,8 @@ impl MetadataFiles {
         for number in first..first + FILES {
             let path = path(folder, number);
             let file = OpenOptions::new().read(true).write(true).create_new(true).mode(0o600).open(path)?;
-            let (file, framing) = (LogFile::new(file, self.faults.clone()), Framing::new(number));
+            let file = LogFile::new(file, self.faults.clone());
+            let framing = Framing::new(number);
             file.write_all_at(&framing.header(lsn), 0)?;
             open.files.push((Arc::new(file), framing));
         }

@@ -250,7 +250,9 @@ impl Engine for DiskEngine {
         };
         // A dropped range may have waited for the lock.
         shared.request_merge();
-        let (view, (metadata, lsn), own) = (view?, shared.log.own_snapshot(), directory.join(directory::OWN));
+        let view = view?;
+        let (metadata, lsn) = shared.log.own_snapshot();
+        let own = directory.join(directory::OWN);
         directory::prepare(directory)?;
         let copied = shared
             .tables

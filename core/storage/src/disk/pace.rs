@@ -35,7 +35,8 @@ impl Pace {
     /// Returns a function that the thread calls for each entry. It sleeps after each unit of work.
     #[expect(clippy::disallowed_methods, reason = "a simulation has no disk engine and no threads")]
     pub(super) fn start(self: &Arc<Self>) -> impl FnMut() + Send + 'static {
-        let (pace, mut began) = (Arc::clone(self), Instant::now());
+        let pace = Arc::clone(self);
+        let mut began = Instant::now();
         move || {
             let took = began.elapsed();
             if took >= UNIT {

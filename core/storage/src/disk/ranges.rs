@@ -45,7 +45,8 @@ impl Ranges {
         while let Some((start, _)) = self.last_up_to(&to).filter(|(_, end)| **end >= from)
             && let Some(other) = self.take(&start.clone())
         {
-            (from, to) = (from.min(other.from), to.max(other.to));
+            from = from.min(other.from);
+            to = to.max(other.to);
         }
         self.bytes += RANGE_BYTES + from.len() + to.len();
         self.ends.insert(from, to);

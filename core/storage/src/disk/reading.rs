@@ -54,7 +54,8 @@ mod tests {
 
     #[test]
     fn a_long_read_makes_a_slow_disk_until_some_were_quick() {
-        let (reading, quick) = (Reading::default(), Duration::from_micros(100));
+        let reading = Reading::default();
+        let quick = Duration::from_micros(100);
         for _ in 0..100 {
             reading.note(quick);
         }

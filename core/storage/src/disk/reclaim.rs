@@ -24,7 +24,8 @@ impl Shared {
             view.all.iter().enumerate().flat_map(|(at, run)| run.iter().map(move |one| (at, one)));
         let Some((index, table)) = tables.find(|(_, table)| !table.is_counted()) else { return Ok(false) };
         let weight = table.table.tombstone_count().div_ceil(LOOKUPS_MAX);
-        let (mut tombstones, mut found) = (0, Vec::new());
+        let mut tombstones = 0;
+        let mut found = Vec::new();
         for item in table.scan() {
             let item = item.map_err(table_error)?;
             if !go_on() {

@@ -167,7 +167,8 @@ fn read_on(
             }
             if frame.lsn > persisted {
                 apply(&frame).map_err(|error| {
-                    let (path, offset) = (segment.path.display(), position.offset);
+                    let path = segment.path.display();
+                    let offset = position.offset;
                     Error::corrupt(format!("log {path} at offset {offset}: {}", error.message()))
                 })?;
             }
@@ -246,7 +247,8 @@ fn damaged(segments: &[Loaded], position: LogPosition, next: LogPosition) -> Los
             (format!("batches {batches} cannot be read"), vec![all_bounds()])
         }
     };
-    let (path, offset) = (segment.path.display(), position.offset);
+    let path = segment.path.display();
+    let offset = position.offset;
     Lost { place: format!("log {path} is damaged at offset {offset}: {batches}"), ranges }
 }
 

@@ -64,7 +64,9 @@ pub(super) fn is_whole(path: &Path, checksum: u128) -> Result<bool> {
 }
 
 fn checksum_of(path: &Path) -> io::Result<u128> {
-    let (mut file, mut hash, mut chunk) = (File::open(path)?, Xxh3::new(), vec![0; CHUNK]);
+    let mut file = File::open(path)?;
+    let mut hash = Xxh3::new();
+    let mut chunk = vec![0; CHUNK];
     loop {
         match file.read(&mut chunk)? {
             0 => return Ok(hash.digest128()),
@@ -116,7 +118,8 @@ pub(super) fn mend_closed(folder: &Path) -> Result<Vec<Lost>> {
     for salvaged in &salvaged {
         list.replace(salvaged.id, salvaged.enter(folder)?);
     }
-    (list.number, list.next_table) = (list.number + 1, next);
+    list.number = list.number + 1;
+    list.next_table = next;
     list.write(folder)?;
     Ok(salvaged.into_iter().map(|salvaged| salvaged.lost).collect())
 }
@@ -146,7 +149,8 @@ fn sound_blocks(path: &Path) -> Result<(usize, bool)> {
         Err(error) if error.kind() == IoErrorKind::NotFound => return Ok((0, false)),
         read => read.map_err(|error| Error::io(path.display(), error))?,
     };
-    let (mut rest, mut count) = (&bytes[..], 0);
+    let mut rest = &bytes[..];
+    let mut count = 0;
     while let Ok(header) = Header::decode_from(&mut &rest[..]) {
         if header.block_type != BlockType::Data {
             return Ok((count, true));
@@ -155,7 +159,8 @@ fn sound_blocks(path: &Path) -> Result<(usize, bool)> {
         let block = rest.get(Header::serialized_len()..).and_then(|rest| rest.split_at_checked(length));
         let sound = |(data, _): &(&[u8], &[u8])| xxh3_128(data) == header.checksum.into_u128();
         let Some((_, behind)) = block.filter(sound) else { break };
-        (rest, count) = (behind, count + 1);
+        rest = behind;
+        count = count + 1;
     }
     Ok((count, false))
 }
@@ -172,7 +177,9 @@ fn write(
     // Remove the leftover of an earlier attempt.
     let _none = fs::remove_file(&draft);
     let mut writer = Writer::new(draft.clone(), id, 0).map_err(write_error)?;
-    let (mut ranges, mut from, mut passed) = (Vec::new(), whole.from, 0);
+    let mut ranges = Vec::new();
+    let mut from = whole.from;
+    let mut passed = 0;
     // The chunks of one value. It is lost if any of them is.
     let mut value: Vec<InternalValue> = Vec::new();
     for item in items {
@@ -191,7 +198,8 @@ fn write(
                 if passed > 0 {
                     ranges.push(Bounds { from: from.clone(), to: Bytes::copy_from_slice(key) });
                 }
-                (from, passed) = (after(key), 0);
+                from = after(key);
+                passed = 0;
                 value.drain(..).try_for_each(|chunk| writer.write(chunk)).map_err(write_error)?;
             }
             Err(error) if error.kind() == ErrorKind::Corruption && passed < PASSED_MAX => passed += 1,

@@ -142,9 +142,11 @@ impl Shared {
                 copy.append(&mut source.chunk);
             }
             // A flush can free the memtable.
-            (source.chunk, source.table) = (copy, Arc::clone(&empty));
+            source.chunk = copy;
+            source.table = Arc::clone(&empty);
         }
-        let (mut entries, shared) = (Merge { to: &[], memory, tables }, Arc::downgrade(self));
+        let mut entries = Merge { to: &[], memory, tables };
+        let shared = Arc::downgrade(self);
         let next = move || {
             let entry = entries.next();
             match shared.upgrade() {
@@ -166,7 +168,8 @@ impl Shared {
     ) -> Result<(ScanPage, Option<Bytes>)> {
         let PageLimits { items_max, bytes_max, value_bytes_max } = limits;
         let mut page = ScanPage { items: Vec::with_capacity(items_max.min(CHUNK.1)), more: false };
-        let (mut bytes, mut jumped) = (0, None::<Bytes>);
+        let mut bytes = 0;
+        let mut jumped = None::<Bytes>;
         'seek: loop {
             // A new gap begins at `start`, so that it joins the one that is skipped here.
             let start = jumped.as_deref().unwrap_or(from);
@@ -177,7 +180,8 @@ impl Shared {
             }
             // Before the entries: a range is forgotten once newer entries than these delete its keys.
             let dropped = self.dropped.within(from, to);
-            let (mut entries, mut tombstones) = (self.entries(from, to, items_max - page.items.len())?, 0);
+            let mut entries = self.entries(from, to, items_max - page.items.len())?;
+            let mut tombstones = 0;
             while let Some((key, value)) =
                 entries.next_start((page.items.len(), items_max - page.items.len()))?
             {
@@ -203,7 +207,8 @@ impl Shared {
                     return Ok((page, Some(key)));
                 }
                 let value = entries.tables.complete(value)?;
-                (bytes, tombstones) = (bytes + key.len() + value.len(), 0);
+                bytes = bytes + key.len() + value.len();
+                tombstones = 0;
                 page.items.push((key, value));
             }
             return Ok((page, None));
@@ -216,7 +221,8 @@ impl Shared {
         let active = self.stack.read().active.clone();
         active.wait_for_writers();
         let mut end = self.gaps.end_of(from).unwrap_or_else(|| Bytes::copy_from_slice(from));
-        let (mut last, mut found) = (None, None);
+        let mut last = None;
+        let mut found = None;
         'seek: while end < to {
             let mut entries = self.entries(&end, to, GAP.0)?;
             while let Some((key, value)) = entries.next_start((0, 1))? {
@@ -225,7 +231,8 @@ impl Shared {
                     break;
                 }
                 if let Some(known) = self.gaps.end_of(&key) {
-                    (end, last) = (known, None);
+                    end = known;
+                    last = None;
                     continue 'seek;
                 }
                 last = Some(key);

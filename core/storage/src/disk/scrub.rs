@@ -36,7 +36,8 @@ impl Scrub {
 
     /// Reads the share of one `TICK`. Returns the number of a table that seems damaged.
     pub(super) fn step(&mut self, tables: &Tables) -> Option<u64> {
-        let (view, before) = (tables.view(), self.checked);
+        let view = tables.view();
+        let before = self.checked;
         let mut left = (view.bytes / (PASS_TIME_MAX.as_secs() / TICK.as_secs())).max(STEP_BYTES_MIN);
         let mut damaged = None;
         while left > 0 && damaged.is_none() {
@@ -67,7 +68,8 @@ impl Scrub {
     fn read(&mut self, table: &Sstable, left: &mut u64) -> io::Result<Option<u128>> {
         let begun = self.begun.take().filter(|(id, ..)| *id == table.id());
         let (id, mut offset, mut hash) = begun.unwrap_or_else(|| (table.id(), 0, Xxh3::new()));
-        let (mut file, mut chunk) = (File::open(&*table.table.path)?, vec![0; 64 << 10]);
+        let mut file = File::open(&*table.table.path)?;
+        let mut chunk = vec![0; 64 << 10];
         file.seek(SeekFrom::Start(offset))?;
         while *left > 0 {
             let count = file.read(&mut chunk)?;
@@ -75,7 +77,8 @@ impl Scrub {
                 return Ok(Some(hash.digest128()));
             }
             hash.update(chunk.split_at(count).0);
-            (offset, *left) = (offset + count as u64, left.saturating_sub(count as u64));
+            offset = offset + count as u64;
+            *left = left.saturating_sub(count as u64);
         }
         self.begun = Some((id, offset, hash));
         Ok(None)

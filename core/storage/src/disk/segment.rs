@@ -55,7 +55,8 @@ pub(super) struct OpenSegment {
 impl OpenSegment {
     /// Creates the file. If this fails, none is left.
     pub(super) fn create(segment: &Segment, directory: &Path, faults: &Faults) -> io::Result<Self> {
-        let (path, framing) = (segment.path(directory), Framing::new(segment.number));
+        let path = segment.path(directory);
+        let framing = Framing::new(segment.number);
         let file = OpenOptions::new().read(true).write(true).create_new(true).mode(0o600).open(&path)?;
         let file = Arc::new(LogFile::new(file, faults.clone()));
         file.write_all_at(&framing.header(segment.first), 0).inspect_err(|_| {

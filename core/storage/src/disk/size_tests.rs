@@ -274,7 +274,8 @@ fn damage_is_reported_although_nobody_reads() {
 fn the_scrub_reads_a_little_at_a_time_and_continues_after_a_restart() {
     let (_directory, engine) = filled(6_000);
     engine.stop_threads();
-    let (damaged, tables) = (damage_oldest_table(&engine), &engine.shared.tables);
+    let damaged = damage_oldest_table(&engine);
+    let tables = &engine.shared.tables;
     let _none = fs::remove_file(tables.folder.join("scrub"));
     let found: Vec<_> = (0..20).map(|_| Scrub::resume(tables).step(tables)).collect();
     let steps = found.iter().position(|found| *found == Some(damaged));

@@ -168,8 +168,10 @@ impl TableFiles {
     /// Opens a table. `depth` is 0 in level 0, and grows with each level in use. The small upper levels keep
     /// their filters and indexes in memory, the others in the block cache.
     pub(super) fn open(&self, listed: &Listed, depth: u8) -> Result<Arc<Sstable>> {
-        let (path, checksum) = (self.path(listed.id), Checksum::from_raw(listed.checksum));
-        let (cache, descriptors) = (Arc::clone(&self.cache), Some(Arc::clone(&self.descriptors)));
+        let path = self.path(listed.id);
+        let checksum = Checksum::from_raw(listed.checksum);
+        let cache = Arc::clone(&self.cache);
+        let descriptors = Some(Arc::clone(&self.descriptors));
         let pins = depth <= 1 && self.pinned.load(Ordering::Relaxed) < PINNED_FACTOR * self.cache.capacity();
         let table = match Table::recover(path, checksum, 0, 0, cache, descriptors, pins && depth == 0, pins) {
             Err(lsm_tree::Error::Io(error)) if error.kind() == IoErrorKind::NotFound => {

@@ -307,7 +307,8 @@ impl MemoryTable {
 
     fn page_of_slots(&self, from: Bound<&[u8]>, to: Bound<&[u8]>, max: usize) -> Page {
         // One copy of all keys. References to each would take longer, as they are spread over the memory.
-        let (mut keys, mut ends) = (Vec::new(), Vec::new());
+        let mut keys = Vec::new();
+        let mut ends = Vec::new();
         {
             let mut index = self.index.lock();
             index.settle_before(to);

@@ -63,7 +63,8 @@ impl Tables {
         manifest::keep_spare(&folder);
         manifest::remove_old_lists(&folder, view.number);
         manifest::remove_unlisted(&folder, &view.iter().map(|table| table.id()).collect());
-        let (listing, view) = (Mutex::new(view.number), RwLock::new(Arc::new(view)));
+        let listing = Mutex::new(view.number);
+        let view = RwLock::new(Arc::new(view));
         Ok((Self { folder, table_bytes, files, view, listing }, lost))
     }
 
@@ -185,7 +186,9 @@ impl Tables {
         go_on: &dyn Fn(u64, u64) -> bool,
     ) -> Result<()> {
         let fault = |error| Error::io(format_args!("checkpoint {}", to.display()), error);
-        let (list, all, mut done) = (self.list_of(&view), view.bytes, 0);
+        let list = self.list_of(&view);
+        let all = view.bytes;
+        let mut done = 0;
         // Each table is released once it is copied. The newest come first, as compactions replace them soonest.
         let tables: Vec<_> = view.iter().cloned().collect();
         drop(view);
@@ -195,7 +198,8 @@ impl Tables {
             if !go_on(done, all) {
                 return Err(Error::new(ErrorKind::Canceled, "the checkpoint was canceled"));
             }
-            let (source, target) = (&*table.table.path, folder.join(table.id().to_string()));
+            let source = &*table.table.path;
+            let target = folder.join(table.id().to_string());
             if fs::hard_link(source, &target).is_err() {
                 fs::copy(source, &target).and_then(|_| fs::File::open(&target)?.sync_all()).map_err(fault)?;
             }

@@ -58,9 +58,11 @@ impl Worker<'_> {
 
     /// Writes a sorted batch that is large enough to be ingested.
     fn ingest(&mut self) {
-        let (mut batch, first) = (Batch::new(), self.draw(KEYS - 100));
+        let mut batch = Batch::new();
+        let first = self.draw(KEYS - 100);
         for number in first..first + 100 {
-            let (key, value) = (self.key(self.generation, number), Bytes::from(self.random.to_string()));
+            let key = self.key(self.generation, number);
+            let value = Bytes::from(self.random.to_string());
             batch.put(key.clone(), value.clone());
             self.model.insert(key, value);
         }
@@ -68,7 +70,8 @@ impl Worker<'_> {
     }
 
     fn check(&self) {
-        let (from, to) = (self.key(0, 0), self.key(u32::MAX, 0));
+        let from = self.key(0, 0);
+        let to = self.key(u32::MAX, 0);
         let page = self.engine.scan(&from, &to, usize::MAX, usize::MAX).unwrap();
         assert_eq!(page.items, Vec::from_iter(self.model.clone()), "worker {}", self.number);
     }

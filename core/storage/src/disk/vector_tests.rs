@@ -35,7 +35,8 @@ fn log_bytes_are_as_pinned() {
     }
     for vector in vectors("frames") {
         let framing = Framing::new(number(&vector["segment"]));
-        let (lsn, synced) = (Lsn(number(&vector["lsn"])), Lsn(number(&vector["synced"])));
+        let lsn = Lsn(number(&vector["lsn"]));
+        let synced = Lsn(number(&vector["synced"]));
         let mut batch = Batch::new();
         for operation in vector["operations"].as_array().unwrap() {
             match &operation["value"] {

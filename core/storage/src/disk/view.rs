@@ -64,8 +64,8 @@ impl View {
         let runs = flushes.len();
         all.append(&mut flushes);
         debug_assert!(all.iter().all(|run| run.is_sorted_by(|one, next| one.last() < next.first())));
-        let (tables, bytes) =
-            (all.iter().map(|run| run.len()).sum(), all.iter().map(|run| bytes_of(run)).sum());
+        let tables = all.iter().map(|run| run.len()).sum();
+        let bytes = all.iter().map(|run| bytes_of(run)).sum();
         Self { all, number, flushed, tables, runs, bytes, seeks: Seeks::default() }
     }
 
@@ -107,7 +107,8 @@ impl View {
     /// Estimates the size of a range. The keys of each table count as evenly spread numbers.
     pub(super) fn estimate_bytes(&self, from: &[u8], to: &[u8]) -> u64 {
         let share = |table: &Arc<Sstable>| {
-            let (first, last) = (table.first(), table.last());
+            let first = table.first();
+            let last = table.last();
             let common = first.iter().zip(last).take_while(|(one, other)| one == other).count();
             let number = |key: &[u8]| {
                 let digits = key.clamp(first, last).iter().skip(common).chain(&[0; 8]).take(8);
@@ -137,7 +138,8 @@ pub(super) fn range(runs: &[Run], from: &[u8], to: &[u8]) -> Result<Runs> {
         if run.get(first)?.first() >= to {
             return None;
         }
-        let (run, mut from) = (Arc::clone(run), Bound::Included(UserKey::from(from)));
+        let run = Arc::clone(run);
+        let mut from = Bound::Included(UserKey::from(from));
         // `Runs` checks the end of the range. An index lookup for it would cost as much as a short scan.
         let entries = (first..run.len()).filter_map(move |at| {
             Some(run.get(at)?.table.range((std::mem::replace(&mut from, Bound::Unbounded), Bound::Unbounded)))

@@ -114,7 +114,8 @@ impl Ledger {
         }
         let bytes = hint.bytes();
         if self.keys.len() as u64 >= self.limits.keys_max || self.bytes + bytes > self.limits.bytes_max {
-            let (owner, partition) = (hint.owner, hint.partition);
+            let owner = hint.owner;
+            let partition = hint.partition;
             self.note_whole(owner, partition, true);
             let dropped = self.of_partition(owner, partition);
             dropped.iter().for_each(|hint| self.strike(hint));

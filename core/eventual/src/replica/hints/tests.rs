@@ -137,7 +137,8 @@ async fn a_full_set_of_hints_collapses_without_losing_any() {
     assert!(world.hints.stats().collapsed > 1);
     let expected = [(EventKind::HintsPending, Some(OWNER)), (EventKind::HintsCollapsed, Some(OWNER))];
     assert_eq!(world.events(), expected, "one event is enough for all collapsed hints");
-    let (pending, on_disk) = (world.hints.len(), world.on_disk());
+    let pending = world.hints.len();
+    let on_disk = world.on_disk();
     assert_eq!(pending, on_disk as u64);
 }
 

@@ -56,7 +56,8 @@ fn counted(replica: &Replica) -> Option<u128> {
 
 #[test]
 fn trees_follow_what_is_minted_and_what_is_merged() {
-    let (ours, theirs) = (open(&MemoryDisk::new(), 1), open(&MemoryDisk::new(), 2));
+    let ours = open(&MemoryDisk::new(), 1);
+    let theirs = open(&MemoryDisk::new(), 2);
     assert_eq!((root(&ours), root(&theirs)), (Some(0), Some(0)));
     for number in 0..100 {
         let key = format!("key:{}", number % 70);
@@ -114,7 +115,8 @@ fn a_tree_that_is_too_small_is_rebuilt_with_more_leaves() {
         number += 1;
     }
     let bits = |replica: &Replica| replica.trees.summaries(PARTITION, |_| true).unwrap()[0].bits;
-    let (before, sum) = (bits(&replica), root(&replica));
+    let before = bits(&replica);
+    let sum = root(&replica);
     assert!(sum.is_some());
     build(&replica);
     assert!(bits(&replica) > before && replica.trees.wanted().is_empty());
