@@ -4,7 +4,9 @@ use std::ffi::{c_int, c_void};
 use std::sync::Arc;
 
 use ringkeep_surface::sync::Mutex;
-use ringkeep_surface::{Error, Op, Operation, Queue, Reply, Result, StoreHandle, Ticket, Wake, errors};
+use ringkeep_surface::{
+    Entry, Error, Op, Operation, Queue, Reply, Result, StoreHandle, Ticket, Wake, errors,
+};
 
 use crate::bucket::{get_operation, hand_over, rk_bucket, shown};
 use crate::entry::{rk_entry, rk_receipt};
@@ -19,23 +21,29 @@ pub struct rk_op(Arc<Started>);
 /// Links a handle to its operation. The caller gets the handle before the operation starts, because the
 /// callback may run and free it before the starting call returns.
 #[derive(Default)]
-struct Started(Mutex<(Option<Ticket>, bool)>);
+struct Started(Mutex<Cancellation>);
+
+#[derive(Default)]
+struct Cancellation {
+    ticket: Option<Ticket>,
+    is_requested: bool,
+}
 
 impl Started {
     fn cancel(&self) {
-        let mut started = self.0.lock();
-        started.1 = true;
-        if let Some(ticket) = &started.0 {
+        let mut cancellation = self.0.lock();
+        cancellation.is_requested = true;
+        if let Some(ticket) = &cancellation.ticket {
             ticket.cancel();
         }
     }
 
     fn begun(&self, ticket: Ticket) {
-        let mut started = self.0.lock();
-        if started.1 {
+        let mut cancellation = self.0.lock();
+        if cancellation.is_requested {
             ticket.cancel();
         }
-        started.0 = Some(ticket);
+        cancellation.ticket = Some(ticket);
     }
 }
 
@@ -159,7 +167,11 @@ pub(crate) struct Completed {
 
 impl Completed {
     fn got(reply: Result<Reply>) -> Self {
-        Self::with(reply.and_then(Reply::try_into).map_err(renamed("get")).and_then(|entry| shown(&entry)))
+        let entry: Result<Entry> = reply.and_then(Reply::try_into);
+        match entry.map_err(renamed("get")) {
+            Ok(entry) => Self::with(shown(&entry)),
+            Err(error) => Self::failed(&error),
+        }
     }
 
     pub(crate) fn with(outcome: Result<(rk_status, Option<rk_entry>)>) -> Self {
@@ -170,13 +182,14 @@ impl Completed {
     }
 
     pub(crate) fn of(reply: Result<Reply>) -> Self {
-        let parts = reply.and_then(|reply| match reply {
-            Reply::Receipt(receipt) => Ok((None, Some(rk_receipt::new(&receipt)))),
-            Reply::Nothing(()) => Ok((None, None)),
-            reply => Ok((Some(rk_entry::from_reply(reply)?), None)),
-        });
-        match parts {
-            Ok((entry, receipt)) => Self { status: errors::OK, entry, receipt, error: None },
+        let done = Self { status: errors::OK, entry: None, receipt: None, error: None };
+        match reply {
+            Ok(Reply::Nothing(())) => done,
+            Ok(Reply::Receipt(receipt)) => Self { receipt: Some(rk_receipt::new(&receipt)), ..done },
+            Ok(reply) => match rk_entry::from_reply(reply) {
+                Ok(entry) => Self { entry: Some(entry), ..done },
+                Err(error) => Self::failed(&error),
+            },
             Err(error) => Self::failed(&error),
         }
     }

@@ -118,10 +118,10 @@ pub unsafe extern "C" fn rk_cluster_partition(
     let cut = |cluster: &ClusterHandle| {
         // SAFETY: the caller passes NULL or valid pointers.
         let sizes = unsafe { numbers(sizes, groups, "sizes")? };
-        let all = sizes.iter().try_fold(0_usize, |all, size| all.checked_add(*size));
-        let all = all.ok_or_else(|| Error::invalid("the sum of the sizes is too large"))?;
+        let total = sizes.iter().try_fold(0_usize, |total, size| total.checked_add(*size));
+        let total = total.ok_or_else(|| Error::invalid("the sum of the sizes is too large"))?;
         // SAFETY: as above.
-        let mut nodes = unsafe { numbers(nodes, all, "nodes")? };
+        let mut nodes = unsafe { numbers(nodes, total, "nodes")? };
         let mut named = Vec::with_capacity(sizes.len());
         for size in sizes {
             let (group, rest) = nodes.split_at_checked(*size).unwrap_or((nodes, &[]));

@@ -100,12 +100,13 @@ pub(crate) fn size_of_u32<T>() -> u32 {
 
 fn fill(into: &mut rk_error, error: &Error) -> rk_status {
     into.code = errors::status(error.kind());
-    (into.needed, into.received) = match error.detail() {
-        Detail::Quorum { needed, received, .. } => {
-            (i32::try_from(*needed).unwrap_or(i32::MAX), i32::try_from(*received).unwrap_or(i32::MAX))
-        }
-        _ => (0, 0),
-    };
+    if let Detail::Quorum { needed, received, .. } = error.detail() {
+        into.needed = i32::try_from(*needed).unwrap_or(i32::MAX);
+        into.received = i32::try_from(*received).unwrap_or(i32::MAX);
+    } else {
+        into.needed = 0;
+        into.received = 0;
+    }
     into.maybe_applied = error.maybe_applied().into();
     into.retryable = error.retryable().into();
     // The message of an invalid request already says what to do.
@@ -171,9 +172,8 @@ impl Report {
             err.received = 0;
             err.maybe_applied = 0;
             err.retryable = 0;
-            for first in [err.message.first_mut(), err.request.first_mut()].into_iter().flatten() {
-                *first = 0;
-            }
+            err.message[0] = 0;
+            err.request[0] = 0;
         }
         status
     }

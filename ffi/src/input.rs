@@ -220,22 +220,24 @@ impl CallerOptions {
 
     fn common(&self, event_loop: bool) -> Result<CallOptions<'static>> {
         let sloppy = flag("sloppy", self.0.sloppy)?;
-        let consistency = match usize::try_from(self.0.consistency) {
-            Ok(0) => Ok(None),
-            Ok(given) => LEVELS.get(given - 1).map(|level| Some(level.as_str())).ok_or(given.to_string()),
-            Err(_) => Err(self.0.consistency.to_string()),
-        };
-        let consistency = match consistency {
-            Ok(level) => level,
-            Err(other) => {
-                return Err(Error::invalid(format!(
-                    "consistency={other} is not a consistency level: use a constant such as RK_QUORUM"
-                )));
-            }
-        };
+        let consistency = consistency_level(self.0.consistency)?;
         let timeout_ms = time("timeout_ms", self.0.timeout_ms)?;
         Ok(CallOptions { consistency, sloppy, timeout_ms, event_loop, ..CallOptions::default() })
     }
+}
+
+fn consistency_level(given: i32) -> Result<Option<&'static str>> {
+    if given == 0 {
+        return Ok(None);
+    }
+    if let Ok(number) = usize::try_from(given)
+        && let Some(level) = LEVELS.get(number - 1)
+    {
+        return Ok(Some(level.as_str()));
+    }
+    Err(Error::invalid(format!(
+        "consistency={given} is not a consistency level: use a constant such as RK_QUORUM"
+    )))
 }
 
 fn flag(name: &str, given: i32) -> Result<Option<bool>> {

@@ -56,10 +56,12 @@ impl Statuses {
     }
 
     /// Sets the status of every item to the error of the whole call.
-    fn all(&mut self, error: Error) -> Error {
+    fn fail_all(&mut self, error: Error) -> Error {
         let status = errors::status(error.kind());
         if check_count(self.count).is_ok() {
-            (0..self.count).for_each(|index| self.set(index, status));
+            for index in 0..self.count {
+                self.set(index, status);
+            }
         }
         error
     }
@@ -88,8 +90,10 @@ pub unsafe extern "C" fn rk_get_many(
     err: *mut rk_error,
 ) -> rk_status {
     if !out.is_null() && check_count(n).is_ok() {
-        // SAFETY: the caller's array has room for n entries. It is cleared before anything can fail.
-        (0..n).for_each(|index| unsafe { out.add(index).write_unaligned(std::ptr::null_mut()) });
+        for index in 0..n {
+            // SAFETY: the caller's array has room for n entries. It is cleared before anything can fail.
+            unsafe { out.add(index).write_unaligned(std::ptr::null_mut()) };
+        }
     }
     // SAFETY: the caller passes NULL or valid pointers.
     let mut each = unsafe { Statuses::new(each, n) };
@@ -107,9 +111,13 @@ pub unsafe extern "C" fn rk_get_many(
             let options = unsafe { input::read_options(o, false)? };
             bucket.run::<Vec<Result<Entry>>>(Operation::ReadMany { keys, options })
         };
-        let entries = started().map_err(|error| each.all(error.during("get_many")))?;
+        let entries = started().map_err(|error| each.fail_all(error.during("get_many")))?;
         for (index, entry) in entries.iter().enumerate() {
-            match entry.as_ref().map_err(|error| renamed("get")(error.clone())).and_then(shown) {
+            let outcome = match entry {
+                Ok(entry) => shown(entry),
+                Err(error) => Err(renamed("get")(error.clone())),
+            };
+            match outcome {
                 Ok((status, entry)) => {
                     each.set(index, status);
                     if let Some(entry) = entry {
@@ -151,7 +159,7 @@ pub unsafe extern "C" fn rk_put_many(
             let options = unsafe { input::write_options(o, false)? };
             bucket.run::<Vec<Result<()>>>(Operation::PutMany { keys, values, options })
         };
-        let receipts = started().map_err(|error: Error| each.all(error.during("put_many")))?;
+        let receipts = started().map_err(|error: Error| each.fail_all(error.during("put_many")))?;
         for (index, receipt) in receipts.into_iter().enumerate() {
             match receipt {
                 Ok(()) => each.set(index, errors::OK),

@@ -49,8 +49,8 @@ pub unsafe extern "C" fn rk_mirror_get(
     // SAFETY: the caller passes NULL or valid pointers.
     let out = unsafe { Out::clear(out) };
     let get = |mirror: &rk_mirror_handle| {
-        // SAFETY: as above.
         let out = out.required()?;
+        // SAFETY: as above.
         let key = unsafe { input::bytes(key, "the key")? };
         let Some(value) = mirror.0.open()?.get(&key)? else { return Ok(errors::NOT_FOUND) };
         out.give(rk_entry::of(Some(value), None));

@@ -15,7 +15,12 @@ use crate::types::{rk_bytes, rk_error, rk_opts, rk_range, rk_status};
 pub struct rk_iter {
     scan: ScanHandle,
     // The item of the last step. The caller borrows it until the next step.
-    current: Mutex<Option<Box<(Bytes, rk_entry)>>>,
+    current: Mutex<Option<Box<LentItem>>>,
+}
+
+struct LentItem {
+    key: Bytes,
+    entry: rk_entry,
 }
 
 /// Starts a scan in key order. It streams the entries and is not a snapshot. range NULL: all keys.
@@ -65,10 +70,10 @@ pub unsafe extern "C" fn rk_iter_next(
             return Ok(errors::END);
         };
         let (status, made) = shown(&entry)?;
-        let made = Box::new((found, made.unwrap_or_else(|| rk_entry::all(&entry))));
+        let item = Box::new(LentItem { key: found, entry: made.unwrap_or_else(|| rk_entry::all(&entry)) });
         // SAFETY: as above. `current` keeps the borrowed item until the next step.
-        unsafe { show(key, e, borrowed(&made.0), &raw const made.1) };
-        *iter.current.lock() = Some(made);
+        unsafe { show(key, e, borrowed(&item.key), &raw const item.entry) };
+        *iter.current.lock() = Some(item);
         Ok(if status == errors::NOT_FOUND { errors::OK } else { status })
     };
     // SAFETY: as above.

@@ -45,7 +45,7 @@ pub unsafe extern "C" fn rk_merge(
     let out = unsafe { Out::clear(out) };
     let body = || {
         // SAFETY: as above.
-        let (bucket, key, options) = unsafe { changing(b, key, r#fn, o)? };
+        let ChangeArguments { bucket, key, options } = unsafe { changing(b, key, r#fn, o)? };
         let limit = bucket.handle.time_limit(options.timeout)?;
         let read = bucket.run(Operation::ReadToMerge { key: key.clone(), options: options.clone() });
         let entry: Entry = read.map_err(renamed("merge"))?;
@@ -88,7 +88,7 @@ pub unsafe extern "C" fn rk_update(
     let out = unsafe { Out::clear(out) };
     let body = || {
         // SAFETY: as above.
-        let (bucket, key, options) = unsafe { changing(b, key, r#fn, o)? };
+        let ChangeArguments { bucket, key, options } = unsafe { changing(b, key, r#fn, o)? };
         input::check_atomic(&options)?;
         let transaction = bucket.handle.begin("update", options.timeout, options.retry.as_deref())?;
         if let Some(request) = options.retry
@@ -138,7 +138,7 @@ pub unsafe extern "C" fn rk_get_or_set(
     let out = unsafe { Out::clear(out) };
     let body = || {
         // SAFETY: as above.
-        let (bucket, key, options) = unsafe { changing(b, key, r#fn, o)? };
+        let ChangeArguments { bucket, key, options } = unsafe { changing(b, key, r#fn, o)? };
         input::check_atomic(&options)?;
         if options.retry.is_some() {
             return Err(Error::invalid("this operation needs no retry: unset it, and call again"));
@@ -170,6 +170,12 @@ pub unsafe extern "C" fn rk_get_or_set(
     unsafe { guard(err, || body().map_err(|error: Error| error.during("get_or_set"))) }
 }
 
+struct ChangeArguments<'a> {
+    bucket: &'a rk_bucket,
+    key: Bytes,
+    options: WriteOptions,
+}
+
 /// Checks the arguments of an operation that calls `fn`.
 ///
 /// # Safety
@@ -179,22 +185,20 @@ unsafe fn changing<'a>(
     key: rk_bytes,
     r#fn: rk_change_fn,
     o: *const rk_opts,
-) -> Result<(&'a rk_bucket, Bytes, WriteOptions)> {
+) -> Result<ChangeArguments<'a>> {
     // SAFETY: guaranteed by this function's caller.
-    let (bucket, key, options) = unsafe {
-        (
-            input::handle(b, "the bucket")?,
-            input::bytes(key, "the key")?,
-            input::unconditional_options(o, false)?,
-        )
-    };
+    let bucket = unsafe { input::handle(b, "the bucket")? };
+    // SAFETY: as above.
+    let key = unsafe { input::bytes(key, "the key")? };
+    // SAFETY: as above.
+    let options = unsafe { input::unconditional_options(o, false)? };
     if r#fn.is_none() {
         return Err(Error::invalid("fn is NULL: pass a function that computes the value"));
     }
     if options.context.is_some() {
         return Err(Error::invalid("this operation reads the key itself: unset the context"));
     }
-    Ok((bucket, key, options))
+    Ok(ChangeArguments { bucket, key, options })
 }
 
 /// # Safety

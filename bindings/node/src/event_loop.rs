@@ -62,7 +62,10 @@ impl Shared {
         let State { finished, tickets, handles, .. } = &mut *self.state.lock();
         tickets.remove(&id);
         finished.extend_from_slice(&id.to_le_bytes());
-        handles.extend(reply::framed(finished, |out| reply::write(result, out)).map(|handle| (id, handle)));
+        let handle = reply::framed(finished, |out| reply::write(result, out));
+        if let Some(handle) = handle {
+            handles.insert(id, handle);
+        }
     }
 
     /// Cleans up when the thread ends.
@@ -84,15 +87,11 @@ impl ThreadState {
         id: u32,
         operation: impl FnOnce() -> Result<Op<T>>,
     ) -> i64 {
-        self.started(
-            id,
-            guard(|| {
-                Ok(match operation()?.now() {
-                    Ok(result) => Started::Ready(result),
-                    Err(pending) => pending.start_elsewhere(&self.shared.queue, self.completion(id)),
-                })
-            }),
-        )
+        let started = guard(|| match operation()?.now() {
+            Ok(result) => Ok(Started::Ready(result)),
+            Err(pending) => Ok(pending.start_elsewhere(&self.shared.queue, self.completion(id))),
+        });
+        self.started(id, started)
     }
 
     /// Like `start`, but for operations that begin with disk access: nothing runs on this thread.

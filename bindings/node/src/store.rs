@@ -62,7 +62,13 @@ impl Store {
             let bucket = self.store.bucket(name.as_deref())?;
             if resolves == Some(true) { bucket.with_siblings() } else { Ok(bucket) }
         });
-        self.thread.reply(0, opened.map(|bucket| drop(self.opened.replace(Some(bucket)))))
+        match opened {
+            Ok(bucket) => {
+                self.opened.replace(Some(bucket));
+                self.thread.reply(0, Ok(()))
+            }
+            Err(error) => self.thread.reply::<()>(0, Err(error)),
+        }
     }
 
     /// Returns the bucket that was opened last.

@@ -105,9 +105,8 @@ impl Lock {
     #[napi]
     pub fn fill(&self, id: u32, value: Octets, ttl_ms: Option<f64>) -> i64 {
         let fill = || {
-            Ok(self
-                .lock
-                .fill(value.0, WriteOptions { ttl: arguments::ttl(ttl_ms)?, ..WriteOptions::default() }))
+            let options = WriteOptions { ttl: arguments::ttl(ttl_ms)?, ..WriteOptions::default() };
+            Ok(self.lock.fill(value.0, options))
         };
         self.thread.start(id, fill)
     }

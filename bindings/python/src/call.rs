@@ -122,7 +122,11 @@ pub(crate) fn cleaned_up(py: Python<'_>, outcome: PyResult<Py<PyAny>>, body_fail
 /// Waits for an operation. The first poll never blocks and keeps the GIL. Releasing it would cost more than a
 /// local operation, and getting it back could take a whole switch interval of another thread.
 pub(crate) fn wait<T: Send + 'static>(py: Python<'_>, op: Op<T>) -> PyResult<T> {
-    or_raise(py, op.now().or_else(|op| block(py, op))?)
+    let result = match op.now() {
+        Ok(result) => result,
+        Err(pending) => block(py, pending)?,
+    };
+    or_raise(py, result)
 }
 
 /// Lets other threads and greenlets run until the operation ends. Fails if an exception ends the wait.
@@ -135,7 +139,10 @@ pub(crate) fn block<T: Send + 'static>(py: Python<'_>, op: Op<T>) -> PyResult<Re
     let mut raised = None;
     let result = py.detach(|| op.wait(|| interrupted(&mut raised)));
     drop(waiting);
-    raised.map_or(Ok(result), Err)
+    match raised {
+        Some(exception) => Err(exception),
+        None => Ok(result),
+    }
 }
 
 /// Runs the handlers of pending signals. An exception from a handler ends the wait.

@@ -39,8 +39,8 @@ impl Feed {
         let wait = options::time("wait", wait)?;
         let began = Instant::now();
         loop {
-            let left = wait.map(|wait| wait.saturating_sub(began.elapsed()));
-            let ready = self.caller.run_plain(py, self.handle.ready(left))?.is_truthy(py)?;
+            let remaining = wait.map(|wait| wait.saturating_sub(began.elapsed()));
+            let ready = self.caller.run_plain(py, self.handle.ready(remaining))?.is_truthy(py)?;
             let item = self._take(py)?;
             // Otherwise another thread was faster.
             if item.is_some() || !ready {
@@ -53,8 +53,8 @@ impl Feed {
     #[pyo3(signature = (wait, spent, /))]
     fn _ready(&self, py: Python<'_>, wait: Option<&Object<'_>>, spent: f64) -> PyResult<Py<PyAny>> {
         let spent = Duration::try_from_secs_f64(spent).unwrap_or_default();
-        let left = options::time("wait", wait)?.map(|wait| wait.saturating_sub(spent));
-        self.caller.run_plain(py, self.handle.ready(left))
+        let remaining = options::time("wait", wait)?.map(|wait| wait.saturating_sub(spent));
+        self.caller.run_plain(py, self.handle.ready(remaining))
     }
 
     /// Second half of `next`: takes the item, if there is one.

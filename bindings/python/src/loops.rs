@@ -132,7 +132,8 @@ impl Loops {
         }
         let turned = Py::new(py, TurnEnded)
             .and_then(|turned| running_loop(py)?.call_method1(intern!(py, "call_soon"), (turned,)).map(drop));
-        TURN_BEGAN.set(turned.ok().map(|()| Instant::now()));
+        let began = if turned.is_ok() { Some(Instant::now()) } else { None };
+        TURN_BEGAN.set(began);
         false
     }
 

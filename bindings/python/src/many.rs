@@ -117,9 +117,12 @@ impl Puts {
         self.caller.run(py, op, move |py: Python<'_>, reply| {
             let results: Vec<Result<()>> = View::BYTES.content(py, reply)?;
             let mut outcome = outcome.lock();
-            outcome.stored |= results.iter().any(Result::is_ok);
-            let failed = keys.into_iter().zip(results);
-            outcome.failed.extend(failed.filter_map(|(key, result)| Some((key, result.err()?))));
+            for (key, result) in keys.into_iter().zip(results) {
+                match result {
+                    Ok(()) => outcome.stored = true,
+                    Err(error) => outcome.failed.push((key, error)),
+                }
+            }
             if outcome.failed.is_empty() || !last && outcome.failed.len() < FAILURES_MAX {
                 return Ok(py.None());
             }
@@ -138,9 +141,9 @@ pub(crate) struct Keys {
 
 impl Keys {
     pub(crate) fn new(keys: &Bound<'_, PyAny>) -> PyResult<Self> {
-        let is_one =
+        let is_str_or_bytes =
             |key: &Bound<'_, PyAny>| key.is_instance_of::<PyString>() || key.is_instance_of::<PyBytes>();
-        if is_one(keys) {
+        if is_str_or_bytes(keys) {
             return Err(invalid(
                 keys.py(),
                 "the keys are one str or bytes, not several: pass a list, or use get",
@@ -152,7 +155,7 @@ impl Keys {
             let key = key?;
             let start = bytes.len();
             // Mutable objects are not hashable, so the result uses their bytes as the key.
-            let key = if is_one(&key) { key } else { frozen_key(&key)? };
+            let key = if is_str_or_bytes(&key) { key } else { frozen_key(&key)? };
             with_bytes(&key, "key", |key| bytes.extend_from_slice(key))?;
             given.push((key.unbind(), start..bytes.len()));
         }
@@ -183,10 +186,10 @@ impl Keys {
                 Err(error) => failed.push((self.bytes.slice(range), error)),
             }
         }
-        match failed.first() {
-            None => Ok(values.into_any().unbind()),
-            Some(_) => Err(partial(py, &failed, codec, false, Some(&values))?),
+        if !failed.is_empty() {
+            return Err(partial(py, &failed, codec, false, Some(&values))?);
         }
+        Ok(values.into_any().unbind())
     }
 }
 

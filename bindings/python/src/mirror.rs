@@ -91,11 +91,15 @@ impl Mirror {
     }
 
     fn generation(&self, py: Python<'_>) -> PyResult<u64> {
-        or_raise(py, or_raise(py, self.handle(py)?.open())?.generation())
+        let handle = self.handle(py)?;
+        let mirror = or_raise(py, handle.open())?;
+        or_raise(py, mirror.generation())
     }
 
     fn bytes(&self, py: Python<'_>, key: &[u8]) -> PyResult<Option<Bytes>> {
-        or_raise(py, or_raise(py, self.handle(py)?.open())?.get(key))
+        let handle = self.handle(py)?;
+        let mirror = or_raise(py, handle.open())?;
+        or_raise(py, mirror.get(key))
     }
 
     fn value(&self, key: &Object<'_>) -> PyResult<Option<Py<PyAny>>> {
@@ -157,7 +161,9 @@ impl Mirror {
     fn copy<'py>(&self, py: Python<'py>) -> PyResult<Bound<'py, PyDict>> {
         let generation = self.generation(py)?;
         let copy = PyDict::new(py);
-        for (key, bytes) in or_raise(py, or_raise(py, self.handle(py)?.open())?.items())? {
+        let handle = self.handle(py)?;
+        let mirror = or_raise(py, handle.open())?;
+        for (key, bytes) in or_raise(py, mirror.items())? {
             copy.set_item(PyBytes::new(py, &key), self.object(py, &key, bytes, generation)?)?;
         }
         Ok(copy)
@@ -194,11 +200,15 @@ impl Mirror {
     }
 
     fn __len__(&self, py: Python<'_>) -> PyResult<usize> {
-        or_raise(py, or_raise(py, self.handle(py)?.open())?.len())
+        let handle = self.handle(py)?;
+        let mirror = or_raise(py, handle.open())?;
+        or_raise(py, mirror.len())
     }
 
     fn __iter__<'py>(&self, py: Python<'py>) -> PyResult<Bound<'py, PyIterator>> {
-        let keys = or_raise(py, or_raise(py, self.handle(py)?.open())?.keys())?;
+        let handle = self.handle(py)?;
+        let mirror = or_raise(py, handle.open())?;
+        let keys = or_raise(py, mirror.keys())?;
         PyList::new(py, keys.iter().map(|key| PyBytes::new(py, key)))?.try_iter()
     }
 

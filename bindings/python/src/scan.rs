@@ -46,7 +46,8 @@ impl Scan {
     }
 
     fn __next__(&self, py: Python<'_>) -> PyResult<Option<Py<PyAny>>> {
-        Ok(Some(self._next(py)?).filter(|item| !item.is_none(py)))
+        let item = self._next(py)?;
+        if item.is_none(py) { Ok(None) } else { Ok(Some(item)) }
     }
 
     /// Returns the next item, or None at the end.

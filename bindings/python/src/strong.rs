@@ -37,7 +37,9 @@ impl Transaction {
 
     /// Whether `retry` names a call that has taken effect, so that there is nothing left to do.
     pub(crate) fn has_taken_effect(&self, retry: Option<&Object<'_>>) -> PyResult<bool> {
-        retry.map_or(Ok(false), |request| Ok(!self._retry(request)?.is_truthy(request.py())?))
+        let Some(request) = retry else { return Ok(false) };
+        let must_run = self._retry(request)?.is_truthy(request.py())?;
+        Ok(!must_run)
     }
 
     fn handle(&self, py: Python<'_>) -> PyResult<&TransactionHandle> {
@@ -69,10 +71,10 @@ impl Transaction {
     pub(crate) fn put(&self, key: &Object<'_>, value: &Object<'_>, ttl: Option<&Object<'_>>) -> PyResult<()> {
         let py = key.py();
         let handle = self.handle(key.py())?;
-        or_raise(
-            py,
-            handle.put(bytes_of(key, "key")?, self.codec.encode(value)?, ttl.map(options::ttl).transpose()?),
-        )
+        let key = bytes_of(key, "key")?;
+        let value = self.codec.encode(value)?;
+        let ttl = ttl.map(options::ttl).transpose()?;
+        or_raise(py, handle.put(key, value, ttl))
     }
 
     /// Deletes a key at the end of the transaction.

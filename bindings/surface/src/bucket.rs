@@ -144,7 +144,8 @@ impl BucketHandle {
         let inner = Arc::clone(&self.0.inner);
         let mut acquire = bucket.lock(key);
         async move {
-            let (ttl, wait) = options.times().map_err(|error| error.during("lock"))?;
+            let ttl = options.ttl().map_err(|error| error.during("lock"))?;
+            let wait = options.wait().map_err(|error| error.during("lock"))?;
             if let Some(ttl) = ttl {
                 acquire = acquire.ttl(ttl);
             }
@@ -192,10 +193,16 @@ pub(crate) fn put_many(
     values: Vec<Bytes>,
     options: WriteOptions,
 ) -> impl Future<Output = Result<Vec<Result<()>>>> + use<> {
-    let single = options.context.as_ref().map(|_| "context").or(options.retry.as_ref().map(|_| "retry"));
+    let single_key_option = if options.context.is_some() {
+        Some("context")
+    } else if options.retry.is_some() {
+        Some("retry")
+    } else {
+        None
+    };
     let put = bucket.put_many(keys.into_iter().zip(values)).options(options);
     async move {
-        if let Some(name) = single {
+        if let Some(name) = single_key_option {
             return Err(Error::invalid(format!(
                 "{name} belongs to one key, and put_many has several: use put"
             )));

@@ -116,7 +116,9 @@ pub(crate) async fn wait_until_ready(scope: &Arc<Scope>, opened: &Opened) -> Res
 
     impl Drop for Waiting<'_> {
         fn drop(&mut self) {
-            if let Some(store) = self.store.filter(|_| !IS_TERMINATING.load(Ordering::Acquire)) {
+            if let Some(store) = self.store
+                && !IS_TERMINATING.load(Ordering::Acquire)
+            {
                 forget(self.scope);
                 store.backend().abandon();
             }

@@ -69,7 +69,7 @@ impl FeedHandle {
     /// `Closed` if the store is closed, `Forked`.
     pub fn take(&self) -> Result<Option<Notice>> {
         let notice = self.0.open()?.next.lock().take();
-        Ok(notice.filter(|_| !self.is_closed()))
+        if self.is_closed() { Ok(None) } else { Ok(notice) }
     }
 
     /// Whether this is a watch, and not a subscription.
@@ -103,8 +103,13 @@ impl FeedHandle {
 
 impl Feed {
     fn new(bucket: &Bucket, source: Source) -> Self {
-        let (turn, next, closed) = Default::default();
-        Self { source, env: bucket.env().clone(), turn, next, closed }
+        Self {
+            source,
+            env: bucket.env().clone(),
+            turn: tokio::sync::Mutex::new(()),
+            next: Mutex::new(None),
+            closed: AtomicBool::new(false),
+        }
     }
 
     async fn ready(&self, wait: Option<Duration>) -> Result<bool> {
@@ -135,7 +140,11 @@ impl Feed {
 }
 
 pub(crate) fn publish(bucket: &Bucket, channel: Bytes, value: Bytes, options: &WriteOptions) -> Publish {
-    options.timeout.into_iter().fold(bucket.publish(channel, value), Publish::timeout)
+    let publish = bucket.publish(channel, value);
+    match options.timeout {
+        Some(timeout) => publish.timeout(timeout),
+        None => publish,
+    }
 }
 
 impl BucketHandle {

@@ -40,17 +40,17 @@ pub enum LogLevel {
 }
 
 impl LogLevel {
-    const ALL: [(Self, &str, Level); 4] = [
-        (Self::Error, "error", Level::ERROR),
-        (Self::Warn, "warn", Level::WARN),
-        (Self::Info, "info", Level::INFO),
-        (Self::Debug, "debug", Level::DEBUG),
-    ];
+    const ALL: [Self; 4] = [Self::Error, Self::Warn, Self::Info, Self::Debug];
 
     /// The level's name in lower case.
     #[must_use]
     pub fn name(self) -> &'static str {
-        Self::ALL.iter().find(|(level, ..)| *level == self).map_or("", |(_, name, _)| name)
+        match self {
+            Self::Error => "error",
+            Self::Warn => "warn",
+            Self::Info => "info",
+            Self::Debug => "debug",
+        }
     }
 
     /// Converts a number from 1 (error) to 4 (debug).
@@ -58,14 +58,23 @@ impl LogLevel {
     /// # Errors
     /// `InvalidArgument` for any other number.
     pub fn from_number(number: i32) -> Result<Self> {
-        let found = Self::ALL.into_iter().find(|(level, ..)| *level as i32 == number);
-        found.map(|(level, ..)| level).ok_or_else(|| {
+        let found = Self::ALL.into_iter().find(|level| *level as i32 == number);
+        found.ok_or_else(|| {
             Error::invalid(format!("log level {number} is unknown: use 1 (error) to 4 (debug)"))
         })
     }
 
     fn of(level: Level) -> Self {
-        Self::ALL.into_iter().find(|(.., known)| *known == level).map_or(Self::Debug, |(found, ..)| found)
+        Self::ALL.into_iter().find(|known| known.tracing_level() == level).unwrap_or(Self::Debug)
+    }
+
+    fn tracing_level(self) -> Level {
+        match self {
+            Self::Error => Level::ERROR,
+            Self::Warn => Level::WARN,
+            Self::Info => Level::INFO,
+            Self::Debug => Level::DEBUG,
+        }
     }
 }
 
@@ -73,10 +82,10 @@ impl FromStr for LogLevel {
     type Err = Error;
 
     fn from_str(name: &str) -> Result<Self> {
-        let found = Self::ALL.into_iter().find(|(_, known, _)| *known == name);
+        let found = Self::ALL.into_iter().find(|level| level.name() == name);
         let unknown =
             || Error::invalid(format!("log level {name:?} is unknown: use error, warn, info or debug"));
-        found.map(|(level, ..)| level).ok_or_else(unknown)
+        found.ok_or_else(unknown)
     }
 }
 
@@ -240,7 +249,9 @@ pub fn forward(level: LogLevel, mut receiver: impl FnMut(LogRecord) + Send + 'st
 pub fn stop_forwarding() {
     end();
     let thread = LOGS.get().and_then(|capture| capture.log.state.lock().thread.take());
-    if let Some(thread) = thread.filter(|thread| thread.thread().id() != std::thread::current().id()) {
+    if let Some(thread) = thread
+        && thread.thread().id() != std::thread::current().id()
+    {
         // The join fails only if the function panicked.
         let _panicked = thread.join();
     }
@@ -285,8 +296,8 @@ impl<S: Subscriber + for<'a> LookupSpan<'a>> Layer<S> for CaptureLayer {
 
     fn max_level_hint(&self) -> Option<LevelFilter> {
         let level = i32::from(wanted_level());
-        let level = LogLevel::ALL.into_iter().find(|(known, ..)| *known as i32 == level);
-        Some(level.map_or(LevelFilter::OFF, |(.., level)| LevelFilter::from_level(level)))
+        let level = LogLevel::ALL.into_iter().find(|known| *known as i32 == level);
+        Some(level.map_or(LevelFilter::OFF, |level| LevelFilter::from_level(level.tracing_level())))
     }
 
     fn on_new_span(&self, attributes: &Attributes<'_>, id: &Id, context: Context<'_, S>) {
@@ -381,7 +392,7 @@ mod tests {
 
     #[test]
     fn levels_have_names_and_numbers() {
-        for (level, name, _) in LogLevel::ALL {
+        for (level, name) in LogLevel::ALL.into_iter().zip(["error", "warn", "info", "debug"]) {
             assert_eq!((level.name(), name.parse().unwrap()), (name, level));
             assert_eq!(LogLevel::from_number(level as i32).unwrap(), level);
         }

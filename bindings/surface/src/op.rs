@@ -271,7 +271,10 @@ impl<T> Op<T> {
 
 /// Corrects an error if its operation repeats an earlier call.
 pub(crate) fn repeated(retry: Option<&str>, error: Error) -> Error {
-    retry.into_iter().fold(error, |error, request| ringkeep_store::after_retry(request, error))
+    match retry {
+        Some(request) => ringkeep_store::after_retry(request, error),
+        None => error,
+    }
 }
 
 impl<T> Open<T> {
@@ -372,17 +375,20 @@ fn spawn_boxed(scope: &Scope, task: BoxFuture<'static, ()>) -> tokio::task::Abor
 }
 
 /// A reservation in `InFlight`, held while an operation is being started.
-struct OperationSlot<'a>(&'a InFlight, u64);
+struct OperationSlot<'a> {
+    in_flight: &'a InFlight,
+    id: u64,
+}
 
 impl<'a> OperationSlot<'a> {
     fn take(in_flight: &'a InFlight) -> Self {
-        Self(in_flight, in_flight.begin())
+        Self { in_flight, id: in_flight.begin() }
     }
 }
 
 impl Drop for OperationSlot<'_> {
     fn drop(&mut self) {
-        self.0.remove(self.1);
+        self.in_flight.remove(self.id);
     }
 }
 

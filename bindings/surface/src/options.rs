@@ -100,12 +100,11 @@ impl CallOptions<'_> {
 
 impl CallOptions<'_> {
     fn condition(&self) -> Result<Option<Condition>> {
-        let absent = self.if_absent.then_some(Condition::Absent);
-        let present = self.if_present.then_some(Condition::Present);
-        let version = self.if_match.map(|version| Condition::Version(Version::from_number(version)));
-        match [absent, present, version].into_iter().flatten().collect::<Vec<_>>()[..] {
-            [] => Ok(None),
-            [condition] => Ok(Some(condition)),
+        match (self.if_absent, self.if_present, self.if_match) {
+            (false, false, None) => Ok(None),
+            (true, false, None) => Ok(Some(Condition::Absent)),
+            (false, true, None) => Ok(Some(Condition::Present)),
+            (false, false, Some(version)) => Ok(Some(Condition::Version(Version::from_number(version)))),
             _ => Err(Error::invalid(
                 "a write has one condition: give only one of if_absent, if_present and if_match",
             )),

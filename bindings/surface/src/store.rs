@@ -382,9 +382,9 @@ impl StoreHandle {
         }
         let inner = Arc::clone(&self.0);
         Op::new(&self.0.scope, Kind::Lifecycle, async move {
-            let left = inner.store()?.drain(timeout).await;
+            let time_left = inner.store()?.drain(timeout).await;
             inner.scope.begin_close();
-            let closed = inner.store()?.close_now(left).await;
+            let closed = inner.store()?.close_now(time_left).await;
             exit::forget(&inner.scope);
             inner.scope.end().await;
             closed

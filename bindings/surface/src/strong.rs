@@ -154,17 +154,18 @@ pub struct LockOptions {
 }
 
 impl LockOptions {
-    pub(crate) fn times(self) -> Result<(Option<Duration>, Option<Duration>)> {
-        let ttl = match self.ttl_ms.map(options::ttl).transpose()? {
+    pub(crate) fn ttl(self) -> Result<Option<Duration>> {
+        match self.ttl_ms.map(options::ttl).transpose()? {
             Some(Ttl::Never | Ttl::Keep | Ttl::At(_)) => {
-                return Err(Error::invalid(
-                    "ttl=0 would keep a lock forever after a crash: give a positive ttl",
-                ));
+                Err(Error::invalid("ttl=0 would keep a lock forever after a crash: give a positive ttl"))
             }
-            Some(Ttl::After(ttl)) => Some(ttl),
-            None => None,
-        };
-        Ok((ttl, self.wait_ms.map(options::wait).transpose()?))
+            Some(Ttl::After(ttl)) => Ok(Some(ttl)),
+            None => Ok(None),
+        }
+    }
+
+    pub(crate) fn wait(self) -> Result<Option<Duration>> {
+        self.wait_ms.map(options::wait).transpose()
     }
 }
 
@@ -174,9 +175,9 @@ mod tests {
 
     #[test]
     fn the_time_to_wait_for_a_lock_has_its_own_name_and_limits() {
-        let wait = |ms| LockOptions { wait_ms: Some(ms), ..LockOptions::default() }.times();
-        assert_eq!(wait(0.0).unwrap().1, Some(Duration::ZERO));
-        assert_eq!(wait(1_500.0).unwrap().1, Some(Duration::from_millis(1_500)));
+        let wait = |ms| LockOptions { wait_ms: Some(ms), ..LockOptions::default() }.wait();
+        assert_eq!(wait(0.0).unwrap(), Some(Duration::ZERO));
+        assert_eq!(wait(1_500.0).unwrap(), Some(Duration::from_millis(1_500)));
         for bad in [-1.0, f64::NAN, 1e12] {
             let error = wait(bad).unwrap_err();
             assert!(error.message().starts_with(&format!("wait={bad} ms")), "{error}");

@@ -172,11 +172,19 @@ fn header_len(record: &Record) -> usize {
 fn put_header(record: &Record, out: &mut Vec<u8>) {
     put_varint(out, record.clock.len());
     put_varint(out, record.siblings.len());
-    record.clock.iter().for_each(|(actor, time)| put_entry(out, actor, time));
+    for (actor, time) in record.clock.iter() {
+        put_entry(out, actor, time);
+    }
     for sibling in &record.siblings {
         put_varint(out, place(record, sibling));
-        let value = if matches!(sibling.payload, Payload::Value(_)) { KIND_VALUE } else { 0 };
-        out.push(value | if sibling.expires.is_some() { KIND_EXPIRES } else { 0 });
+        let mut kind = 0;
+        if matches!(sibling.payload, Payload::Value(_)) {
+            kind |= KIND_VALUE;
+        }
+        if sibling.expires.is_some() {
+            kind |= KIND_EXPIRES;
+        }
+        out.push(kind);
         out.extend_from_slice(&sibling.dot.time.0.to_le_bytes());
         if let Some(expires) = sibling.expires {
             out.extend_from_slice(&expires.to_le_bytes());

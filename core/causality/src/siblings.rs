@@ -91,7 +91,7 @@ impl Record {
         let mut left = self.siblings.iter().peekable();
         let mut right = other.siblings.iter().peekable();
         loop {
-            let (kept, rival) = match (left.peek(), right.peek()) {
+            let (candidate, rival) = match (left.peek(), right.peek()) {
                 (Some(a), Some(b)) if a.dot == b.dot => {
                     siblings.push((*a).clone());
                     left.next();
@@ -103,7 +103,11 @@ impl Record {
                 (_, Some(_)) => (right.next(), &self.clock),
                 (None, None) => break,
             };
-            siblings.extend(kept.filter(|sibling| !rival.covers(sibling.dot)).cloned());
+            if let Some(sibling) = candidate
+                && !rival.covers(sibling.dot)
+            {
+                siblings.push(sibling.clone());
+            }
         }
         planted!(MergeDropsSibling => let siblings = siblings.pop().into_iter().collect());
         Self { clock, siblings }

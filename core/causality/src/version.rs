@@ -28,7 +28,9 @@ impl fmt::Debug for Clock {
 impl FromIterator<Dot> for Clock {
     fn from_iter<I: IntoIterator<Item = Dot>>(dots: I) -> Self {
         let mut clock = Self::new();
-        dots.into_iter().for_each(|dot| clock.observe(dot));
+        for dot in dots {
+            clock.observe(dot);
+        }
         clock
     }
 }
@@ -131,7 +133,9 @@ impl Clock {
         let mut out = Vec::with_capacity(1 + varint_len(self.len()) + self.len() * ENTRY_LEN);
         out.push(VERSION);
         put_varint(&mut out, self.len());
-        self.iter().for_each(|(actor, time)| put_entry(&mut out, actor, time));
+        for (actor, time) in self.iter() {
+            put_entry(&mut out, actor, time);
+        }
         Bytes::from(out)
     }
 

@@ -183,7 +183,12 @@ impl Call {
             use Command::{Acquire, Collect, Merge, Release, Renew, Restore};
             matches!(self.command, Restore | Merge | Acquire | Renew | Release | Collect) && is_inner_key(key)
         };
-        self.keys().filter(|key| !is_allowed(key)).try_for_each(|key| check_key(key, key_bytes_max))
+        for key in self.keys() {
+            if !is_allowed(key) {
+                check_key(key, key_bytes_max)?;
+            }
+        }
+        Ok(())
     }
 
     /// The expiry of a value that replaces a changed one.
@@ -250,5 +255,8 @@ pub fn number(text: &[u8]) -> Option<i64> {
     // Do not read a long value, because a transaction could do so many thousand times.
     let is_plain =
         text.len() <= NUMBER_BYTES_MAX && !matches!(text, [b'+', ..] | [b'0', _, ..] | [b'-', b'0', ..]);
-    std::str::from_utf8(is_plain.then_some(text)?).ok()?.parse().ok()
+    if !is_plain {
+        return None;
+    }
+    std::str::from_utf8(text).ok()?.parse().ok()
 }

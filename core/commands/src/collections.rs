@@ -74,7 +74,7 @@ impl Type {
     pub fn from_code(code: u8) -> Option<Self> {
         [Self::Hash, Self::List, Self::Set, Self::SortedSet, Self::Stream]
             .into_iter()
-            .find(|one| *one as u8 == code)
+            .find(|kind| *kind as u8 == code)
     }
 
     /// Begins a head. The caller appends its contents, which have about this many bytes.
@@ -119,7 +119,8 @@ impl Pages {
     /// The pages of a stored value, if it is a large collection.
     #[must_use]
     pub fn of(value: &Bytes) -> Option<Self> {
-        split_head(value)?.0
+        let (pages, _) = split_head(value)?;
+        pages
     }
 
     /// The pages to which an anchor belongs, and its number.
@@ -198,7 +199,10 @@ pub fn anchor_owner(value: &Bytes) -> Bytes {
 /// The time at which a record is due, if it is an anchor.
 #[must_use]
 pub fn anchor_due_ms(key: &[u8], value: &[u8]) -> Option<u64> {
-    value.first_chunk().filter(|_| is_anchor(key)).map(|due| u64::from_be_bytes(*due))
+    if !is_anchor(key) {
+        return None;
+    }
+    value.first_chunk().map(|due| u64::from_be_bytes(*due))
 }
 
 /// Lets the leader free the pages of a value soon, if it has any. The caller deletes or replaces the value.

@@ -32,9 +32,12 @@ pub(crate) fn parse_ttl(
 ) -> Result<Expiry, Reply> {
     let count = count.ok_or_else(|| Reply::error("syntax error"))?;
     let count = number(count).ok_or_else(|| Reply::error(NOT_AN_INTEGER))?;
+    if count <= 0 {
+        return Err(invalid_expiry(command));
+    }
     let unit_ms = if unit.starts_with(b"E") { 1_000 } else { 1 };
     let expires = expiry_of(count, unit_ms, unit.ends_with(b"AT"), now);
-    expires.filter(|_| count > 0).ok_or_else(|| invalid_expiry(command))
+    expires.ok_or_else(|| invalid_expiry(command))
 }
 
 /// The error for an invalid expiry time.
@@ -43,7 +46,7 @@ fn invalid_expiry(name: &str) -> Reply {
 }
 
 /// Returns a number about a key's expiry time; -2 if the key does not exist, -1 if it never expires.
-fn asks(view: &mut dyn View, call: &Call, tell: fn(expires: u64, now: u64) -> u64) -> Done {
+fn report_expiry(view: &mut dyn View, call: &Call, tell: fn(expires: u64, now: u64) -> u64) -> Done {
     Ok(match view.get(call.key())?.map(|found| found.expires) {
         None => Reply::Integer(-2),
         Some(None) => Reply::Integer(-1),
@@ -52,19 +55,19 @@ fn asks(view: &mut dyn View, call: &Call, tell: fn(expires: u64, now: u64) -> u6
 }
 
 pub(crate) fn ttl(view: &mut dyn View, call: &Call) -> Done {
-    asks(view, call, |expires, now| (expires.saturating_sub(now) + 500) / 1_000)
+    report_expiry(view, call, |expires, now| (expires.saturating_sub(now) + 500) / 1_000)
 }
 
 pub(crate) fn pttl(view: &mut dyn View, call: &Call) -> Done {
-    asks(view, call, u64::saturating_sub)
+    report_expiry(view, call, u64::saturating_sub)
 }
 
 pub(crate) fn expiretime(view: &mut dyn View, call: &Call) -> Done {
-    asks(view, call, |expires, _| (expires + 500) / 1_000)
+    report_expiry(view, call, |expires, _| (expires + 500) / 1_000)
 }
 
 pub(crate) fn pexpiretime(view: &mut dyn View, call: &Call) -> Done {
-    asks(view, call, |expires, _| expires)
+    report_expiry(view, call, |expires, _| expires)
 }
 
 /// Conditions on the current expiry time: `NX`, `XX`, `GT`, `LT`.

@@ -35,7 +35,9 @@ pub(crate) fn evict(view: &mut dyn View, call: &Call) -> Done {
 pub(crate) fn exists(view: &mut dyn View, call: &Call) -> Done {
     let mut found = 0;
     for key in call.keys() {
-        found += i64::from(view.get(key)?.is_some());
+        if view.get(key)?.is_some() {
+            found += 1;
+        }
     }
     Ok(Reply::Integer(found))
 }
@@ -58,7 +60,7 @@ pub(crate) fn check(view: &mut dyn View, call: &Call) -> Done {
         (None, state) => state.is_empty(),
         (Some(_), b"*") => true,
         (Some(found), version) => {
-            number(version).and_then(|one| u64::try_from(one).ok()) == Some(found.version.0)
+            number(version).and_then(|version| u64::try_from(version).ok()) == Some(found.version.0)
         }
     };
     if holds { Ok(Reply::Ok) } else { Err(Stop::Refused(found)) }

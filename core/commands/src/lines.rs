@@ -110,6 +110,12 @@ enum Timer {
     Session(u64),
 }
 
+#[derive(Debug)]
+struct Reservation {
+    owner: u64,
+    end_ms: u64,
+}
+
 /// The waiters of a shard. Times are uptimes in milliseconds.
 #[derive(Default, Debug)]
 pub struct Lines {
@@ -123,8 +129,8 @@ pub struct Lines {
     ticker: Option<Waker>,
     last_arrival: u64,
     last_incarnation: u64,
-    /// The reserved keys, each with its owner and its end.
-    reservations: BTreeMap<Bytes, (u64, u64)>,
+    /// By key.
+    reservations: BTreeMap<Bytes, Reservation>,
     /// The writes that wait for a reservation.
     writers: Vec<Waker>,
 }
@@ -156,8 +162,9 @@ impl Lines {
 
     /// Notes the demand of a waiter, until it joins again.
     pub fn set_demand(&mut self, ticket: Ticket, demand: Demand) {
-        let place = self.sessions.get_mut(&ticket.session).and_then(|one| one.places.get_mut(&ticket.waiter));
-        if let Some(place) = place {
+        if let Some(session) = self.sessions.get_mut(&ticket.session)
+            && let Some(place) = session.places.get_mut(&ticket.waiter)
+        {
             place.demand = demand;
         }
     }
@@ -240,15 +247,17 @@ impl Lines {
             self.sessions.get_mut(&ticket.session)?.places.remove(&ticket.waiter)?;
         let line = self.lines.get_mut(&topic)?;
         line.asleep.remove(&ticket);
-        let grace =
-            line.awake.remove(&ticket).map(|end_ms| self.timers.remove(&(end_ms, Timer::Grace(ticket))));
+        let grace_end_ms = line.awake.remove(&ticket);
+        if let Some(end_ms) = grace_end_ms {
+            self.timers.remove(&(end_ms, Timer::Grace(ticket)));
+        }
         if line.asleep.is_empty() && line.awake.is_empty() {
             if let Some(at_ms) = line.alarm_ms {
                 self.timers.remove(&(at_ms, Timer::Alarm(topic.clone())));
             }
             self.lines.remove(&topic);
         }
-        grace.map(|_| topic)
+        grace_end_ms.is_some().then_some(topic)
     }
 
     /// Removes a waiter that gives up, and passes its signal on.
@@ -301,10 +310,10 @@ impl Lines {
     /// Signals the first waiter after this time, unless an earlier alarm is set. That waiter sets the next one.
     pub(crate) fn set_alarm(&mut self, topic: &[u8], after_ms: u64) {
         let at_ms = self.now_ms.saturating_add(after_ms);
-        let Some(line) = self.lines.get_mut(topic).filter(|line| line.alarm_ms.is_none_or(|set| set > at_ms))
-        else {
+        let Some(line) = self.lines.get_mut(topic) else { return };
+        if line.alarm_ms.is_some_and(|alarm_ms| alarm_ms <= at_ms) {
             return;
-        };
+        }
         let topic = Bytes::copy_from_slice(topic);
         if let Some(later_ms) = line.alarm_ms.replace(at_ms) {
             self.timers.remove(&(later_ms, Timer::Alarm(topic.clone())));
@@ -324,7 +333,8 @@ impl Lines {
     /// Handles the timers that are due. Returns the time of the next one. `None` if nobody waits any more.
     pub fn tick(&mut self) -> Option<u64> {
         while self.timers.first().is_some_and(|(at_ms, _)| *at_ms <= self.now_ms) {
-            match self.timers.pop_first()?.1 {
+            let (_, timer) = self.timers.pop_first()?;
+            match timer {
                 Timer::Alarm(topic) => {
                     if let Some(line) = self.lines.get_mut(&topic) {
                         line.alarm_ms = None;
@@ -354,19 +364,24 @@ impl Lines {
 
     /// Finds all dead stores within one grace. Processes often end together, and each would delay the others again.
     fn probe(&mut self) {
-        let is_due = |(_, one): &(&u64, &Session)| !one.places.is_empty() && one.signals.is_empty();
+        let is_due =
+            |(_, session): &(&u64, &Session)| !session.places.is_empty() && session.signals.is_empty();
         let sessions: Vec<_> = self.sessions.iter().filter(is_due).map(|(id, _)| *id).collect();
-        sessions.into_iter().for_each(|session| self.send(Ticket { arrival: 0, session, waiter: PROBE }));
+        for session in sessions {
+            self.send(Ticket { arrival: 0, session, waiter: PROBE });
+        }
     }
 
     fn close(&mut self, id: u64) {
-        let places = self.sessions.get(&id).into_iter().flat_map(|session| session.places.values());
-        let tickets: Vec<_> = places.map(|place| place.ticket).collect();
+        let Some(session) = self.sessions.get(&id) else { return };
+        let tickets: Vec<_> = session.places.values().map(|place| place.ticket).collect();
         let signaled: Vec<_> = tickets.into_iter().filter_map(|ticket| self.remove(ticket)).collect();
         if let Some(waker) = self.sessions.remove(&id).and_then(|session| session.poll) {
             waker.wake();
         }
-        signaled.iter().for_each(|topic| self.signal(topic));
+        for topic in &signaled {
+            self.signal(topic);
+        }
     }
 
     /// Ready once a timer is due before this time.
@@ -404,13 +419,13 @@ impl Lines {
     /// The end of the reservation that keeps these commands from running now, if there is one.
     pub fn reserved_until(&mut self, calls: &[Call]) -> Option<u64> {
         let now_ms = self.now_ms;
-        self.reservations.retain(|_, (_, end_ms)| *end_ms > now_ms);
+        self.reservations.retain(|_, reservation| reservation.end_ms > now_ms);
         let first = calls.first().filter(|call| call.command == Command::Reserve);
         let own = first.and_then(|call| unpack(call.argument(1)).ok()).map(|[owner, _]| owner);
         let keys = calls.iter().filter(|call| call.writes()).flat_map(Call::keys);
-        let others =
-            keys.filter_map(|key| self.reservations.get(key)).filter(|(owner, _)| Some(*owner) != own);
-        others.map(|(_, end_ms)| *end_ms).max()
+        let reservations = keys.filter_map(|key| self.reservations.get(key));
+        let others = reservations.filter(|reservation| Some(reservation.owner) != own);
+        others.map(|reservation| reservation.end_ms).max()
     }
 
     /// Whether any key may be reserved.
@@ -433,7 +448,9 @@ impl Lines {
 impl Drop for Lines {
     fn drop(&mut self) {
         let polls = self.sessions.values_mut().filter_map(|session| session.poll.take());
-        polls.chain(self.ticker.take()).chain(self.writers.drain(..)).for_each(Waker::wake);
+        for waker in polls.chain(self.ticker.take()).chain(self.writers.drain(..)) {
+            waker.wake();
+        }
     }
 }
 
@@ -460,11 +477,13 @@ pub(crate) fn reserve(view: &mut dyn View, call: &Call) -> Done {
     let lines = view.lines()?;
     if time_ms > 0 && lines.reservations.len() < RESERVATIONS_MAX {
         let end_ms = lines.now_ms + time_ms.min(RESERVATION_MS_MAX);
-        lines.reservations.insert(Bytes::copy_from_slice(call.key()), (owner, end_ms));
-    } else if lines.reservations.get(call.key()).is_some_and(|(other, _)| *other == owner) {
+        lines.reservations.insert(Bytes::copy_from_slice(call.key()), Reservation { owner, end_ms });
+    } else if lines.reservations.get(call.key()).is_some_and(|reservation| reservation.owner == owner) {
         lines.reservations.remove(call.key());
     }
-    lines.writers.drain(..).for_each(Waker::wake);
+    for waker in lines.writers.drain(..) {
+        waker.wake();
+    }
     Ok(Reply::Ok)
 }
 

@@ -26,7 +26,7 @@ const WIDTH_MARGIN_MS: u64 = 3_600_000;
 /// The permits of a lock. Holders may disagree about their number, so a record has the *width*: how many to read.
 struct Permits {
     /// The key of each, and its value if it is taken.
-    all: Vec<(Bytes, Option<FoundValue>)>,
+    records: Vec<(Bytes, Option<FoundValue>)>,
     /// The number that the caller allows.
     count: u64,
     width: u64,
@@ -38,7 +38,7 @@ impl Permits {
         if !(1..=u64::from(PERMITS_MAX)).contains(&count) {
             return Err(Error::invalid(format!("permits={count} is not between 1 and {PERMITS_MAX}")));
         }
-        let mut permits = Self { all: Vec::new(), count, width: 1, width_expires_ms: 0 };
+        let mut permits = Self { records: Vec::new(), count, width: 1, width_expires_ms: 0 };
         // A longer key cannot be that of a semaphore.
         if let Ok(width_key) = Inner::Permit.key(key, [0])
             && let Some(found) = view.get(&width_key)?
@@ -49,13 +49,13 @@ impl Permits {
         for number in 0..permits.width.clamp(count, PERMITS_MAX.into()) {
             let key = if number == 0 { key.clone() } else { Inner::Permit.key(key, [number])? };
             let found = view.get(&key)?;
-            permits.all.push((key, found));
+            permits.records.push((key, found));
         }
         Ok(permits)
     }
 
     fn taken(&self) -> impl Iterator<Item = &FoundValue> {
-        self.all.iter().filter_map(|(_, found)| found.as_ref())
+        self.records.iter().filter_map(|(_, found)| found.as_ref())
     }
 
     fn free(&self) -> usize {
@@ -69,7 +69,7 @@ impl Permits {
         if permit == call.key() || self.width >= self.count && self.width_expires_ms >= needed_ms {
             return Ok(());
         }
-        let last_taken = self.all.iter().rposition(|(_, found)| found.is_some()).unwrap_or(0);
+        let last_taken = self.records.iter().rposition(|(_, found)| found.is_some()).unwrap_or(0);
         let width = self.count.max(last_taken as u64 + 1);
         let expiry = Expiry::AtMs(needed_ms.saturating_add(WIDTH_MARGIN_MS).max(self.width_expires_ms));
         view.put(&Inner::Permit.key(call.key(), [0])?, pack([width]), expiry)
@@ -87,7 +87,7 @@ pub(crate) fn acquire(view: &mut dyn View, call: &Call) -> Done {
     let key = call.key();
     let ticket = Ticket::unpack(call.argument(3))?;
     let [count, waits] = unpack(call.argument(2))?;
-    let computed = inner::name(key).filter(|_| Inner::Computing.has(key));
+    let computed = if Inner::Computing.has(key) { inner::name(key) } else { None };
     if let Some(name) = computed
         && view.get(&key.slice_ref(name))?.is_some()
     {
@@ -106,7 +106,7 @@ pub(crate) fn acquire(view: &mut dyn View, call: &Call) -> Done {
     let lines = view.lines()?;
     let is_next = computed.is_some() || lines.ahead(key, ticket).take(free).count() < free;
     planted!(NewcomersOvertake => let is_next = true);
-    let reply = match permits.all.iter().find(|(_, found)| found.is_none()) {
+    let reply = match permits.records.iter().find(|(_, found)| found.is_none()) {
         Some((permit, _)) if is_next && free > 0 => {
             lines.remove(ticket);
             permits.store(view, permit, call)?;
@@ -131,8 +131,8 @@ fn own_permit(view: &mut dyn View, call: &Call) -> Result<(Bytes, Permits), Stop
     let [count, version] = unpack(call.argument(2))?;
     let permits = Permits::load(view, call.key(), count)?;
     let is_own = |found: &FoundValue| found.value == call.argument(1);
-    let own = permits.all.iter().find(|(_, found)| found.as_ref().is_some_and(is_own));
-    match own.or(permits.all.first()).cloned().unwrap_or_default() {
+    let own = permits.records.iter().find(|(_, found)| found.as_ref().is_some_and(is_own));
+    match own.or(permits.records.first()).cloned().unwrap_or_default() {
         (permit, Some(found)) if is_own(&found) && found.version.0 == version => Ok((permit, permits)),
         (_, found) => Err(Stop::Refused(found)),
     }

@@ -17,9 +17,10 @@ pub fn pack<const N: usize>(numbers: [u64; N]) -> Bytes {
 /// `InvalidArgument` if there are more or fewer.
 pub fn unpack<const N: usize>(bytes: &[u8]) -> Result<[u64; N]> {
     let (numbers, rest) = bytes.as_chunks::<8>();
-    let numbers = <[[u8; 8]; N]>::try_from(numbers).ok().filter(|_| rest.is_empty());
-    let fault = || Error::invalid(format!("{N} packed numbers were expected, not {} bytes", bytes.len()));
-    numbers.map(|numbers| numbers.map(u64::from_be_bytes)).ok_or_else(fault)
+    match <[[u8; 8]; N]>::try_from(numbers) {
+        Ok(numbers) if rest.is_empty() => Ok(numbers.map(u64::from_be_bytes)),
+        _ => Err(Error::invalid(format!("{N} packed numbers were expected, not {} bytes", bytes.len()))),
+    }
 }
 
 /// The kinds of inner records. `docs/FORMATS.md` describes them.

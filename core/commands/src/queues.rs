@@ -30,7 +30,8 @@ const FLOOR_MS: u64 = 10_000;
 /// How long the record of an empty queue stays, in milliseconds.
 const EMPTY_MS: u64 = 3_600_000;
 /// The most dead jobs in a reply, and the bytes of values after which it ends.
-const DEAD_MAX: (usize, usize) = (1_000, 1 << 20);
+const DEAD_JOBS_MAX: usize = 1_000;
+const DEAD_BYTES_MAX: usize = 1 << 20;
 /// The most jobs that one command deletes, and the bytes of values after which it ends.
 const DELETED_MAX: u64 = 256;
 const DELETED_BYTES_MAX: usize = 1 << 20;
@@ -137,14 +138,16 @@ impl<'a> Queue<'a> {
     fn store(&mut self) -> Result<()> {
         let Self { now, offset_ms, serial, head: [due, number], fresh, timers, claimed, dead, .. } = *self;
         let floor = if timers == 0 { now } else { self.floor };
-        let expiry = if [fresh, timers, dead] == [0; 3] { Expiry::AfterMs(EMPTY_MS) } else { Expiry::Never };
+        let is_empty = fresh == 0 && timers == 0 && dead == 0;
+        let expiry = if is_empty { Expiry::AfterMs(EMPTY_MS) } else { Expiry::Never };
         let numbers = pack([now, offset_ms, serial, due, number, floor, fresh, timers, claimed, dead]);
         self.view.put(&self.key, [numbers, pack(self.settled)].concat().into(), expiry)
     }
 
     /// The time after a delay.
     fn after(&self, delay_ms: u64) -> Result<u64> {
-        check_delay(delay_ms).map(|()| self.now.saturating_add(delay_ms))
+        check_delay(delay_ms)?;
+        Ok(self.now.saturating_add(delay_ms))
     }
 
     /// Tells the waiting workers about a job that is ready at this time.
@@ -193,19 +196,23 @@ impl<'a> Queue<'a> {
 
     fn set_timer(&mut self, Timer { at, id, attempts, attempts_max, stops }: Timer) -> Result<()> {
         self.timers = self.timers.saturating_add(1);
-        self.claimed = self.claimed.saturating_add(u64::from(attempts_max > 0));
+        if attempts_max > 0 {
+            self.claimed = self.claimed.saturating_add(1);
+        }
         self.view.put(&self.timer_key(at, id)?, pack([attempts, attempts_max, stops]), Expiry::Never)
     }
 
     fn clear_timer(&mut self, timer: Timer) -> Result<()> {
         self.timers = self.timers.saturating_sub(1);
-        self.claimed = self.claimed.saturating_sub(u64::from(timer.attempts_max > 0));
+        if timer.attempts_max > 0 {
+            self.claimed = self.claimed.saturating_sub(1);
+        }
         self.view.delete(&self.timer_key(timer.at, timer.id)?)
     }
 
     /// Moves a job to the dead ones if its claim was its last attempt. Returns whether it was.
     fn bury(&mut self, timer: Timer) -> Result<bool> {
-        if !(1..=timer.attempts).contains(&timer.attempts_max) {
+        if timer.attempts_max == 0 || timer.attempts < timer.attempts_max {
             return Ok(false);
         }
         self.dead = self.dead.saturating_add(1);
@@ -236,8 +243,8 @@ impl<'a> Queue<'a> {
             return Ok(true);
         }
         let [at, due, number] = self.settled;
-        let timers =
-            self.timers_between([at, due, number.saturating_add(1)].max([self.floor, 0, 0]), self.now)?;
+        let first = [at, due, number.saturating_add(1)].max([self.floor, 0, 0]);
+        let timers = self.timers_between(first, self.now)?;
         let Some(&Timer { at, id: [due, number], .. }) = timers.last() else { return Ok(true) };
         for timer in &timers {
             if timer.attempts_max > 0 && self.fire(*timer)? {
@@ -260,7 +267,9 @@ impl<'a> Queue<'a> {
                 return Ok(Some((timer, job.value)));
             }
         }
-        self.floor = if is_all { self.now } else { self.floor };
+        if is_all {
+            self.floor = self.now;
+        }
         Ok(None)
     }
 
@@ -284,7 +293,8 @@ pub(crate) fn push(view: &mut dyn View, call: &Call) -> Done {
     let mut queue = Queue::load(view, call)?;
     queue.serial = queue.serial.saturating_add(1);
     queue.fresh = queue.fresh.saturating_add(1);
-    let id @ [due, _] = [queue.after(delay_ms)?, queue.serial];
+    let due = queue.after(delay_ms)?;
+    let id = [due, queue.serial];
     queue.view.put(&Inner::Job.key(queue.name, id)?, call.argument(1).clone(), Expiry::Never)?;
     queue.store()?;
     queue.announce(due)?;
@@ -312,7 +322,8 @@ pub(crate) fn claim(view: &mut dyn View, call: &Call) -> Done {
                 queue.fresh -= 1;
                 job = Some((Timer { at: due, id, attempts: 0, attempts_max: 0, stops: 0 }, value));
             }
-            later => next = later.map_or(next, |([due, _], _)| due),
+            Some(([due, _], _)) => next = due,
+            None => {}
         }
     }
     let Some((Timer { id: id @ [due, number], attempts, stops, .. }, value)) = job else {
@@ -341,7 +352,9 @@ pub(crate) fn claim(view: &mut dyn View, call: &Call) -> Done {
     let lines = queue.view.lines()?;
     lines.remove(ticket);
     // Further jobs may be ready. If they are not, the next worker sets the alarm for them.
-    lines.signal_first(&queue.key, usize::from(queue.fresh > 0 || queue.timers > queue.claimed));
+    if queue.fresh > 0 || queue.timers > queue.claimed {
+        lines.signal_first(&queue.key, 1);
+    }
     lines.set_alarm(&queue.key, lease_ms.min(RECHECK_MS));
     Ok(Reply::Array(vec![Reply::Bulk(pack([due, number, attempts])), Reply::Bulk(value)]))
 }
@@ -367,8 +380,8 @@ pub(crate) fn finish(view: &mut dyn View, call: &Call) -> Done {
     if ending == Ending::Done as u64 {
         queue.view.delete(&Inner::Job.key(queue.name, timer.id)?)?;
     } else if !is_attempt || !queue.bury(timer)? {
-        let attempts = timer.attempts.saturating_sub(u64::from(!is_attempt));
-        let stops = timer.stops + u64::from(is_stop);
+        let attempts = if is_attempt { timer.attempts } else { timer.attempts.saturating_sub(1) };
+        let stops = if is_stop { timer.stops + 1 } else { timer.stops };
         queue.set_timer(Timer { at, attempts, attempts_max: 0, stops, ..timer })?;
         queue.announce(at)?;
     }
@@ -394,8 +407,8 @@ pub(crate) fn stats(view: &mut dyn View, call: &Call) -> Done {
 pub(crate) fn dead_jobs(view: &mut dyn View, call: &Call) -> Done {
     let [due, number, limit] = unpack(call.argument(1))?;
     let mut queue = Queue::load(view, call)?;
-    let Some(limit) = usize::try_from(limit).ok().filter(|limit| (1..=DEAD_MAX.0).contains(limit)) else {
-        return Err(Error::invalid(format!("limit={limit} is not between 1 and {}", DEAD_MAX.0)).into());
+    let Some(limit) = usize::try_from(limit).ok().filter(|limit| (1..=DEAD_JOBS_MAX).contains(limit)) else {
+        return Err(Error::invalid(format!("limit={limit} is not between 1 and {DEAD_JOBS_MAX}")).into());
     };
     if !queue.settle()? {
         return Ok(Reply::Null);
@@ -408,7 +421,7 @@ pub(crate) fn dead_jobs(view: &mut dyn View, call: &Call) -> Done {
         let value = job.map(|job| job.value).unwrap_or_default();
         bytes += value.len();
         replies.extend([pack([due, number, attempts]), value].map(Reply::Bulk));
-        if bytes >= DEAD_MAX.1 {
+        if bytes >= DEAD_BYTES_MAX {
             break;
         }
     }
@@ -481,9 +494,10 @@ pub(crate) fn delete(view: &mut dyn View, call: &Call) -> Done {
 pub(crate) fn merge(view: &mut dyn View, call: &Call) -> Done {
     let key = call.key();
     let value = call.argument(1);
-    let Some(name) = inner::name(key).filter(|_| Inner::Job.has(key) || Inner::Dead.has(key)) else {
+    if !Inner::Job.has(key) && !Inner::Dead.has(key) {
         return Ok(Reply::Ok);
-    };
+    }
+    let Some(name) = inner::name(key) else { return Ok(Reply::Ok) };
     let name = key.slice_ref(name);
     let mut queue = Queue::named(view, &name)?;
     let [due, mut number] = suffix(key)?;

@@ -191,11 +191,15 @@ impl Reply {
     pub fn for_each_mut(&mut self, visit: &mut impl FnMut(&mut Self)) {
         match self {
             Self::Array(replies) | Self::Set(replies) => {
-                replies.iter_mut().for_each(|reply| reply.for_each_mut(visit));
+                for reply in replies {
+                    reply.for_each_mut(visit);
+                }
             }
             Self::Map(entries) => {
-                let replies = entries.iter_mut().flat_map(|(name, value)| [name, value]);
-                replies.for_each(|reply| reply.for_each_mut(visit));
+                for (name, value) in entries {
+                    name.for_each_mut(visit);
+                    value.for_each_mut(visit);
+                }
             }
             reply => visit(reply),
         }

@@ -46,7 +46,7 @@ pub(crate) fn get(view: &mut dyn View, call: &Call) -> Done {
 }
 
 pub(crate) fn mget(view: &mut dyn View, call: &Call) -> Done {
-    let string = |found: Option<FoundValue>| Reply::found(found.filter(|one| !is_collection(&one.value)));
+    let string = |found: Option<FoundValue>| Reply::found(found.filter(|found| !is_collection(&found.value)));
     let values = call.keys().map(|key| view.get(key).map(string));
     Ok(Reply::Array(values.collect::<Result<_, _>>()?))
 }
@@ -79,9 +79,9 @@ fn part(value: &Bytes, from: i64, to: i64) -> Bytes {
 }
 
 pub(crate) fn set(view: &mut dyn View, call: &Call) -> Done {
-    // `present` is the state that the key must have.
     let mut expiry = None;
     let mut get = false;
+    // The state that the key must have.
     let mut present = None;
     let mut options = call.options(2).iter();
     while let Some(option) = options.next() {

@@ -94,7 +94,7 @@ impl Keys {
                 word.map_or((0, 0, 1), |at| (at + 1, (arguments.len() - at - 1) / 2, 1))
             }
         };
-        let first = arguments.first().filter(|_| self == Self::FirstAndCounted);
+        let first = if self == Self::FirstAndCounted { arguments.first() } else { None };
         first.into_iter().chain(arguments.iter().skip(from).step_by(step).take(most))
     }
 }

@@ -35,7 +35,10 @@ impl RequestChecks {
     /// The topology, if a request for a partition may be served under it. The error is the response to send.
     pub fn current(&self, route: Route) -> Result<Arc<Topology>, Response> {
         let topology = self.accept(route)?;
-        self.stale(route.epoch, Some(route.partition)).map_or(Ok(topology), Err)
+        match self.stale(route.epoch, Some(route.partition)) {
+            Some(response) => Err(response),
+            None => Ok(topology),
+        }
     }
 
     /// Like `current`, for requests to the leader of a key. The leader serves clients that do not know of the

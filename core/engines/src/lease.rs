@@ -87,21 +87,24 @@ impl Lease {
     /// Keeps the lease ahead of the clock, so that no operation waits for it. Runs until the environment
     /// stops.
     pub async fn keep(self: Arc<Self>) {
-        let mut before = (self.env.now(), self.hlc.read(self.env.reading()));
+        let mut last_instant = self.env.now();
+        let mut last_clock_ms = self.hlc.read(self.env.reading()).unix_ms();
         loop {
-            let now = (self.env.now(), self.hlc.read(self.env.reading()));
+            let instant = self.env.now();
+            let clock_ms = self.hlc.read(self.env.reading()).unix_ms();
             // Keep ahead of a clock that runs normally, even if it follows peers ahead of the wall clock. Do
             // not follow a jump: members that restart one after the other would drive each other further
             // ahead.
-            let passed = now.0.saturating_duration_since(before.0);
-            let moved = Duration::from_millis(now.1.unix_ms().saturating_sub(before.1.unix_ms()));
+            let passed = instant.saturating_duration_since(last_instant);
+            let moved = Duration::from_millis(clock_ms.saturating_sub(last_clock_ms));
             let pace = if moved <= passed * 2 { moved * 2 } else { Duration::ZERO };
             // A pause of the process makes `moved` large. A restart would then begin far in the future.
             let pace = u64::try_from(pace.min(self.ahead).as_millis()).unwrap_or(u64::MAX);
-            let next = Time::from_unix_ms(now.1.unix_ms().saturating_add(pace));
+            let next = Time::from_unix_ms(clock_ms.saturating_add(pace));
             // Writes report a full or failing disk; the next round tries again.
             let _failed = self.extend(next.max(self.wall_after(self.ahead / 2))).await;
-            before = now;
+            last_instant = instant;
+            last_clock_ms = clock_ms;
             self.env.sleep(self.ahead / 8).await;
             // If the wall clock is set back, the logical clock continues from here. Not before the first
             // pause: by now the peers have corrected a wall clock that was wrong at the start.

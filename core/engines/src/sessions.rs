@@ -119,7 +119,9 @@ impl Sessions {
         if self.watched.load(Ordering::SeqCst) > 0
             && let Some(bucket) = self.buckets.lock().get_mut(&bucket)
         {
-            bucket.sessions.values_mut().for_each(Session::drop_keys);
+            for session in bucket.sessions.values_mut() {
+                session.drop_keys();
+            }
         }
     }
 
@@ -161,7 +163,7 @@ impl Sessions {
         let mut count = 0_u32;
         let Some(BucketSessions { followers, sessions }) = buckets.get(&bucket) else { return 0 };
         let is_alive =
-            |one: &&Session| one.polled.is_some_and(|at| now.saturating_duration_since(at) < WAIT_MAX);
+            |session: &Session| session.polled.is_some_and(|at| now.saturating_duration_since(at) < WAIT_MAX);
         followers.visit_topics(true, channel, |prefix, ids| {
             let topic = Topic {
                 is_channel: true,
@@ -169,10 +171,17 @@ impl Sessions {
                 name: prefix.unwrap_or(channel).clone(),
             };
             account::work(ids.len() * ITEM_BYTES);
-            let distant =
-                ids.iter().filter(|(account, _)| account.is_some() && (with_prefixes || prefix.is_none()));
-            let listeners = distant.filter_map(|id| sessions.get(id).filter(is_alive)?.topics.get(&topic));
-            count = listeners.copied().fold(count, u32::saturating_add);
+            if prefix.is_some() && !with_prefixes {
+                return;
+            }
+            for id in ids.iter().filter(|(account, _)| account.is_some()) {
+                if let Some(session) = sessions.get(id)
+                    && is_alive(session)
+                    && let Some(listeners) = session.topics.get(&topic)
+                {
+                    count = count.saturating_add(*listeners);
+                }
+            }
         });
         count
     }
@@ -184,7 +193,9 @@ impl Sessions {
     pub fn open(self: &Arc<Self>, bucket: BucketId, session: u64) -> Result<()> {
         let id = id_of(session);
         let mut charge = Scope::current().map(|scope| scope.account().input());
-        charge.iter_mut().try_for_each(|charge| charge.set(SESSION_BYTES))?;
+        if let Some(charge) = &mut charge {
+            charge.set(SESSION_BYTES)?;
+        }
         let mut buckets = self.buckets.lock();
         let sessions = &mut buckets.entry(bucket).or_default().sessions;
         if sessions.contains_key(&id) {
@@ -209,9 +220,12 @@ impl Sessions {
         if sessions.get_mut(&id).is_some_and(|session| std::mem::take(&mut session.was_polled)) {
             return true;
         }
-        for topic in sessions.remove(&id).into_iter().flat_map(|session| session.topics.into_keys()) {
+        let topics = sessions.remove(&id).map(|session| session.topics).unwrap_or_default();
+        for topic in topics.into_keys() {
             followers.remove(&topic, &id);
-            self.watched.fetch_sub(usize::from(!topic.is_channel), Ordering::SeqCst);
+            if !topic.is_channel {
+                self.watched.fetch_sub(1, Ordering::SeqCst);
+            }
         }
         if sessions.is_empty() {
             buckets.remove(&bucket);
@@ -236,22 +250,30 @@ impl Sessions {
         let session = sessions.get_mut(&id).ok_or_else(ended)?;
         for (topic, listeners) in topics {
             let bytes = TOPIC_BYTES + topic.name.len();
-            let keys = usize::from(!topic.is_channel);
+            let watches_keys = !topic.is_channel;
             account::work(bytes);
-            if let Some(known) = session.topics.get_mut(topic).filter(|_| *listeners > 0) {
+            if *listeners > 0
+                && let Some(known) = session.topics.get_mut(topic)
+            {
                 *known = *listeners;
             } else if *listeners > 0 {
-                let all = session.byte_len() + bytes;
-                session.charge.iter_mut().try_for_each(|charge| charge.set(all))?;
+                let total_bytes = session.byte_len() + bytes;
+                if let Some(charge) = &mut session.charge {
+                    charge.set(total_bytes)?;
+                }
                 let topic = Topic { name: Bytes::copy_from_slice(&topic.name), ..*topic };
                 followers.add(&topic, id);
                 session.topics.insert(topic, *listeners);
                 session.topic_bytes += bytes;
-                self.watched.fetch_add(keys, Ordering::SeqCst);
+                if watches_keys {
+                    self.watched.fetch_add(1, Ordering::SeqCst);
+                }
             } else if session.topics.remove(topic).is_some() {
                 followers.remove(topic, &id);
                 session.topic_bytes -= bytes;
-                self.watched.fetch_sub(keys, Ordering::SeqCst);
+                if watches_keys {
+                    self.watched.fetch_sub(1, Ordering::SeqCst);
+                }
             }
         }
         session.was_polled = true;
@@ -298,14 +320,16 @@ impl Sessions {
 
     fn with<T>(&self, bucket: BucketId, id: SessionId, act: impl FnOnce(&mut Session) -> T) -> Result<T> {
         let mut buckets = self.buckets.lock();
-        let session = buckets.get_mut(&bucket).and_then(|all| all.sessions.get_mut(&id)).ok_or_else(ended)?;
+        let bucket = buckets.get_mut(&bucket).ok_or_else(ended)?;
+        let session = bucket.sessions.get_mut(&id).ok_or_else(ended)?;
         session.was_polled = true;
         Ok(act(session))
     }
 
     /// Waits until subscribers have fetched all messages. The caller limits the time.
     pub async fn drained(&self) {
-        let has_messages = |all: &BucketSessions| all.sessions.values().any(|one| !one.messages.is_empty());
+        let has_messages =
+            |bucket: &BucketSessions| bucket.sessions.values().any(|session| !session.messages.is_empty());
         while self.buckets.lock().values().any(has_messages) {
             self.env.sleep(DRAIN_INTERVAL).await;
         }
@@ -315,7 +339,9 @@ impl Sessions {
     pub fn close(&self) {
         self.is_closed.store(true, Ordering::SeqCst);
         let buckets = self.buckets.lock();
-        buckets.values().flat_map(|all| all.sessions.values()).for_each(|one| one.news.notify_waiters());
+        for session in buckets.values().flat_map(|bucket| bucket.sessions.values()) {
+            session.news.notify_waiters();
+        }
     }
 }
 
@@ -340,7 +366,8 @@ impl Session {
     }
 
     fn wake(&mut self) {
-        if !std::mem::replace(&mut self.has_news, true) {
+        if !self.has_news {
+            self.has_news = true;
             self.news.notify_waiters();
         }
     }
@@ -367,9 +394,10 @@ impl Session {
     }
 
     fn push(&mut self, number: u64, message: &Published) {
-        if std::mem::replace(&mut self.last_message, number) == number {
+        if self.last_message == number {
             return;
         }
+        self.last_message = number;
         let bytes = message.byte_len();
         if self.is_stalled || !self.has_room(bytes) {
             return self.stall();
@@ -385,7 +413,8 @@ impl Session {
 
     /// Drops all messages, also those that arrive before the next poll.
     fn stall(&mut self) {
-        (self.messages, self.message_bytes) = Default::default();
+        self.messages = VecDeque::new();
+        self.message_bytes = 0;
         self.is_stalled = true;
         self.page.lacks_messages = true;
         self.settle();
@@ -393,7 +422,9 @@ impl Session {
     }
 
     fn pop(&mut self) -> Option<Published> {
-        self.messages.pop_front().inspect(|message| self.message_bytes -= message.byte_len())
+        let message = self.messages.pop_front()?;
+        self.message_bytes -= message.byte_len();
+        Some(message)
     }
 
     fn take_page(&mut self, began: Instant, now: Instant) -> FeedPage {
@@ -405,9 +436,11 @@ impl Session {
         let mut page = std::mem::replace(&mut self.page, next);
         page.waited_ms = u32::try_from(now.saturating_duration_since(began).as_millis()).unwrap_or(0);
         page.keys = std::mem::take(&mut self.keys).into_iter().collect();
-        let left = self.message_bytes.saturating_sub(PAGE_MESSAGE_BYTES);
-        while self.message_bytes > left {
-            page.messages.extend(self.pop());
+        let kept_bytes = self.message_bytes.saturating_sub(PAGE_MESSAGE_BYTES);
+        while self.message_bytes > kept_bytes
+            && let Some(message) = self.pop()
+        {
+            page.messages.push(message);
         }
         self.messages.shrink_to(2 * self.messages.len() + 16);
         self.key_bytes = 0;
@@ -422,9 +455,10 @@ impl Session {
 /// sessions of closed or paused stores cost the others nothing.
 fn make_room(sessions: &mut BTreeMap<SessionId, Session>, id: SessionId, bytes: usize) {
     while sessions.get(&id).is_some_and(|session| !session.is_stalled && !session.has_room(bytes)) {
-        let same = sessions.range_mut((id.0, 0)..=(id.0, u64::MAX)).map(|(_, session)| session);
-        let behind = same.filter(|one| one.message_bytes > 0).max_by_key(|one| one.message_bytes);
-        let Some(session) = behind else { return };
+        let (client, _) = id;
+        let same_client = sessions.range_mut((client, 0)..=(client, u64::MAX)).map(|(_, session)| session);
+        let behind = same_client.filter(|session| session.message_bytes > 0);
+        let Some(session) = behind.max_by_key(|session| session.message_bytes) else { return };
         session.stall();
     }
 }

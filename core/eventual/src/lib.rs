@@ -181,19 +181,13 @@ impl Eventual {
     /// each. Other data centres are left out, because hints are the usual way in which they get writes.
     #[must_use]
     pub fn behind(&self, topology: &Topology) -> BTreeMap<NodeNumber, u64> {
-        let here = topology.data_centre_of(self.replica.number());
+        let local_dc = topology.data_centre_of(self.replica.number());
         let is_near =
-            |node: &NodeNumber| !topology.is_removed(*node) && topology.data_centre_of(*node) == here;
+            |node: &NodeNumber| !topology.is_removed(*node) && topology.data_centre_of(*node) == local_dc;
         let missed =
             |node| (node, self.context.hints.missed_by(node) + self.replica.fallbacks().pending_for(node));
-        topology
-            .members
-            .keys()
-            .copied()
-            .filter(is_near)
-            .map(missed)
-            .filter(|(_, count)| *count > 0)
-            .collect_map()
+        let local_members = topology.members.keys().copied().filter(is_near);
+        local_members.map(missed).filter(|(_, count)| *count > 0).collect_map()
     }
 }
 

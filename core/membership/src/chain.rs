@@ -121,9 +121,13 @@ impl TopologyChange {
             {
                 Ok(None)
             }
-            Self::Join(member) => Ok(Some(topology.next().with_member(member.clone())?.0)),
+            Self::Join(member) => {
+                let (next, _number) = topology.next().with_member(member.clone())?;
+                Ok(Some(next))
+            }
             Self::Replace(member, lost) => {
-                Ok(Some(topology.next().with_replacement(member.clone(), lost)?.0))
+                let (next, _number) = topology.next().with_replacement(member.clone(), lost)?;
+                Ok(Some(next))
             }
             Self::Leave(id) | Self::Remove(id) if topology.member_with_id(id).is_none() => Ok(None),
             Self::Leave(id) if topology.departure(id).is_some() => Ok(None),

@@ -8,25 +8,33 @@ use ringkeep_base::ids::NodeNumber;
 /// The peers' system clocks. They are extrapolated by this node's uptime, which never jumps.
 #[derive(Clone, Default, Debug)]
 pub struct Clocks {
-    /// Each peer's clock in Unix milliseconds, and this node's uptime at that moment.
-    heard_ms: BTreeMap<NodeNumber, (u64, u64)>,
+    readings: BTreeMap<NodeNumber, PeerReading>,
+}
+
+/// A peer's clock in Unix milliseconds, and this node's uptime at that moment.
+#[derive(Clone, Debug)]
+struct PeerReading {
+    theirs_ms: u64,
+    uptime_ms: u64,
 }
 
 impl Clocks {
     /// Records a peer's clock, and this node's uptime at the same moment.
     pub fn hear(&mut self, node: NodeNumber, theirs_ms: u64, uptime_ms: u64) {
-        self.heard_ms.insert(node, (theirs_ms, uptime_ms));
+        self.readings.insert(node, PeerReading { theirs_ms, uptime_ms });
     }
 
     /// Forgets the clocks of the nodes for which `keep` is false.
     pub fn retain(&mut self, keep: impl Fn(NodeNumber) -> bool) {
-        self.heard_ms.retain(|node, _| keep(*node));
+        self.readings.retain(|node, _| keep(*node));
     }
 
     /// Each known clock at this uptime, in Unix milliseconds.
     pub fn at(&self, uptime_ms: u64) -> impl Iterator<Item = (NodeNumber, u64)> {
-        let now = move |(theirs, then): (u64, u64)| theirs.saturating_add(uptime_ms.saturating_sub(then));
-        self.heard_ms.iter().map(move |(node, heard)| (*node, now(*heard)))
+        self.readings.iter().map(move |(node, reading)| {
+            let elapsed_ms = uptime_ms.saturating_sub(reading.uptime_ms);
+            (*node, reading.theirs_ms.saturating_add(elapsed_ms))
+        })
     }
 
     /// The median of this node's clock and those of its peers, in Unix milliseconds. Of two middle values, it

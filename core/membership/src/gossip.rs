@@ -134,18 +134,20 @@ impl Members {
                 continue;
             }
             if digest.start == 0 {
-                states.extend(self.state(digest.number).cloned());
+                if let Some(state) = self.state(digest.number) {
+                    states.push(state.clone());
+                }
                 continue;
             }
             if let Err(refused) = self.reach(*digest, now) {
                 refuse(digest.number, refused);
                 continue;
             }
-            let known = self.state(digest.number).map(|state| (state.start, state.version));
-            if known.is_none_or(|known| known < (digest.start, digest.version)) {
-                wanted.push(digest.number);
-            } else if known.is_some_and(|known| known > (digest.start, digest.version)) {
-                states.extend(self.state(digest.number).cloned());
+            let theirs = (digest.start, digest.version);
+            match self.state(digest.number) {
+                Some(ours) if (ours.start, ours.version) > theirs => states.push(ours.clone()),
+                Some(ours) if (ours.start, ours.version) == theirs => {}
+                _ => wanted.push(digest.number),
             }
         }
         (states, wanted)
@@ -163,7 +165,9 @@ impl Members {
         let tells = u32::try_from(doublings * TELLS_PER_DOUBLING).unwrap_or(u32::MAX);
         for (count, node) in &news {
             self.news.to_spread.remove(&(*count, *node));
-            if let Some(entry) = self.entries.get_mut(node).filter(|_| count + 1 < tells) {
+            if count + 1 < tells
+                && let Some(entry) = self.entries.get_mut(node)
+            {
                 entry.sent_count = count + 1;
                 self.news.to_spread.insert((count + 1, *node));
             }

@@ -158,7 +158,9 @@ impl Members {
     /// Restores the start number that a member showed to an earlier run of this node.
     pub fn recall(&mut self, node: NodeNumber, start: u64, now: Instant) {
         // 0 means that only the member's address is known.
-        if let Some(entry) = self.entries.get_mut(&node).filter(|_| start > 0) {
+        if start > 0
+            && let Some(entry) = self.entries.get_mut(&node)
+        {
             // Dated back, so that gossip about a later start is believed.
             let long_ago = now.checked_sub(Duration::from_secs(3_600)).unwrap_or(now);
             entry.direct.get_or_insert(MemberReport { start, heartbeat: 0, at: long_ago });
@@ -263,9 +265,10 @@ impl Members {
     /// Records a heartbeat if it is newer. If `shows_life` is set, it also counts in a neighbour's failure detector.
     fn advance(&mut self, digest: Digest, shows_life: bool, now: Instant) {
         let node = digest.number;
-        let is_newer =
-            |entry: &&mut OtherMember| (digest.start, digest.heartbeat) > (entry.start, entry.heartbeat);
-        let Some(entry) = self.entries.get_mut(&node).filter(is_newer) else { return };
+        let Some(entry) = self.entries.get_mut(&node) else { return };
+        if (digest.start, digest.heartbeat) <= (entry.start, entry.heartbeat) {
+            return;
+        }
         let has_restarted = digest.start > entry.start && entry.start > 0;
         self.news.is_unjudged |= self.watch.suspects.contains(&node) || entry.heartbeat == 0;
         if has_restarted {

@@ -54,10 +54,11 @@ impl Members {
                 let doubted =
                     before.symmetric_difference(&state.suspects).filter(is_member).filter(disagrees);
                 self.watch.to_probe.extend(doubted);
-                match state.suspects.is_empty() {
-                    true => self.accusers.remove(&node),
-                    false => self.accusers.insert(node),
-                };
+                if state.suspects.is_empty() {
+                    self.accusers.remove(&node);
+                } else {
+                    self.accusers.insert(node);
+                }
                 self.news.changed.insert(node);
                 // A member's first state is not spread, unless it names suspects. Nodes that lack it ask for it.
                 if !self.unheard.remove(&node) || !state.suspects.is_empty() {

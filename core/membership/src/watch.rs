@@ -106,7 +106,9 @@ impl Members {
         self.news.is_unjudged = false;
         let paused = watch.judged.replace(now).map(|judged| now.saturating_duration_since(judged));
         if paused.is_some_and(|paused| paused > self.timing.interval * PAUSE_ROUNDS) {
-            watch.detectors.values_mut().for_each(|detector| detector.excuse(now));
+            for detector in watch.detectors.values_mut() {
+                detector.excuse(now);
+            }
         }
         let suspects = watch.detectors.iter().filter(|(_, detector)| detector.suspects(now));
         let suspects: BTreeSet<NodeNumber> = suspects.map(|(node, _)| *node).collect();
@@ -192,8 +194,11 @@ impl Members {
         if watch.is_cut_off() {
             unwatched.extend(self.numbers.iter().filter(|node| !watch.detectors.contains_key(node)));
         }
-        for from in [&mut suspected, &mut unwatched].into_iter().filter(|from| !from.is_empty()) {
-            chosen.push(draw(from));
+        if !suspected.is_empty() {
+            chosen.push(draw(&mut suspected));
+        }
+        if !unwatched.is_empty() {
+            chosen.push(draw(&mut unwatched));
         }
         for node in &chosen {
             if let Some(detector) = watch.detectors.get_mut(node) {

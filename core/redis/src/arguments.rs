@@ -5,7 +5,7 @@ use std::ops::Range;
 use bytes::Bytes;
 
 use super::float::parse_float;
-use ringkeep_commands::{NOT_AN_INTEGER, Reply, Stop, number};
+use ringkeep_commands::{Demand, NOT_AN_INTEGER, Reply, Stop, number};
 
 static EMPTY: Bytes = Bytes::new();
 
@@ -37,6 +37,12 @@ impl<'a> Args<'a> {
         self.0.get(index..).unwrap_or_default()
     }
 
+    /// The arguments before this index.
+    pub(crate) fn before(self, index: usize) -> &'a [Bytes] {
+        let (before, _) = self.0.split_at(index);
+        before
+    }
+
     /// An argument in upper case. Longer ones than any option are cut.
     pub(crate) fn word(self, index: usize) -> Vec<u8> {
         self.at(index).iter().take(16).map(u8::to_ascii_uppercase).collect()
@@ -54,8 +60,10 @@ impl<'a> Args<'a> {
 
     /// The optional count of a pop.
     pub(crate) fn count(self, index: usize) -> Result<Option<u64>, Stop> {
-        let read = || self.at_least(index, 0, "value is out of range, must be positive");
-        (index < self.len()).then(read).transpose()
+        if index >= self.len() {
+            return Ok(None);
+        }
+        self.at_least(index, 0, "value is out of range, must be positive").map(Some)
     }
 
     pub(crate) fn float(self, index: usize) -> Result<f64, Stop> {
@@ -75,9 +83,9 @@ impl<'a> Args<'a> {
         Ok(super::float::truncate((seconds * 1e3).ceil()).unsigned_abs())
     }
 
-    /// The arguments of `LMPOP` and `ZMPOP` from the number of keys on: the keys, whether the second of the words
-    /// was chosen, and the count.
-    pub(crate) fn multi_pop(self, words: [&[u8]; 2]) -> Result<(&'a [Bytes], bool, u64), Stop> {
+    /// The arguments of `LMPOP` and `ZMPOP` from the number of keys on: the keys and the demand. The words name the
+    /// left and the right end.
+    pub(crate) fn multi_pop(self, words: [&[u8]; 2]) -> Result<(&'a [Bytes], Demand), Stop> {
         let keys = index(self.at_least(0, 1, "numkeys should be greater than 0")?);
         let (keys, rest) = self.from(1).split_at_checked(keys).ok_or_else(syntax_error)?;
         let rest = Args(rest);
@@ -87,7 +95,10 @@ impl<'a> Args<'a> {
             3.. if rest.word(1) == b"COUNT" => rest.at_least(2, 1, "count should be greater than 0")?,
             _ => return Err(syntax_error()),
         };
-        if rest.len() > 3 { Err(syntax_error()) } else { Ok((keys, chosen == 1, count)) }
+        if rest.len() > 3 {
+            return Err(syntax_error());
+        }
+        Ok((keys, Demand { at_right: chosen == 1, count }))
     }
 }
 

@@ -103,13 +103,16 @@ pub(crate) fn bitpos(cx: &mut Context<'_>, args: Args<'_>) -> Done {
         wanted @ 0..=1 => wanted == 1,
         _ => return Err(refusal("The bit argument must be 1 or 0.")),
     };
-    let Some(bytes) = value(cx, args.at(0))? else { return Ok(Reply::Integer(-i64::from(wanted))) };
+    let Some(bytes) = value(cx, args.at(0))? else { return Ok(Reply::Integer(if wanted { -1 } else { 0 })) };
     if args.len() > 5 {
         return Err(syntax_error());
     }
     let first = if args.len() > 2 { args.integer(2)? } else { 0 };
-    span(0, 0, args.0.get(4), 0)?;
-    let bits = span(first, if args.len() > 3 { args.integer(3)? } else { -1 }, args.0.get(4), bytes.len())?;
+    let unit = args.0.get(4);
+    // An invalid unit is reported before an invalid end.
+    span(0, 0, unit, 0)?;
+    let last = if args.len() > 3 { args.integer(3)? } else { -1 };
+    let bits = span(first, last, unit, bytes.len())?;
     cx.view.work(bytes.len())?;
     let (before, words, _) = words(&bytes, &bits);
     let other = if wanted { 0 } else { u64::MAX };
@@ -139,10 +142,14 @@ pub(crate) fn bitop(cx: &mut Context<'_>, args: Args<'_>) -> Done {
         bytes.resize(bytes.len().max(other.len()), 0);
         cx.view.work(bytes.len())?;
         let padded = other.iter().copied().chain(std::iter::repeat(0));
-        bytes.iter_mut().zip(padded).for_each(|(byte, other)| *byte = combine(*byte, other));
+        for (byte, other) in bytes.iter_mut().zip(padded) {
+            *byte = combine(*byte, other);
+        }
     }
     if operation == b"NOT" {
-        bytes.iter_mut().for_each(|byte| *byte = !*byte);
+        for byte in &mut bytes {
+            *byte = !*byte;
+        }
     }
     let length = bytes.len();
     delete(cx.view, args.at(1))?;
@@ -183,11 +190,11 @@ impl Field {
                 ));
             }
         };
-        let start = args
-            .at(2)
-            .strip_prefix(b"#")
-            .map_or_else(|| offset(args.at(2), 1), |count| offset(count, width))?;
-        let operand = (args.word(0) != b"GET").then(|| args.integer(3)).transpose()?;
+        let start = match args.at(2).strip_prefix(b"#") {
+            Some(count) => offset(count, width)?,
+            None => offset(args.at(2), 1)?,
+        };
+        let operand = if args.word(0) == b"GET" { None } else { Some(args.integer(3)?) };
         Ok(Self { bits: start..start + width, is_signed, operand, adds: args.word(0) == b"INCRBY", overflow })
     }
 
@@ -219,9 +226,12 @@ impl Field {
         let new = match self.overflow {
             Overflow::Wrap => self.wrap(new),
             Overflow::Saturate => new.clamp(least, least + count - 1),
-            Overflow::Fail => Some(new).filter(|new| self.wrap(*new) == *new)?,
+            Overflow::Fail if self.wrap(new) == new => new,
+            Overflow::Fail => return None,
         };
-        self.bits.clone().rev().zip(0..).for_each(|(at, shift)| set_bit(bytes, at, new >> shift & 1 == 1));
+        for (shift, at) in self.bits.clone().rev().enumerate() {
+            set_bit(bytes, at, (new >> shift) & 1 == 1);
+        }
         Some(if self.adds { new } else { old })
     }
 }

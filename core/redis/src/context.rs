@@ -101,10 +101,11 @@ impl Context<'_> {
 
     /// A list of pairs, which is flat in RESP2.
     pub(crate) fn pairs(&self, pairs: impl Iterator<Item = [Reply; 2]>) -> Reply {
-        Reply::Array(match self.resp3 {
-            true => pairs.map(|pair| Reply::Array(pair.into())).collect(),
-            false => pairs.flatten().collect(),
-        })
+        if self.resp3 {
+            Reply::Array(pairs.map(|pair| Reply::Array(pair.into())).collect())
+        } else {
+            Reply::Array(pairs.flatten().collect())
+        }
     }
 
     fn ticket(&self, position: usize) -> Option<Ticket> {
@@ -135,38 +136,39 @@ impl Context<'_> {
         for (position, key) in keys.iter().enumerate() {
             let collection = self.open_awaited(key, kind)?;
             let length = collection.len();
-            match self.ticket(position) {
-                _ if length == 0 => {}
-                None => return Ok(Some((collection, Turn::first(demand.at_right)))),
-                Some(ticket) => {
-                    let lines = self.view.lines()?;
-                    let topic = topic(kind, key);
-                    let mut turn = Turn::first(demand.at_right);
-                    let mut served = 0;
-                    for other in lines.ahead(&topic, ticket).filter_map(|other| lines.demand(other)) {
-                        let end = if other.at_right == demand.at_right {
-                            &mut turn.skipped
-                        } else {
-                            &mut turn.spared
-                        };
-                        *end += other.count.min(length);
-                        served += 1;
-                        if turn.skipped + turn.spared >= length {
-                            break;
-                        }
-                    }
-                    if turn.skipped + turn.spared < length {
-                        lines.remove(ticket);
-                        return Ok(Some((collection, turn)));
-                    }
-                    // After an election, the earlier waiters have no signal yet.
-                    lines.signal_first(&topic, served);
+            if length == 0 {
+                continue;
+            }
+            let Some(ticket) = self.ticket(position) else {
+                return Ok(Some((collection, Turn::first(demand.at_right))));
+            };
+            let lines = self.view.lines()?;
+            let topic = topic(kind, key);
+            let mut turn = Turn::first(demand.at_right);
+            let mut served = 0;
+            for other in lines.ahead(&topic, ticket).filter_map(|other| lines.demand(other)) {
+                if other.at_right == demand.at_right {
+                    turn.skipped += other.count.min(length);
+                } else {
+                    turn.spared += other.count.min(length);
+                }
+                served += 1;
+                if turn.skipped + turn.spared >= length {
+                    break;
                 }
             }
+            if turn.skipped + turn.spared < length {
+                lines.remove(ticket);
+                return Ok(Some((collection, turn)));
+            }
+            // After an election, the earlier waiters have no signal yet.
+            lines.signal_first(&topic, served);
         }
         self.block(keys, kind, timeout_ms, Vec::new())?;
-        for ticket in self.waiting.iter().flat_map(|waiting| &waiting.attempt.tickets) {
-            self.view.lines()?.set_demand(*ticket, demand);
+        if let Some(waiting) = &self.waiting {
+            for ticket in &waiting.attempt.tickets {
+                self.view.lines()?.set_demand(*ticket, demand);
+            }
         }
         Ok(None)
     }
@@ -199,7 +201,9 @@ impl Context<'_> {
             return Ok(blocked);
         }
         let lines = self.view.lines()?;
-        attempt.tickets.into_iter().for_each(|ticket| lines.leave(ticket));
+        for ticket in attempt.tickets {
+            lines.leave(ticket);
+        }
         done.map(|reply| Reply::Array(vec![reply]))
     }
 }

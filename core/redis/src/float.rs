@@ -5,7 +5,10 @@ const TEXT_BYTES_MAX: usize = 1_100;
 
 /// Parses a number. Infinity is one, but not a finite text that is too large.
 pub(crate) fn parse_float(text: &[u8]) -> Option<f64> {
-    let text = std::str::from_utf8(Some(text).filter(|text| text.len() <= TEXT_BYTES_MAX)?).ok()?;
+    if text.len() > TEXT_BYTES_MAX {
+        return None;
+    }
+    let text = std::str::from_utf8(text).ok()?;
     let number = text.parse::<f64>().ok()?;
     (number.is_finite() || number.is_infinite() && text.contains(['i', 'I'])).then_some(number)
 }
@@ -27,9 +30,12 @@ pub(crate) fn format_float(number: f64, digits: u8) -> String {
     let scientific = format!("{number:.*e}", usize::from(digits) - 1);
     let (mantissa, exponent) = scientific.split_once('e').unwrap_or_default();
     let exponent = exponent.parse::<i32>().unwrap_or(0);
-    let trimmed = |text: &str| match text.contains('.') {
-        true => text.trim_end_matches('0').trim_end_matches('.').to_owned(),
-        false => text.to_owned(),
+    let trimmed = |text: &str| {
+        if text.contains('.') {
+            text.trim_end_matches('0').trim_end_matches('.').to_owned()
+        } else {
+            text.to_owned()
+        }
     };
     match usize::try_from(i32::from(digits) - 1 - exponent) {
         Ok(places) if exponent >= -4 => trimmed(&format!("{number:.places$}")),

@@ -32,9 +32,12 @@ pub fn matches(pattern: &[u8], text: &[u8]) -> bool {
             continue;
         }
         let byte = text.get(read);
-        let taken = byte.and_then(|byte| one(rest, *byte));
+        let taken = byte.and_then(|byte| match_byte(rest, *byte));
         match (taken, byte) {
-            (Some(length), _) => (at, read) = (at + length, read + 1),
+            (Some(length), _) => {
+                at += length;
+                read += 1;
+            }
             (None, None) if rest.is_empty() => return true,
             (None, _) => {
                 let Some((after, from)) = star.filter(|(_, from)| *from < text.len()) else { return false };
@@ -47,7 +50,7 @@ pub fn matches(pattern: &[u8], text: &[u8]) -> bool {
 }
 
 /// Matches one byte against the first element of the pattern. Returns the length of that element, or `None`.
-fn one(pattern: &[u8], byte: u8) -> Option<usize> {
+fn match_byte(pattern: &[u8], byte: u8) -> Option<usize> {
     match pattern {
         [] => None,
         [b'?', ..] => Some(1),

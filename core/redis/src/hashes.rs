@@ -13,10 +13,16 @@ use ringkeep_base::error::Result;
 use ringkeep_commands::collections::Type;
 use ringkeep_commands::{Decimal, Done, OVERFLOW, Reply, Stop, number};
 
-/// Splits a stored value into the number of its insertion and the value of the field.
-pub(crate) fn split(stored: &Bytes) -> (u64, Bytes) {
+/// The number of the insertion in a stored value.
+pub(crate) fn insertion_of(stored: &Bytes) -> u64 {
+    Reader::new(stored).number().unwrap_or(0)
+}
+
+/// The value of the field in a stored value.
+pub(crate) fn value_of(stored: &Bytes) -> Bytes {
     let mut reader = Reader::new(stored);
-    (reader.number().unwrap_or(0), reader.rest())
+    let _insertion = reader.number();
+    reader.rest()
 }
 
 fn open(cx: &mut Context<'_>, args: Args<'_>) -> Result<Collection, Stop> {
@@ -24,17 +30,21 @@ fn open(cx: &mut Context<'_>, args: Args<'_>) -> Result<Collection, Stop> {
 }
 
 fn get(cx: &mut Context<'_>, hash: &mut Collection, field: &[u8]) -> Result<Option<Bytes>> {
-    Ok(hash.get(cx, field)?.map(|stored| split(&stored).1))
+    Ok(hash.get(cx, field)?.map(|stored| value_of(&stored)))
 }
 
 /// Sets a field. Returns whether it is new.
 fn set(cx: &mut Context<'_>, hash: &mut Collection, field: &[u8], value: &[u8]) -> Result<bool> {
     let before = hash.get(cx, field)?;
     let mut stored = Vec::with_capacity(value.len() + 4);
-    hash.numbers[0] = hash.numbers[0].saturating_add(before.is_none().into());
-    put_number(&mut stored, before.as_ref().map_or(hash.numbers[0], |before| split(before).0));
+    if before.is_none() {
+        hash.numbers[0] = hash.numbers[0].saturating_add(1);
+    }
+    let insertion = before.as_ref().map_or(hash.numbers[0], insertion_of);
+    put_number(&mut stored, insertion);
     stored.extend_from_slice(value);
-    hash.set(cx, field, &stored).map(|()| before.is_none())
+    hash.set(cx, field, &stored)?;
+    Ok(before.is_none())
 }
 
 /// `HSET` and `HMSET`.
@@ -43,7 +53,9 @@ pub(crate) fn hset(cx: &mut Context<'_>, args: Args<'_>) -> Done {
     let mut hash = open(cx, args)?;
     let mut added = 0;
     for [field, value] in pairs {
-        added += i64::from(set(cx, &mut hash, field, value)?);
+        if set(cx, &mut hash, field, value)? {
+            added += 1;
+        }
     }
     hash.save(cx)?;
     Ok(if cx.name == "hset" { Reply::Integer(added) } else { Reply::Ok })
@@ -51,7 +63,10 @@ pub(crate) fn hset(cx: &mut Context<'_>, args: Args<'_>) -> Done {
 
 pub(crate) fn hsetnx(cx: &mut Context<'_>, args: Args<'_>) -> Done {
     let mut hash = open(cx, args)?;
-    let is_new = hash.get(cx, args.at(1))?.is_none() && set(cx, &mut hash, args.at(1), args.at(2))?;
+    let is_new = hash.get(cx, args.at(1))?.is_none();
+    if is_new {
+        set(cx, &mut hash, args.at(1), args.at(2))?;
+    }
     hash.save(cx)?;
     Ok(Reply::Integer(is_new.into()))
 }
@@ -74,7 +89,7 @@ pub(crate) fn hmget(cx: &mut Context<'_>, args: Args<'_>) -> Done {
 /// `HGETALL`, `HKEYS` and `HVALS`.
 pub(crate) fn hgetall(cx: &mut Context<'_>, args: Args<'_>) -> Done {
     let entries = members::all(cx, args.at(0), Type::Hash)?.into_iter();
-    let pairs = entries.map(|(field, stored)| (Reply::Bulk(field), Reply::Bulk(split(&stored).1)));
+    let pairs = entries.map(|(field, stored)| (Reply::Bulk(field), Reply::Bulk(value_of(&stored))));
     Ok(match cx.name {
         "hkeys" => Reply::Array(pairs.map(|(field, _)| field).collect()),
         "hvals" => Reply::Array(pairs.map(|(_, value)| value).collect()),

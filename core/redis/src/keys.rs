@@ -80,7 +80,10 @@ fn store(cx: &mut Context<'_>, key: &Bytes, dumped: &Bytes, replaces: bool) -> D
         return Ok(Reply::Integer(0));
     }
     let mut reader = Reader::new(dumped);
-    let expiry = Some(reader.number()?).filter(|at_ms| *at_ms > 0).map_or(Expiry::Never, Expiry::AtMs);
+    let expiry = match reader.number()? {
+        0 => Expiry::Never,
+        at_ms => Expiry::AtMs(at_ms),
+    };
     delete(cx.view, key)?;
     match u8::try_from(reader.number()?).ok().and_then(Type::from_code) {
         Some(kind) => Collection::new(key, kind).restore(cx, reader, expiry)?,
@@ -96,7 +99,9 @@ pub(crate) fn msetnx(cx: &mut Context<'_>, args: Args<'_>) -> Done {
             return Ok(Reply::Integer(0));
         }
     }
-    pairs.iter().try_for_each(|[key, value]| put_string(cx.view, key, value.clone(), Expiry::Bucket))?;
+    for [key, value] in pairs {
+        put_string(cx.view, key, value.clone(), Expiry::Bucket)?;
+    }
     Ok(Reply::Integer(1))
 }
 
@@ -136,6 +141,6 @@ pub(crate) fn dbsize(cx: &mut Context<'_>, _: Args<'_>) -> Done {
 /// Returns all keys in one step, which the count of a scan allows.
 pub(crate) fn scan(cx: &mut Context<'_>, args: Args<'_>) -> Done {
     members::cursor(args.at(0))?;
-    let (pattern, _, kind) = members::scan_options(args.from(1), true)?;
-    Ok(Reply::Array(vec![Reply::bulk("0"), Reply::Array(list(cx, pattern, kind)?)]))
+    let options = members::scan_options(args.from(1), true)?;
+    Ok(Reply::Array(vec![Reply::bulk("0"), Reply::Array(list(cx, options.pattern, options.kind)?)]))
 }

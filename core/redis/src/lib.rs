@@ -100,7 +100,7 @@ impl Blocked {
         match <[Reply; 3]>::try_from(parts) {
             Ok([Reply::Integer(timeout_ms), Reply::Array(places), Reply::Array(arguments)]) => {
                 let arguments: Vec<_> = arguments.iter().filter_map(Reply::bytes).cloned().collect();
-                let arguments = Some(arguments).filter(|arguments| !arguments.is_empty());
+                let arguments = if arguments.is_empty() { None } else { Some(arguments) };
                 Ok(Self { timeout_ms: timeout_ms.unsigned_abs(), places, arguments })
             }
             Ok(_) => Err(Reply::error("the leader has sent no valid reply")),
@@ -115,7 +115,8 @@ pub fn split_script_reply(reply: Reply) -> (Reply, Vec<[Bytes; 2]>) {
     let Reply::Array(mut parts) = reply else { return (reply, Vec::new()) };
     let reply = parts.pop().unwrap_or(Reply::Null);
     let parts: Vec<_> = parts.iter().filter_map(Reply::bytes).cloned().collect();
-    (reply, parts.as_chunks().0.to_vec())
+    let (messages, _) = parts.as_chunks::<2>();
+    (reply, messages.to_vec())
 }
 
 impl Extension for Redis {

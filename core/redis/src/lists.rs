@@ -11,7 +11,8 @@ use ringkeep_commands::collections::Type;
 use ringkeep_commands::{Demand, Done, Reply, Stop};
 
 /// The elements that a search reads at a time: at first, and at most.
-const CHUNK: (u64, u64) = (16, 4_096);
+const CHUNK_MIN: u64 = 16;
+const CHUNK_MAX: u64 = 4_096;
 /// The words for the ends of a list.
 const ENDS: [&[u8]; 2] = [b"LEFT", b"RIGHT"];
 
@@ -40,7 +41,8 @@ fn pop(cx: &mut Context<'_>, list: &mut Collection, turn: Turn, count: u64) -> R
 fn search(
     cx: &mut Context<'_>,
     list: &mut Collection,
-    (value, at_right): (&Bytes, bool),
+    value: &Bytes,
+    at_right: bool,
     most: u64,
     within: u64,
 ) -> Result<Vec<u64>> {
@@ -48,12 +50,16 @@ fn search(
     let mut found = Vec::new();
     let mut skipped = 0;
     while skipped < within.min(length) && (found.len() as u64) < most {
-        let count = skipped.clamp(CHUNK.0, CHUNK.1).min(within - skipped);
+        let count = skipped.clamp(CHUNK_MIN, CHUNK_MAX).min(within - skipped);
         let range = Turn { at_right, skipped, spared: 0 }.ranks(count, length);
         let mut equal = Vec::new();
         let mut ranks = range.clone();
         list.visit(cx.view, &range, &mut |_, slot| {
-            equal.extend(ranks.next().filter(|_| slot.value == value));
+            if let Some(rank) = ranks.next()
+                && slot.value == value
+            {
+                equal.push(rank);
+            }
             Ok(())
         })?;
         cx.view.work(equal.len().min(index(most)) * ENTRY_WORK)?;
@@ -72,7 +78,9 @@ pub(crate) fn lpush(cx: &mut Context<'_>, args: Args<'_>) -> Done {
     let mut list = open(cx, args)?;
     let at_right = cx.name.starts_with('r');
     if list.exists || !cx.name.ends_with('x') {
-        args.from(1).iter().try_for_each(|value| push(cx, &mut list, at_right, value))?;
+        for value in args.from(1) {
+            push(cx, &mut list, at_right, value)?;
+        }
     }
     let length = list.len();
     list.save(cx)?;
@@ -98,7 +106,7 @@ pub(crate) fn lpop(cx: &mut Context<'_>, args: Args<'_>) -> Done {
 
 /// `BLPOP` and `BRPOP`.
 pub(crate) fn blpop(cx: &mut Context<'_>, args: Args<'_>) -> Done {
-    let keys = args.0.split_at(args.len() - 1).0;
+    let keys = args.before(args.len() - 1);
     let timeout_ms = args.timeout_ms(args.len() - 1)?;
     let ready =
         cx.first_ready(keys, Type::List, Demand { at_right: cx.name == "brpop", count: 1 }, timeout_ms)?;
@@ -113,11 +121,11 @@ pub(crate) fn blpop(cx: &mut Context<'_>, args: Args<'_>) -> Done {
 /// `LMPOP` and `BLMPOP`.
 pub(crate) fn lmpop(cx: &mut Context<'_>, args: Args<'_>) -> Done {
     let blocks = cx.name == "blmpop";
-    let (keys, at_right, count) = Args(args.from(blocks.into())).multi_pop(ENDS)?;
+    let (keys, demand) = Args(args.from(blocks.into())).multi_pop(ENDS)?;
     let timeout_ms = if blocks { args.timeout_ms(0)? } else { 0 };
-    let ready = cx.first_ready(keys, Type::List, Demand { at_right, count }, timeout_ms)?;
+    let ready = cx.first_ready(keys, Type::List, demand, timeout_ms)?;
     let Some((mut list, turn)) = ready else { return Ok(Reply::NullArray) };
-    let values = pop(cx, &mut list, turn, count)?;
+    let values = pop(cx, &mut list, turn, demand.count)?;
     let key = list.key.clone();
     list.save(cx)?;
     Ok(Reply::Array(vec![Reply::Bulk(key), array(values)]))
@@ -140,13 +148,20 @@ pub(crate) fn lmove(cx: &mut Context<'_>, args: Args<'_>) -> Done {
         return Ok(if cx.waiting.is_some() { Reply::NullArray } else { Reply::Null });
     };
     let mut target = match Collection::open(cx, args.at(1), Type::List) {
-        Ok(target) => Some(target).filter(|target| target.key != source.key),
+        Ok(target) if target.key == source.key => None,
+        Ok(target) => Some(target),
         // The next waiter may have a better target.
-        Err(stop) => return source.signal(cx).map_err(Stop::from).and(Err(stop)),
+        Err(stop) => {
+            source.signal(cx)?;
+            return Err(stop);
+        }
     };
     let value = pop(cx, &mut source, turn, 1)?.pop().unwrap_or_default();
     push(cx, target.as_mut().unwrap_or(&mut source), to_right, &value)?;
-    [source].into_iter().chain(target).try_for_each(|list| list.save(cx))?;
+    source.save(cx)?;
+    if let Some(target) = target {
+        target.save(cx)?;
+    }
     Ok(Reply::Bulk(value))
 }
 
@@ -200,8 +215,8 @@ pub(crate) fn linsert(cx: &mut Context<'_>, args: Args<'_>) -> Done {
         _ => return Err(syntax_error()),
     };
     let mut list = open(cx, args)?;
-    let Some(at) = search(cx, &mut list, (args.at(2), false), 1, u64::MAX)?.pop() else {
-        return Ok(Reply::Integer(-i64::from(list.exists)));
+    let Some(at) = search(cx, &mut list, args.at(2), false, 1, u64::MAX)?.pop() else {
+        return Ok(Reply::Integer(if list.exists { -1 } else { 0 }));
     };
     list.insert_at(cx, at + offset, args.at(3))?;
     let length = list.len();
@@ -213,7 +228,7 @@ pub(crate) fn lrem(cx: &mut Context<'_>, args: Args<'_>) -> Done {
     let count = args.integer(1)?;
     let mut list = open(cx, args)?;
     let most = if count == 0 { u64::MAX } else { count.unsigned_abs() };
-    let mut found = search(cx, &mut list, (args.at(2), count < 0), most, u64::MAX)?;
+    let mut found = search(cx, &mut list, args.at(2), count < 0, most, u64::MAX)?;
     found.sort_unstable();
     for run in found.chunk_by(|at, next| at + 1 == *next).rev() {
         let start = run.first().copied().unwrap_or(0);
@@ -246,7 +261,7 @@ pub(crate) fn lpos(cx: &mut Context<'_>, args: Args<'_>) -> Done {
     let mut list = open(cx, args)?;
     let skipped = rank.unsigned_abs() - 1;
     let most = skipped.saturating_add(or_all(count.unwrap_or(1)));
-    let found = search(cx, &mut list, (args.at(1), rank < 0), most, or_all(within))?;
+    let found = search(cx, &mut list, args.at(1), rank < 0, most, or_all(within))?;
     let mut found = found.into_iter().skip(index(skipped)).map(Reply::count);
     Ok(if count.is_some() { Reply::Array(found.collect()) } else { found.next().unwrap_or(Reply::Null) })
 }

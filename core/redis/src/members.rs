@@ -32,9 +32,10 @@ fn kind_of(name: &str) -> Type {
 pub(crate) fn sort(kind: Type, entries: &mut [Entry]) {
     match kind {
         _ if entries.len() as u64 > 4 * SMALL_MAX => {}
-        Type::Hash => entries.sort_by_cached_key(|(_, stored)| hashes::split(stored).0),
+        Type::Hash => entries.sort_by_cached_key(|(_, stored)| hashes::insertion_of(stored)),
         Type::Set => entries.sort_by_cached_key(|(member, _)| number(member)),
-        _ => entries.sort_by(|(one, score), (other, others)| (score, one).cmp(&(others, other))),
+        _ => entries
+            .sort_by(|(member, score), (other, other_score)| (score, member).cmp(&(other_score, other))),
     }
 }
 
@@ -61,7 +62,9 @@ pub(crate) fn remove(cx: &mut Context<'_>, args: Args<'_>) -> Done {
     let mut collection = Collection::open(cx, args.at(0), kind_of(cx.name))?;
     let mut removed = 0;
     for name in args.from(1) {
-        removed += i64::from(collection.unset(cx, name)?);
+        if collection.unset(cx, name)? {
+            removed += 1;
+        }
     }
     collection.save(cx)?;
     Ok(Reply::Integer(removed))
@@ -78,25 +81,35 @@ pub(crate) fn matches(cx: &mut Context<'_>, pattern: &[u8], name: &[u8]) -> Resu
 
 /// Parses the cursor of a scan.
 pub(crate) fn cursor(text: &[u8]) -> Result<u64, Stop> {
-    let text = Some(text).filter(|text| text.len() <= 20).and_then(|text| std::str::from_utf8(text).ok());
+    let text = if text.len() <= 20 { std::str::from_utf8(text).ok() } else { None };
     text.and_then(|text| text.parse().ok()).ok_or_else(|| refusal("invalid cursor"))
 }
 
-/// The options of a scan: its pattern, its count, and its type if `typed` allows one.
-pub(crate) fn scan_options(options: &[Bytes], typed: bool) -> Result<(&[u8], u64, Option<&Bytes>), Stop> {
+/// The options of a scan.
+pub(crate) struct ScanOptions<'a> {
+    pub(crate) pattern: &'a [u8],
+    count: u64,
+    pub(crate) kind: Option<&'a Bytes>,
+}
+
+/// Parses the options of a scan. `typed` allows the option `TYPE`.
+pub(crate) fn scan_options(options: &[Bytes], typed: bool) -> Result<ScanOptions<'_>, Stop> {
     let mut pattern = &b"*"[..];
     let mut count = 10;
     let mut kind = None;
     for option in options.chunks(2).map(Args) {
         match &option.word(0)[..] {
             _ if option.len() < 2 => return Err(syntax_error()),
-            b"MATCH" => pattern = glob::check(option.at(1)).map(|()| option.at(1))?,
+            b"MATCH" => {
+                glob::check(option.at(1))?;
+                pattern = &option.at(1)[..];
+            }
             b"COUNT" if option.integer(1)? > 0 => count = option.integer(1)?.unsigned_abs(),
             b"TYPE" if typed => kind = Some(option.at(1)),
             _ => return Err(syntax_error()),
         }
     }
-    Ok((pattern, count, kind))
+    Ok(ScanOptions { pattern, count, kind })
 }
 
 /// `HSCAN`, `SSCAN` and `ZSCAN`. The cursor is the next hash, so it works on any node and forever.
@@ -104,7 +117,8 @@ pub(crate) fn scan(cx: &mut Context<'_>, args: Args<'_>) -> Done {
     let cursor = cursor(args.at(1))?;
     let kind = kind_of(cx.name);
     let mut collection = Collection::open(cx, args.at(0), kind)?;
-    let (pattern, count, _) = scan_options(if collection.exists { args.from(2) } else { &[] }, false)?;
+    let ScanOptions { pattern, count, .. } =
+        scan_options(if collection.exists { args.from(2) } else { &[] }, false)?;
     let length = collection.name_count();
     let mut next = 0;
     let mut range = 0..length;
@@ -124,11 +138,11 @@ pub(crate) fn scan(cx: &mut Context<'_>, args: Args<'_>) -> Done {
     for (name, stored) in entries {
         if matches(cx, pattern, &name)? && !collection.is_stale(cx, &name, &stored)? {
             replies.push(Reply::Bulk(name));
-            replies.extend(match kind {
-                Type::Hash => Some(Reply::Bulk(hashes::split(&stored).1)),
-                Type::SortedSet => Some(Reply::bulk(format_float(score_of(&stored), 17))),
-                _ => None,
-            });
+            match kind {
+                Type::Hash => replies.push(Reply::Bulk(hashes::value_of(&stored))),
+                Type::SortedSet => replies.push(Reply::bulk(format_float(score_of(&stored), 17))),
+                _ => {}
+            }
         }
     }
     Ok(Reply::Array(vec![Reply::bulk(next.to_string()), Reply::Array(replies)]))
@@ -175,7 +189,7 @@ pub(crate) fn random(cx: &mut Context<'_>, args: Args<'_>) -> Done {
         sort(kind, &mut entries);
     }
     let value = |stored: &Bytes| match kind {
-        Type::Hash => Reply::Bulk(hashes::split(stored).1),
+        Type::Hash => Reply::Bulk(hashes::value_of(stored)),
         _ => cx.score(score_of(stored)),
     };
     Ok(match args.len() {

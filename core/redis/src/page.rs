@@ -77,7 +77,10 @@ fn take_number(rest: &mut &[u8]) -> Option<u64> {
     let mut number = 0;
     let mut shift = 0;
     loop {
-        let byte = *rest.split_off_first().filter(|_| shift < 64)?;
+        let byte = *rest.split_off_first()?;
+        if shift >= 64 {
+            return None;
+        }
         number |= u64::from(byte & 0x7F) << shift;
         if byte < 0x80 {
             return Some(number);
@@ -146,7 +149,7 @@ impl<'a> Slot<'a> {
 impl Page {
     /// Creates a page with these slots.
     pub(crate) fn new(height: u8, slots: &[Slot<'_>]) -> Self {
-        Self { height, ..Self::default() }.splice(0..0, (0, 0), slots)
+        Self { height, ..Self::default() }.splice(0..0, 0, 0, slots)
     }
 
     pub(crate) fn is_leaf(&self) -> bool {
@@ -180,9 +183,12 @@ impl Page {
     }
 
     pub(crate) fn decode(reader: &mut Reader<'_>) -> Result<Self> {
-        let height = u8::try_from(reader.number()?).ok().filter(|height| *height <= HEIGHT_MAX);
-        let slot_count = Some(index(reader.number()?)).filter(|count| *count <= SLOTS_MAX);
-        let (height, slot_count) = height.zip(slot_count).ok_or_else(damaged)?;
+        let height = reader.number()?;
+        let slot_count = index(reader.number()?);
+        let height = u8::try_from(height).map_err(|_| damaged())?;
+        if height > HEIGHT_MAX || slot_count > SLOTS_MAX {
+            return Err(damaged());
+        }
         Ok(Self { height, slot_count, len: reader.number()?.min(COUNT_MAX), body: reader.bytes()? })
     }
 
@@ -238,16 +244,12 @@ impl Page {
 
     /// Returns the page with other slots in place of one, or of a gap.
     pub(crate) fn replace(&self, old: &Slot<'_>, new: &[Slot<'_>]) -> Self {
-        self.splice(old.bytes.clone(), (usize::from(!old.bytes.is_empty()), old.count), new)
+        let old_slots = usize::from(!old.bytes.is_empty());
+        self.splice(old.bytes.clone(), old_slots, old.count, new)
     }
 
     /// Returns the page with other slots in place of some bytes, which have this many slots and entries.
-    pub(crate) fn splice(
-        &self,
-        bytes: Range<usize>,
-        (slots, entries): (usize, u64),
-        new: &[Slot<'_>],
-    ) -> Self {
+    pub(crate) fn splice(&self, bytes: Range<usize>, slots: usize, entries: u64, new: &[Slot<'_>]) -> Self {
         let added: usize = new.iter().map(|slot| slot.key.len() + slot.value.len() + 16).sum();
         let mut body = Vec::with_capacity(self.body.len() - bytes.len() + added);
         body.put_slice(self.body.get(..bytes.start).unwrap_or_default());

@@ -23,7 +23,11 @@ fn open(cx: &mut Context<'_>, key: &Bytes) -> Result<Collection, Stop> {
 
 /// Adds a member. Returns whether it is new.
 fn add(cx: &mut Context<'_>, set: &mut Collection, member: &[u8]) -> Result<bool> {
-    Ok(set.get(cx, member)?.is_none() && set.set(cx, member, &[]).map(|()| true)?)
+    let is_new = set.get(cx, member)?.is_none();
+    if is_new {
+        set.set(cx, member, &[])?;
+    }
+    Ok(is_new)
 }
 
 fn reply(mut entries: Vec<Entry>) -> Reply {
@@ -35,7 +39,9 @@ pub(crate) fn sadd(cx: &mut Context<'_>, args: Args<'_>) -> Done {
     let mut set = open(cx, args.at(0))?;
     let mut added = 0;
     for member in args.from(1) {
-        added += i64::from(add(cx, &mut set, member)?);
+        if add(cx, &mut set, member)? {
+            added += 1;
+        }
     }
     set.save(cx)?;
     Ok(Reply::Integer(added))
@@ -74,7 +80,9 @@ pub(crate) fn spop(cx: &mut Context<'_>, args: Args<'_>) -> Done {
     let count = args.count(1)?;
     let mut set = open(cx, args.at(0))?;
     let mut chosen = members::choose(cx, &mut set, count.unwrap_or(1).cast_signed())?;
-    chosen.iter().try_for_each(|(member, _)| set.unset(cx, member).map(drop))?;
+    for (member, _) in &chosen {
+        set.unset(cx, member)?;
+    }
     set.save(cx)?;
     Ok(if count.is_some() { reply(chosen) } else { Reply::value(chosen.pop().map(|(member, _)| member)) })
 }
@@ -85,12 +93,12 @@ fn combine(cx: &mut Context<'_>, keys: &[Bytes], enough: usize) -> Result<Vec<En
     account::hold(keys.len() * OPEN_BYTES)?;
     let mut sets = keys.iter().map(|key| open(cx, key)).collect::<Result<Vec<_>, _>>()?;
     if cx.name.starts_with("sunion") {
-        let mut all = BTreeSet::new();
+        let mut united = BTreeSet::new();
         for mut set in sets {
             cx.view.work(index(set.len()).saturating_mul(2 * ENTRY_WORK))?;
-            all.extend(set.names(cx, 0..u64::MAX)?);
+            united.extend(set.names(cx, 0..u64::MAX)?);
         }
-        return Ok(all.into_iter().collect());
+        return Ok(united.into_iter().collect());
     }
     let is_intersection = cx.name.starts_with("sinter");
     if is_intersection {
@@ -103,9 +111,9 @@ fn combine(cx: &mut Context<'_>, keys: &[Bytes], enough: usize) -> Result<Vec<En
     while start < first.len() && entries.len() < enough {
         let mut candidates = first.names(cx, start..start + step)?;
         for other in &mut *others {
-            for entry in std::mem::take(&mut candidates) {
-                if other.get(cx, &entry.0)?.is_some() == is_intersection {
-                    candidates.push(entry);
+            for (member, value) in std::mem::take(&mut candidates) {
+                if other.get(cx, &member)?.is_some() == is_intersection {
+                    candidates.push((member, value));
                 }
             }
         }
@@ -124,7 +132,9 @@ pub(crate) fn combined(cx: &mut Context<'_>, args: Args<'_>) -> Done {
 pub(crate) fn store(cx: &mut Context<'_>, args: Args<'_>) -> Done {
     let entries = combine(cx, args.from(1), usize::MAX)?;
     let mut set = Collection::replacing(cx, args.at(0), Type::Set)?;
-    entries.iter().try_for_each(|(member, _)| set.set(cx, member, &[]))?;
+    for (member, _) in &entries {
+        set.set(cx, member, &[])?;
+    }
     set.save(cx)?;
     Ok(Reply::count(entries.len()))
 }

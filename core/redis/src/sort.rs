@@ -34,7 +34,7 @@ impl<'a> Options<'a> {
                 b"LIMIT" => 2,
                 _ => 1,
             };
-            let size = |at, negative| args.integer(at).map(|one| usize::try_from(one).unwrap_or(negative));
+            let size = |at, negative| args.integer(at).map(|size| usize::try_from(size).unwrap_or(negative));
             match &word[..] {
                 _ if at + taken >= args.len() => return Err(syntax_error()),
                 b"ASC" | b"DESC" => options.is_descending = word == b"DESC",
@@ -69,7 +69,7 @@ fn look_up(cx: &mut Context<'_>, pattern: &Bytes, element: &Bytes) -> Result<Opt
         Some(at) => {
             let stored = Collection::open(cx, &key, Type::Hash)?.get(cx, &rest.slice(at + 2..))?;
             // A slice would keep its page in memory.
-            Ok(stored.map(|stored| Bytes::copy_from_slice(&hashes::split(&stored).1)))
+            Ok(stored.map(|stored| Bytes::copy_from_slice(&hashes::value_of(&stored))))
         }
         None => Ok(get_string(cx.view, &key)?.map(|found| found.value)),
     };
@@ -87,7 +87,10 @@ fn order(cx: &mut Context<'_>, elements: Vec<Bytes>, options: &Options<'_>) -> R
     let mut weighted = Vec::new();
     let comparisons = index(elements.len().max(2).ilog2().into());
     for element in elements {
-        let weight = options.by.map_or_else(|| Ok(Some(element.clone())), |by| look_up(cx, by, &element))?;
+        let weight = match options.by {
+            Some(pattern) => look_up(cx, pattern, &element)?,
+            None => Some(element.clone()),
+        };
         cx.view.work(ENTRY_WORK + comparisons * (16 + weight.as_ref().map_or(0, Bytes::len) / 8))?;
         let (number, text) = match weight {
             text if options.is_alphabetic => (0.0, text),
@@ -116,11 +119,10 @@ pub(crate) fn sort(cx: &mut Context<'_>, args: Args<'_>) -> Done {
             members::sort(kind, &mut entries);
             entries.into_iter().map(|(member, _)| member).collect()
         }
-        _ => Collection::open(cx, key, Type::List)?
-            .read(cx, 0..u64::MAX)?
-            .into_iter()
-            .map(|(_, value)| value)
-            .collect(),
+        _ => {
+            let entries = Collection::open(cx, key, Type::List)?.read(cx, 0..u64::MAX)?;
+            entries.into_iter().map(|(_, value)| value).collect()
+        }
     };
     if options.by.is_none_or(|by| by.contains(&b'*')) {
         elements = order(cx, elements, &options)?;
@@ -136,15 +138,17 @@ pub(crate) fn sort(cx: &mut Context<'_>, args: Args<'_>) -> Done {
         for pattern in &options.gets {
             values.push(look_up(cx, pattern, &element)?);
         }
-        values.extend(options.gets.is_empty().then_some(Some(element)));
+        if options.gets.is_empty() {
+            values.push(Some(element));
+        }
     }
     let Some(target) = options.target else {
         return Ok(Reply::Array(values.into_iter().map(Reply::value).collect()));
     };
     let mut list = Collection::replacing(cx, target, Type::List)?;
-    values
-        .iter()
-        .try_for_each(|value| list.insert_at(cx, list.len(), value.as_deref().unwrap_or_default()))?;
+    for value in &values {
+        list.insert_at(cx, list.len(), value.as_deref().unwrap_or_default())?;
+    }
     list.save(cx)?;
     Ok(Reply::count(values.len()))
 }

@@ -43,7 +43,8 @@ fn unlink(cx: &mut Context<'_>, set: &mut Collection, member: &[u8], score: f64)
 /// Sets the score of a member that is not in the sequence.
 fn link(cx: &mut Context<'_>, set: &mut Collection, member: &[u8], score: f64) -> Result<()> {
     let key = key_of(score, member);
-    set.set(cx, member, key.split_at(SCORE_BYTES).0)?;
+    let (stored_score, _) = key.split_at(SCORE_BYTES);
+    set.set(cx, member, stored_score)?;
     set.insert(cx, &key, &[])?;
     set.sweep(cx)
 }
@@ -62,7 +63,9 @@ fn read(
 fn remove(cx: &mut Context<'_>, set: &mut Collection, range: Range<u64>) -> Result<()> {
     let count = range.end - range.start;
     if count <= UNSET_MAX {
-        set.members(cx, range.clone())?.iter().try_for_each(|(member, _)| set.unset(cx, member).map(drop))?;
+        for (member, _) in set.members(cx, range.clone())? {
+            set.unset(cx, &member)?;
+        }
     }
     set.remove(cx, range)?;
     if count > UNSET_MAX && set.name_count() > 2 * set.len() { set.rebuild_names(cx) } else { Ok(()) }
@@ -71,7 +74,9 @@ fn remove(cx: &mut Context<'_>, set: &mut Collection, range: Range<u64>) -> Resu
 /// Replaces a key with a sorted set, and replies its size.
 fn store(cx: &mut Context<'_>, key: &Bytes, members: &[Scored]) -> Done {
     let mut set = Collection::replacing(cx, key, Type::SortedSet)?;
-    members.iter().try_for_each(|(member, score)| link(cx, &mut set, member, *score))?;
+    for (member, score) in members {
+        link(cx, &mut set, member, *score)?;
+    }
     set.save(cx)?;
     Ok(Reply::count(members.len()))
 }
@@ -81,9 +86,10 @@ fn with_scores(cx: &Context<'_>, members: Vec<Scored>) -> impl Iterator<Item = [
 }
 
 fn reply(cx: &Context<'_>, members: Vec<Scored>, has_scores: bool) -> Reply {
-    match has_scores {
-        true => cx.pairs(with_scores(cx, members)),
-        false => Reply::Array(members.into_iter().map(|(member, _)| Reply::Bulk(member)).collect()),
+    if has_scores {
+        cx.pairs(with_scores(cx, members))
+    } else {
+        Reply::Array(members.into_iter().map(|(member, _)| Reply::Bulk(member)).collect())
     }
 }
 
@@ -108,10 +114,10 @@ pub(crate) fn zadd(cx: &mut Context<'_>, args: Args<'_>) -> Done {
     let mut last = None;
     for ([_, member], mut new) in pairs.iter().zip(scores) {
         let before = score(cx, &mut set, member)?;
-        if if before.is_some() { nx } else { xx } {
+        if nx && before.is_some() || xx && before.is_none() {
             continue;
         }
-        new += before.filter(|_| incr).unwrap_or(0.0);
+        new += if incr { before.unwrap_or(0.0) } else { 0.0 };
         if new.is_nan() {
             return Err(refusal("resulting score is not a number (NaN)"));
         }
@@ -120,9 +126,13 @@ pub(crate) fn zadd(cx: &mut Context<'_>, args: Args<'_>) -> Done {
         }
         last = Some(new);
         if before != last {
-            before.into_iter().try_for_each(|before| unlink(cx, &mut set, member, before))?;
+            if let Some(before) = before {
+                unlink(cx, &mut set, member, before)?;
+            }
             link(cx, &mut set, member, new)?;
-            count += i64::from(ch || before.is_none());
+            if ch || before.is_none() {
+                count += 1;
+            }
         }
     }
     set.save(cx)?;
@@ -264,9 +274,10 @@ pub(crate) fn zremrange(cx: &mut Context<'_>, args: Args<'_>) -> Done {
 }
 
 /// `ZRANGE`, its variants by score, by member and in reverse, and `ZRANGESTORE`.
-pub(crate) fn zrange(cx: &mut Context<'_>, all: Args<'_>) -> Done {
+pub(crate) fn zrange(cx: &mut Context<'_>, args: Args<'_>) -> Done {
     let stores = cx.name == "zrangestore";
-    let args = Args(all.from(stores.into()));
+    let target = args.at(0);
+    let args = if stores { Args(args.from(1)) } else { args };
     let is_general = stores || cx.name == "zrange";
     let mut by = if is_general { By::Rank } else { By::of(cx.name) };
     let mut reversed = cx.name.starts_with("zrev");
@@ -280,7 +291,7 @@ pub(crate) fn zrange(cx: &mut Context<'_>, all: Args<'_>) -> Done {
             b"LIMIT" if at + 2 < args.len() => {
                 offset = args.integer(at + 1)?;
                 limit = args.integer(at + 2)?;
-                at = at + 2;
+                at += 2;
             }
             b"REV" if is_general && !reversed => reversed = true,
             b"BYSCORE" if is_general && by == By::Rank => by = By::Score,
@@ -312,7 +323,7 @@ pub(crate) fn zrange(cx: &mut Context<'_>, all: Args<'_>) -> Done {
         (_, true) => ranks.end - skipped - taken..ranks.end - skipped,
     };
     let members = read(cx, &mut set, ranks, reversed)?;
-    if stores { store(cx, all.at(0), &members) } else { Ok(reply(cx, members, has_scores)) }
+    if stores { store(cx, target, &members) } else { Ok(reply(cx, members, has_scores)) }
 }
 
 /// Removes the members with the lowest or the highest scores, and saves the set.
@@ -320,7 +331,8 @@ fn pop(cx: &mut Context<'_>, mut set: Collection, turn: Turn, count: u64) -> Res
     let ranks = turn.ranks(count, set.len());
     let taken = read(cx, &mut set, ranks.clone(), turn.at_right)?;
     remove(cx, &mut set, ranks)?;
-    set.save(cx).map(|()| taken)
+    set.save(cx)?;
+    Ok(taken)
 }
 
 /// `ZPOPMIN` and `ZPOPMAX`.
@@ -337,7 +349,7 @@ pub(crate) fn zpop(cx: &mut Context<'_>, args: Args<'_>) -> Done {
 
 /// `BZPOPMIN` and `BZPOPMAX`.
 pub(crate) fn bzpop(cx: &mut Context<'_>, args: Args<'_>) -> Done {
-    let keys = args.0.split_at(args.len() - 1).0;
+    let keys = args.before(args.len() - 1);
     let timeout_ms = args.timeout_ms(args.len() - 1)?;
     let ready = cx.first_ready(
         keys,
@@ -354,12 +366,12 @@ pub(crate) fn bzpop(cx: &mut Context<'_>, args: Args<'_>) -> Done {
 /// `ZMPOP` and `BZMPOP`.
 pub(crate) fn zmpop(cx: &mut Context<'_>, args: Args<'_>) -> Done {
     let blocks = cx.name == "bzmpop";
-    let (keys, highest, count) = Args(args.from(blocks.into())).multi_pop([b"MIN", b"MAX"])?;
+    let (keys, demand) = Args(args.from(blocks.into())).multi_pop([b"MIN", b"MAX"])?;
     let timeout_ms = if blocks { args.timeout_ms(0)? } else { 0 };
-    let ready = cx.first_ready(keys, Type::SortedSet, Demand { at_right: highest, count }, timeout_ms)?;
+    let ready = cx.first_ready(keys, Type::SortedSet, demand, timeout_ms)?;
     let Some((set, turn)) = ready else { return Ok(Reply::NullArray) };
     let key = Reply::Bulk(set.key.clone());
-    let taken = pop(cx, set, turn, count)?;
+    let taken = pop(cx, set, turn, demand.count)?;
     let pairs = with_scores(cx, taken).map(|pair| Reply::Array(pair.into()));
     Ok(Reply::Array(vec![key, Reply::Array(pairs.collect())]))
 }
@@ -385,16 +397,16 @@ impl Combination {
         let mut at = 0;
         let weighs = !counts && !name.starts_with("zdiff");
         while at < options.len() {
-            let left = options.len() - at - 1;
+            let remaining = options.len() - at - 1;
             at += match &options.word(at)[..] {
-                b"WEIGHTS" if weighs && left >= keys => {
+                b"WEIGHTS" if weighs && remaining >= keys => {
                     let weights = options.from(at + 1).iter().take(keys).map(|text| parse_float(text));
                     parsed.weights = weights
                         .collect::<Option<_>>()
                         .ok_or_else(|| refusal("weight value is not a float"))?;
                     keys + 1
                 }
-                b"AGGREGATE" if weighs && left > 0 => {
+                b"AGGREGATE" if weighs && remaining > 0 => {
                     parsed.aggregate = match &options.word(at + 1)[..] {
                         b"SUM" => |a, b| or_zero(a + b),
                         b"MIN" => f64::min,
@@ -407,7 +419,7 @@ impl Combination {
                     parsed.has_scores = true;
                     1
                 }
-                b"LIMIT" if counts && left > 0 => {
+                b"LIMIT" if counts && remaining > 0 => {
                     parsed.limit = options.at_least(at + 1, 0, "LIMIT can't be negative")?;
                     2
                 }
@@ -427,34 +439,36 @@ impl Combination {
         if !is_difference {
             sets.sort_by_key(|(set, _)| set.len());
         }
-        let mut all = BTreeMap::<Bytes, f64>::new();
+        let mut scores = BTreeMap::<Bytes, f64>::new();
         for (position, (mut set, weight)) in sets.into_iter().enumerate() {
             if position == 0 || is_union {
                 for (member, stored) in set.members(cx, 0..u64::MAX)? {
                     cx.view.work(2 * ENTRY_WORK)?;
                     let new = or_zero(score(&stored, weight));
-                    all.entry(member).and_modify(|old| *old = (self.aggregate)(*old, new)).or_insert(new);
+                    scores.entry(member).and_modify(|old| *old = (self.aggregate)(*old, new)).or_insert(new);
                 }
                 continue;
             }
-            for (member, old) in std::mem::take(&mut all) {
-                let kept = match set.get(cx, &member)? {
-                    None => is_difference.then_some(old),
-                    Some(stored) => (!is_difference).then(|| (self.aggregate)(old, score(&stored, weight))),
+            for (member, old) in std::mem::take(&mut scores) {
+                let new = match set.get(cx, &member)? {
+                    None if is_difference => old,
+                    Some(stored) if !is_difference => (self.aggregate)(old, score(&stored, weight)),
+                    _ => continue,
                 };
-                all.extend(kept.map(|score| (member, score)));
+                scores.insert(member, new);
             }
         }
-        let mut members: Vec<_> = all.into_iter().collect();
+        let mut members: Vec<_> = scores.into_iter().collect();
         members.sort_by_key(|(_, score)| sortable(*score));
         Ok(members)
     }
 }
 
 /// `ZUNION`, `ZINTER` and `ZDIFF`, each also with `STORE`, and `ZINTERCARD`.
-pub(crate) fn combine(cx: &mut Context<'_>, all: Args<'_>) -> Done {
+pub(crate) fn combine(cx: &mut Context<'_>, args: Args<'_>) -> Done {
     let stores = cx.name.ends_with("store");
-    let args = Args(all.from(stores.into()));
+    let target = args.at(0);
+    let args = if stores { Args(args.from(1)) } else { args };
     if args.integer(0)? < 1 {
         return Err(refusal(format!("at least 1 input key is needed for '{}' command", cx.name)));
     }
@@ -469,7 +483,7 @@ pub(crate) fn combine(cx: &mut Context<'_>, all: Args<'_>) -> Done {
     let combination = Combination::parse(cx.name, count, Args(options))?;
     let members = combination.apply(cx, sets)?;
     match index(combination.limit) {
-        _ if stores => store(cx, all.at(0), &members),
+        _ if stores => store(cx, target, &members),
         0 if cx.name == "zintercard" => Ok(Reply::count(members.len())),
         0 => Ok(reply(cx, members, combination.has_scores)),
         limit => Ok(Reply::count(members.len().min(limit))),

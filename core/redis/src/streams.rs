@@ -35,7 +35,10 @@ fn text_of(id: Id) -> Bytes {
 /// Parses an id. `sequence` applies if it has none.
 fn parse_id(text: &[u8], sequence: u64) -> Result<Id, Stop> {
     let parse = || {
-        let text = std::str::from_utf8(Some(text).filter(|text| text.len() < 128)?).ok()?;
+        if text.len() >= 128 {
+            return None;
+        }
+        let text = std::str::from_utf8(text).ok()?;
         Some(match text.split_once('-') {
             Some((ms, sequence)) => id_of(ms.parse().ok()?, sequence.parse().ok()?),
             None => id_of(text.parse().ok()?, sequence),
@@ -52,9 +55,16 @@ fn last_id(stream: &Collection) -> Id {
     id_of(stream.numbers[0], stream.numbers[1])
 }
 
+/// The number of entries before an id.
+fn rank_before(cx: &mut Context<'_>, stream: &mut Collection, id: Id) -> Result<u64> {
+    let (rank, _) = stream.find(cx, &id.to_be_bytes())?;
+    Ok(rank)
+}
+
 /// The number of entries up to an id, including its own.
 fn rank_after(cx: &mut Context<'_>, stream: &mut Collection, id: Id) -> Result<u64> {
-    stream.find(cx, &id.to_be_bytes()).map(|(rank, found)| rank + u64::from(found.is_some()))
+    let (rank, found) = stream.find(cx, &id.to_be_bytes())?;
+    Ok(if found.is_some() { rank + 1 } else { rank })
 }
 
 fn entries(cx: &mut Context<'_>, stream: &mut Collection, ranks: Range<u64>) -> Result<Vec<Reply>> {
@@ -89,18 +99,18 @@ impl Trim {
         let mut trim = Self { end: 1, ..Self::default() };
         while trim.end < args.len() {
             let word = args.word(trim.end);
-            let left = args.len() - trim.end - 1;
+            let remaining = args.len() - trim.end - 1;
             match &word[..] {
-                b"MAXLEN" | b"MINID" if left > 0 => {
+                b"MAXLEN" | b"MINID" if remaining > 0 => {
                     if trim.length.is_some() || trim.least.is_some() {
                         return Err(refusal(
                             "syntax error, MAXLEN and MINID options at the same time are not compatible",
                         ));
                     }
-                    let sign = Some(&args.at(trim.end + 1)[..])
-                        .filter(|sign| left > 1 && matches!(*sign, b"~" | b"="));
-                    trim.is_approximate = sign == Some(b"~");
-                    trim.end = trim.end + 1 + usize::from(sign.is_some());
+                    let sign = &args.at(trim.end + 1)[..];
+                    let has_sign = remaining > 1 && matches!(sign, b"~" | b"=");
+                    trim.is_approximate = has_sign && sign == b"~";
+                    trim.end += if has_sign { 2 } else { 1 };
                     if word == b"MINID" {
                         trim.least = Some(parse_id(args.at(trim.end), 0)?);
                     } else {
@@ -109,7 +119,7 @@ impl Trim {
                             Some(args.at_least(trim.end, 0, "The MAXLEN argument must be >= 0.")?);
                     }
                 }
-                b"LIMIT" if left > 0 => {
+                b"LIMIT" if remaining > 0 => {
                     trim.end += 1;
                     args.integer(trim.end)?;
                     trim.limit = Some(args.at_least(trim.end, 0, "The LIMIT argument must be >= 0.")?);
@@ -142,15 +152,22 @@ impl Trim {
     fn apply(&self, cx: &mut Context<'_>, stream: &mut Collection) -> Result<u64> {
         let mut count = match (self.length, self.least) {
             (Some(length), _) => stream.len().saturating_sub(length),
-            (_, Some(least)) => stream.find(cx, &least.to_be_bytes())?.0,
+            (_, Some(least)) => rank_before(cx, stream, least)?,
             _ => 0,
         };
         if self.is_approximate {
-            count =
-                count.min(self.limit.map_or(100 * BLOCK, |limit| if limit == 0 { u64::MAX } else { limit }));
-            count -= if count < stream.len() { count % BLOCK } else { 0 };
+            let limit = match self.limit {
+                None => 100 * BLOCK,
+                Some(0) => u64::MAX,
+                Some(limit) => limit,
+            };
+            count = count.min(limit);
+            if count < stream.len() {
+                count -= count % BLOCK;
+            }
         }
-        stream.remove(cx, 0..count).map(|()| count)
+        stream.remove(cx, 0..count)?;
+        Ok(count)
     }
 }
 
@@ -188,7 +205,9 @@ pub(crate) fn xadd(cx: &mut Context<'_>, args: Args<'_>) -> Done {
         return Err(refusal("The ID specified in XADD is equal or smaller than the target stream top item"));
     }
     let mut value = Vec::new();
-    fields.iter().for_each(|field| put_bytes(&mut value, field));
+    for field in fields {
+        put_bytes(&mut value, field);
+    }
     stream.insert(cx, &id.to_be_bytes(), &value)?;
     stream.numbers = parts(id);
     trim.apply(cx, &mut stream)?;
@@ -254,7 +273,7 @@ pub(crate) fn xrange(cx: &mut Context<'_>, args: Args<'_>) -> Done {
     if count == 0 && stream.exists {
         return Ok(Reply::NullArray);
     }
-    let start = stream.find(cx, &first.to_be_bytes())?.0;
+    let start = rank_before(cx, &mut stream, first)?;
     let end = rank_after(cx, &mut stream, last)?;
     let count = count.min(end.saturating_sub(start));
     let mut replies =
@@ -265,8 +284,16 @@ pub(crate) fn xrange(cx: &mut Context<'_>, args: Args<'_>) -> Done {
     Ok(Reply::Array(replies))
 }
 
-/// The options of `XREAD`: its count, its timeout if it blocks, and the index of its first key.
-fn read_options(args: Args<'_>) -> Result<(u64, Option<u64>, usize), Stop> {
+/// The options of `XREAD`.
+struct ReadOptions {
+    count: u64,
+    /// `None` unless the command blocks.
+    timeout_ms: Option<u64>,
+    /// The index of the first key among the arguments.
+    first_key: usize,
+}
+
+fn read_options(args: Args<'_>) -> Result<ReadOptions, Stop> {
     let mut count = 0;
     let mut timeout_ms = None;
     for at in (0..args.len().saturating_sub(1)).step_by(2) {
@@ -278,7 +305,8 @@ fn read_options(args: Args<'_>) -> Result<(u64, Option<u64>, usize), Stop> {
                 timeout_ms = Some(args.at_least(at + 1, 0, "timeout is negative")?);
             }
             b"STREAMS" if (args.len() - at) % 2 == 1 => {
-                return Ok((if count == 0 { u64::MAX } else { count }, timeout_ms, at + 1));
+                let count = if count == 0 { u64::MAX } else { count };
+                return Ok(ReadOptions { count, timeout_ms, first_key: at + 1 });
             }
             b"STREAMS" => {
                 return Err(refusal(
@@ -292,10 +320,10 @@ fn read_options(args: Args<'_>) -> Result<(u64, Option<u64>, usize), Stop> {
 }
 
 pub(crate) fn xread(cx: &mut Context<'_>, args: Args<'_>) -> Done {
-    let (count, timeout_ms, first) = read_options(args)?;
-    let (keys, ids) = args.from(first).split_at((args.len() - first) / 2);
+    let ReadOptions { count, timeout_ms, first_key } = read_options(args)?;
+    let (keys, ids) = args.from(first_key).split_at((args.len() - first_key) / 2);
     let mut found = Vec::new();
-    let mut later = args.0.split_at(first + keys.len()).0.to_vec();
+    let mut later = args.before(first_key + keys.len()).to_vec();
     for (key, id) in keys.iter().zip(ids) {
         let mut stream = cx.open_awaited(key, Type::Stream)?;
         let after = if id == "$" { last_id(&stream) } else { parse_id(id, 0)? };
@@ -308,13 +336,13 @@ pub(crate) fn xread(cx: &mut Context<'_>, args: Args<'_>) -> Done {
     }
     if found.is_empty() {
         // Later attempts have the id in place of each `$`.
-        timeout_ms.map(|timeout_ms| cx.block(keys, Type::Stream, timeout_ms, later)).transpose()?;
+        if let Some(timeout_ms) = timeout_ms {
+            cx.block(keys, Type::Stream, timeout_ms, later)?;
+        }
         return Ok(Reply::NullArray);
     }
-    Ok(match cx.resp3 {
-        true => Reply::Map(found),
-        false => {
-            Reply::Array(found.into_iter().map(|(key, entries)| Reply::Array(vec![key, entries])).collect())
-        }
-    })
+    if cx.resp3 {
+        return Ok(Reply::Map(found));
+    }
+    Ok(Reply::Array(found.into_iter().map(|(key, entries)| Reply::Array(vec![key, entries])).collect()))
 }

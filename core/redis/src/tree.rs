@@ -22,8 +22,13 @@ const SLOT_WORK: usize = 16;
 pub(crate) type Entry = (Bytes, Bytes);
 /// Receives an entry with its leaf.
 pub(crate) type Visitor<'a> = &'a mut dyn FnMut(&Page, Slot<'_>) -> Result<()>;
+
 /// Whether a place is before all entries of its tree, and whether it is after all.
-type Ends = [bool; 2];
+#[derive(Clone, Copy)]
+struct Ends {
+    is_first: bool,
+    is_last: bool,
+}
 
 /// The part of a range that lies among the `count` entries from `start` on, counted from there.
 pub(crate) fn overlap(range: &Range<u64>, start: u64, count: u64) -> Range<u64> {
@@ -61,8 +66,11 @@ impl Pager {
             Some(Cached::Read(page) | Cached::Changed(page)) => page.clone(),
             _ => {
                 let key = self.pages.as_ref().ok_or_else(damaged)?.page(slot.child)?;
-                let page = Page::decode(&mut Reader::new(&view.get(&key)?.ok_or_else(damaged)?.value))?;
-                self.cache.extend(keeps.then(|| (slot.child, Cached::Read(page.clone()))));
+                let found = view.get(&key)?.ok_or_else(damaged)?;
+                let page = Page::decode(&mut Reader::new(&found.value))?;
+                if keeps {
+                    self.cache.insert(slot.child, Cached::Read(page.clone()));
+                }
                 page
             }
         };
@@ -78,7 +86,8 @@ impl Pager {
     /// Returns the leaf of a place, and the number of entries before that leaf.
     pub(crate) fn leaf(&mut self, view: &mut dyn View, page: &Page, place: Place<'_>) -> Result<(Page, u64)> {
         if page.is_leaf() {
-            return view.work(SLOT_WORK * page.slot_count).map(|()| (page.clone(), 0));
+            view.work(SLOT_WORK * page.slot_count)?;
+            return Ok((page.clone(), 0));
         }
         let (slot, within) = page.child(place)?;
         let child = self.child(view, page, &slot, true)?;
@@ -131,7 +140,7 @@ impl Pager {
         place: Place<'_>,
         entries: &[Slot<'_>],
     ) -> Result<()> {
-        let mut ends = [true; 2];
+        let mut ends = Ends { is_first: true, is_last: true };
         let Some(mut page) = self.insert_below(view, root, place, entries, &mut ends)? else { return Ok(()) };
         while !page.fits_into_head() {
             page = Page::new(page.height + 1, &self.split(&page, &Slot::default(), &Page::default(), ends));
@@ -151,7 +160,8 @@ impl Pager {
     ) -> Result<Option<Page>> {
         view.work(page.body.len() / 4)?;
         let mut narrow = |slot: &Slot<'_>| {
-            *ends = [ends[0] && slot.bytes.start == 0, ends[1] && slot.bytes.end == page.body.len()];
+            ends.is_first &= slot.bytes.start == 0;
+            ends.is_last &= slot.bytes.end == page.body.len();
         };
         if page.is_leaf() {
             let slot = page.entry(place);
@@ -176,13 +186,16 @@ impl Pager {
         let parts = Self::cut(page, slot.key, ends);
         // A large element stays in its page if it only gets a neighbour.
         let same = parts.iter().position(|(_, part)| part.body == old.body);
-        let store = |(at, (key, part)): (usize, (&'a [u8], Page))| {
+        let mut slots = Vec::with_capacity(parts.len());
+        for (at, (key, part)) in parts.into_iter().enumerate() {
             let child = if at == same.unwrap_or(0) && slot.child > 0 { slot.child } else { self.allocate() };
             let count = part.len;
-            self.cache.extend((Some(at) != same).then_some((child, Cached::Changed(part))));
-            Slot { key, child, count, ..Slot::default() }
-        };
-        parts.into_iter().enumerate().map(store).collect()
+            if Some(at) != same {
+                self.cache.insert(child, Cached::Changed(part));
+            }
+            slots.push(Slot { key, child, count, ..Slot::default() });
+        }
+        slots
     }
 
     /// Cuts a page with this key into parts that are not full, each with its key.
@@ -200,16 +213,19 @@ impl Pager {
             }
             // A tree that grows at an end leaves full pages behind.
             let mut cuts = (1..slots.len()).map(|at| slots.split_at(at));
-            let cut = match ends {
-                [_, true] => cuts.rfind(|(earlier, _)| fits(earlier)),
-                [true, _] => cuts.find(|(_, later)| fits(later)),
-                _ => None,
+            let cut = if ends.is_last {
+                cuts.rfind(|(earlier, _)| fits(earlier))
+            } else if ends.is_first {
+                cuts.find(|(_, later)| fits(later))
+            } else {
+                None
             };
             let (earlier, later) = cut.unwrap_or_else(|| slots.split_at(slots.len() / 2));
-            let [last, first] = [earlier.last(), later.first()].map(|one| one.map_or(&[][..], |one| one.key));
+            let last = earlier.last().map(|slot| slot.key).unwrap_or_default();
+            let first = later.first().map(|slot| slot.key).unwrap_or_default();
             // Between leaves, the shortest start that tells them apart is enough.
             let common = last.iter().zip(first).take_while(|(one, other)| one == other).count();
-            let border = first.get(..=common).filter(|_| page.is_leaf()).unwrap_or(first);
+            let border = if page.is_leaf() { first.get(..=common).unwrap_or(first) } else { first };
             uncut.extend([(border, later), (key, earlier)]);
         }
         parts
@@ -243,8 +259,8 @@ impl Pager {
         for slot in touched.skip_while(|slot| slot.before + slot.count <= range.start) {
             let part = overlap(range, slot.before, slot.count);
             bytes.get_or_insert(slot.bytes.clone()).end = slot.bytes.end;
-            slots = slots + 1;
-            entries = entries + slot.count;
+            slots += 1;
+            entries += slot.count;
             let child = match (page.height, part == (0..slot.count)) {
                 (0, _) => continue,
                 (1, true) => Page::default(),
@@ -252,14 +268,19 @@ impl Pager {
                     self.detached.push(slot.child);
                     continue;
                 }
-                _ => self
-                    .child(view, page, &slot, false)
-                    .and_then(|one| self.remove_below(view, &one, &part))?,
+                _ => {
+                    let old = self.child(view, page, &slot, false)?;
+                    self.remove_below(view, &old, &part)?
+                }
             };
-            kept.extend((child.len > 0).then(|| Slot { count: child.len, ..slot.clone() }));
-            self.cache.insert(slot.child, if child.len > 0 { Cached::Changed(child) } else { Cached::Freed });
+            if child.len > 0 {
+                kept.push(Slot { count: child.len, ..slot.clone() });
+                self.cache.insert(slot.child, Cached::Changed(child));
+            } else {
+                self.cache.insert(slot.child, Cached::Freed);
+            }
         }
-        Ok(page.splice(bytes.ok_or_else(damaged)?, (slots, entries), &kept))
+        Ok(page.splice(bytes.ok_or_else(damaged)?, slots, entries, &kept))
     }
 
     /// Writes the changed pages.
@@ -291,7 +312,9 @@ impl Pager {
         for slot in page.slots() {
             match page.height {
                 0 => {}
-                1 => drop(pager.cache.insert(slot.child, Cached::Freed)),
+                1 => {
+                    pager.cache.insert(slot.child, Cached::Freed);
+                }
                 _ => pager.detached.push(slot.child),
             }
         }

@@ -68,10 +68,11 @@ impl Replicas {
                         counts.len()
                     )));
                 }
-                counts.iter().try_for_each(|(name, count)| {
+                for (name, count) in counts {
                     validate_data_centre(name)?;
-                    range(*count)
-                })
+                    range(*count)?;
+                }
+                Ok(())
             }
         }
     }

@@ -22,10 +22,10 @@ impl Topology {
     /// `InvalidArgument` if a majority of the voters can be reached, and after 4,095 eras.
     pub fn with_era(&self, by: NodeNumber, reached: &BTreeSet<NodeNumber>) -> Result<Self> {
         let voters = self.voters.len();
-        let there = self.voters.iter().filter(|node| reached.contains(node)).count();
-        if there >= majority(voters) {
+        let reachable = self.voters.iter().filter(|node| reached.contains(node)).count();
+        if reachable >= majority(voters) {
             return Err(Error::invalid(format!(
-                "{there} of {voters} voters can be reached, which is a majority: no recovery is needed. To \
+                "{reachable} of {voters} voters can be reached, which is a majority: no recovery is needed. To \
                 remove a dead member, use remove"
             )));
         }
@@ -65,19 +65,19 @@ impl Topology {
     /// this topology count as up.
     #[must_use]
     pub fn with_voters_up(mut self, before: &Self, is_up: &dyn Fn(NodeNumber) -> bool) -> Self {
-        let may = |node: NodeNumber| !before.members.contains_key(&node) || is_up(node);
+        let may_answer = |node: NodeNumber| !before.members.contains_key(&node) || is_up(node);
         // The number of further failures that leave a majority, or `None` if there is no majority now.
         let spare = |voters: &[NodeNumber]| {
-            voters.iter().filter(|voter| may(**voter)).count().checked_sub(majority(voters.len()))
+            voters.iter().filter(|voter| may_answer(**voter)).count().checked_sub(majority(voters.len()))
         };
         if self.voters == before.voters || spare(&self.voters).is_some() {
             return self;
         }
         let mut remaining = self.remaining_members();
-        let all = voters::choose(&before.voters, &remaining, &may);
-        remaining.retain(|node, _| may(*node));
-        let fewer = voters::choose(&before.voters, &remaining, &may);
-        self.voters = if spare(&fewer) > spare(&all) { fewer } else { all };
+        let all_seats = voters::choose(&before.voters, &remaining, &may_answer);
+        remaining.retain(|node, _| may_answer(*node));
+        let fewer_seats = voters::choose(&before.voters, &remaining, &may_answer);
+        self.voters = if spare(&fewer_seats) > spare(&all_seats) { fewer_seats } else { all_seats };
         self
     }
 

@@ -118,13 +118,12 @@ impl NextEpoch {
         let number = self.known(id)?.number;
         let mut next = self.without(number, Departure::Removed)?;
         next.excuse(number);
-        let removed = |owner: &NodeNumber| next.departing.get(owner) == Some(&Departure::Removed);
         let is_lost = |partition: &PartitionId| {
             next.sealed
-                && next
-                    .buckets
-                    .values()
-                    .any(|bucket| next.replica_set(*partition, bucket).present().iter().all(removed))
+                && next.buckets.values().any(|bucket| {
+                    let owners = next.replica_set(*partition, bucket).present();
+                    owners.iter().all(|owner| next.is_removed(*owner))
+                })
         };
         let lost: Vec<_> = next.partition_ids().filter(is_lost).collect();
         next.lost.extend(lost);
@@ -166,14 +165,14 @@ impl NextEpoch {
             member.location = location;
             return check_data_centres(&self.members);
         }
-        let mut then = self.members.clone();
+        let mut relocated = self.members.clone();
         self.relocating.insert(number, location);
         for (node, location) in &self.relocating {
-            if let Some(member) = then.get_mut(node) {
+            if let Some(member) = relocated.get_mut(node) {
                 member.location = location.clone();
             }
         }
-        check_data_centres(&then)?;
+        check_data_centres(&relocated)?;
         if self.proven_members().is_empty() {
             return Err(Error::invalid(format!(
                 "n{number} is the last node that could store the data in the meantime: add another node \
@@ -185,15 +184,15 @@ impl NextEpoch {
 
     /// Relocates members that have handed over all data. They then get their share at the new location.
     pub(super) fn arrive(&mut self) {
-        let here: Vec<_> = self.relocating.keys().copied().filter(|node| !self.lists(*node)).collect();
-        for node in &here {
+        let arrived: Vec<_> = self.relocating.keys().copied().filter(|node| !self.lists(*node)).collect();
+        for node in &arrived {
             if let (Some(location), Some(member)) =
                 (self.0.relocating.remove(node), self.0.members.get_mut(node))
             {
                 member.location = location;
             }
         }
-        if !here.is_empty() {
+        if !arrived.is_empty() {
             self.choose_voters();
             self.replan();
         }

@@ -79,11 +79,12 @@ impl Topology {
     /// Returns the nodes that must copy a partition, for any bucket, before its next owners take over.
     #[must_use]
     pub fn copiers(&self, partition: PartitionId) -> BTreeSet<NodeNumber> {
-        let of = |bucket| {
-            let next = self.replica_set(partition, bucket).following().into_iter();
-            next.filter(move |node| self.replica_set(partition, bucket).must_copy(*node))
-        };
-        self.kinds(partition).into_iter().flat_map(of).collect()
+        let mut copiers = BTreeSet::new();
+        for bucket in self.kinds(partition) {
+            let replicas = self.replica_set(partition, bucket);
+            copiers.extend(replicas.following().into_iter().filter(|node| replicas.must_copy(*node)));
+        }
+        copiers
     }
 
     /// Whether any partition is moving or will move, or any member is departing or relocating.
@@ -114,10 +115,8 @@ impl Topology {
     /// Whether a partition's owners will change for any bucket.
     pub(super) fn differs(&self, partition: PartitionId) -> bool {
         let changes = |bucket| {
-            !alike(
-                &self.replica_set(partition, bucket).present(),
-                &self.replica_set(partition, bucket).following(),
-            )
+            let replicas = self.replica_set(partition, bucket);
+            !alike(&replicas.present(), &replicas.following())
         };
         self.is_aimed() && self.kinds(partition).into_iter().any(changes)
     }

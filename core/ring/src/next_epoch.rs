@@ -81,9 +81,10 @@ impl NextEpoch {
     }
 
     fn enter(&mut self, partition: PartitionId, stage: Option<Stage>) {
-        match stage {
-            Some(stage) => drop(self.moves.insert(partition, stage)),
-            None => drop(self.moves.remove(&partition)),
+        if let Some(stage) = stage {
+            self.moves.insert(partition, stage);
+        } else {
+            self.moves.remove(&partition);
         }
         if let Some(changed) = self.0.changed.get_mut(usize::from(partition.0)) {
             *changed = self.0.epoch;
@@ -102,12 +103,16 @@ impl NextEpoch {
         if !self.is_joint(partition) {
             return;
         }
-        let left = |bucket| {
-            let next = self.replica_set(partition, bucket).following();
-            self.replica_set(partition, bucket).present().into_iter().filter(move |node| !next.contains(node))
-        };
-        let leavers = self.kinds(partition).into_iter().flat_map(left);
-        let leavers: BTreeSet<_> = leavers.filter(|node| !self.is_removed(*node)).collect();
+        let mut leavers = BTreeSet::new();
+        for bucket in self.kinds(partition) {
+            let replicas = self.replica_set(partition, bucket);
+            let next = replicas.following();
+            for node in replicas.present() {
+                if !next.contains(&node) && !self.is_removed(node) {
+                    leavers.insert(node);
+                }
+            }
+        }
         self.adopt(partition);
         self.enter(partition, (!leavers.is_empty()).then_some(Stage::Dropping(leavers)));
     }
@@ -243,7 +248,9 @@ impl NextEpoch {
         }
         for node in gone {
             self.departing.remove(&node);
-            if let Some(member) = self.members.remove(&node).filter(|member| !member.ephemeral) {
+            if let Some(member) = self.members.remove(&node)
+                && !member.ephemeral
+            {
                 self.departed.insert(super::members::id_hash(&member.id));
             }
         }

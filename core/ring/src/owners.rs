@@ -86,8 +86,8 @@ impl Topology {
     /// Whether the nodes in `among` include a majority of the owners. Removed owners cannot answer, so if
     /// fewer than a majority remain, all remaining owners suffice.
     pub(super) fn has_majority(&self, owners: &Nodes, among: &dyn Fn(NodeNumber) -> bool) -> bool {
-        let there = owners.iter().filter(|node| !self.is_removed(**node)).count();
-        owners.iter().filter(|node| among(**node)).count() >= majority(owners.len()).min(there)
+        let remaining = owners.iter().filter(|node| !self.is_removed(**node)).count();
+        owners.iter().filter(|node| among(**node)).count() >= majority(owners.len()).min(remaining)
     }
 
     pub(super) fn by_data_centre(&self, nodes: &Nodes) -> BTreeMap<&str, Nodes> {
@@ -259,10 +259,8 @@ impl<'a> ReplicaSet<'a> {
     /// out if the others are a majority: they compare their copies when they return.
     #[must_use]
     pub fn recipients(&self, is_down: &dyn Fn(NodeNumber) -> bool) -> Nodes {
-        let suffice = self
-            .sets()
-            .iter()
-            .all(|set| self.topology.is_met(set, &|node| !self.topology.is_removed(node) && !is_down(node)));
+        let is_up = |node: NodeNumber| !self.topology.is_removed(node) && !is_down(node);
+        let suffice = self.sets().iter().all(|set| self.topology.is_met(set, &is_up));
         let mut owners = self.topology.owners(self.partition, self.bucket);
         owners.retain(|node| !(self.topology.is_removed(*node) || suffice && is_down(*node)));
         owners

@@ -50,7 +50,8 @@ pub struct Placement {
 /// Computes the placement of `partitions` partitions. Expects 1 or more members in at most 16 data centres.
 #[must_use]
 pub fn place(previous: &Placement, members: &[&Member], partitions: u32) -> Placement {
-    counted(previous, members, partitions).0
+    let (placement, _tests) = counted(previous, members, partitions);
+    placement
 }
 
 /// Like `place`, and also returns the number of spread tests, which dominate the run time.
@@ -66,7 +67,9 @@ fn counted(previous: &Placement, members: &[&Member], partitions: u32) -> (Place
     for (index, member) in (0..).zip(members) {
         groups.entry(member.location.data_centre()).or_default().push(index);
     }
-    if let (1, Some(name)) = (groups.len(), groups.keys().next()) {
+    if groups.len() == 1
+        && let Some(name) = groups.keys().next()
+    {
         lengthen(&mut rows, &before.merged);
         let lists = rows.rows.iter().map(|row| numbers(row, members)).collect();
         let lists = BTreeMap::from([((*name).to_owned(), lists)]);

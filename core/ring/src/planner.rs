@@ -67,7 +67,7 @@ impl<'a> MovePlanner<'a> {
         }
         advance.start = self.startable(&advance.finish);
         // A member that deletes its last copy in this step is in no list in the next epoch.
-        let left = |node: &&NodeNumber| {
+        let is_gone = |node: &&NodeNumber| {
             let empty = |report: &Report| !report.keeps && report.epoch >= self.topology.epoch;
             let dropped = advance.dropped.get(*node);
             let drops = |(partition, stage): (&PartitionId, &Stage)| {
@@ -78,9 +78,14 @@ impl<'a> MovePlanner<'a> {
                 && self.topology.moves.iter().all(drops)
                 && self.reports.get(*node).is_some_and(empty)
         };
-        let gone = self.topology.departing.keys().filter(left).copied().collect();
+        let gone = self.topology.departing.keys().filter(is_gone).copied().collect();
         advance.gone = gone;
         advance
+    }
+
+    fn joint_partitions(&self) -> impl Iterator<Item = PartitionId> {
+        let joint = self.topology.moves.iter().filter(|(_, stage)| **stage == Stage::Joint);
+        joint.map(|(partition, _)| *partition)
     }
 
     fn may_finish(&self, partition: PartitionId) -> bool {
@@ -125,10 +130,9 @@ impl<'a> MovePlanner<'a> {
         }
         self.topology.copiers(partition).iter().all(copied)
             && self.topology.kinds(partition).into_iter().all(|bucket| {
-                self.topology.is_met(&self.topology.replica_set(partition, bucket).present(), &confirmed)
-                    && self
-                        .topology
-                        .is_met(&self.topology.replica_set(partition, bucket).following(), &confirmed)
+                let replicas = self.topology.replica_set(partition, bucket);
+                self.topology.is_met(&replicas.present(), &confirmed)
+                    && self.topology.is_met(&replicas.following(), &confirmed)
             })
     }
 
@@ -141,17 +145,15 @@ impl<'a> MovePlanner<'a> {
     /// Returns the partitions that can start to move, given that those in `ending` finish now.
     fn startable(&self, ending: &BTreeSet<PartitionId>) -> BTreeSet<PartitionId> {
         let scale = (self.topology.partitions / 256).max(1);
-        let (taken_max, started_max) = match self.is_paced() {
-            true => (TAKEN_AT_ONCE_MAX * scale, STARTED_AT_ONCE_MAX * scale),
-            false => (u32::MAX, u32::MAX),
-        };
+        let is_paced = self.is_paced();
+        let taken_max = if is_paced { TAKEN_AT_ONCE_MAX * scale } else { u32::MAX };
+        let started_max = if is_paced { STARTED_AT_ONCE_MAX * scale } else { u32::MAX };
         let waiting: Vec<_> = self.topology.waiting().collect();
         if waiting.is_empty() {
             return BTreeSet::new();
         }
         let mut taken: BTreeMap<NodeNumber, u32> = BTreeMap::new();
-        let joint = self.topology.moves.iter().filter(|(_, stage)| **stage == Stage::Joint).map(|(p, _)| *p);
-        for partition in joint.filter(|partition| !ending.contains(partition)) {
+        for partition in self.joint_partitions().filter(|partition| !ending.contains(partition)) {
             for node in self.topology.copiers(partition) {
                 *taken.entry(node).or_default() += 1;
             }
@@ -177,12 +179,8 @@ impl<'a> MovePlanner<'a> {
     /// Whether a next owner may take over a partition without copying it: it is dead, and a present owner departs.
     /// Other moves can wait, and would only lose a live replica.
     fn may_skip(&self, node: NodeNumber, partition: PartitionId) -> bool {
-        is_dead(node, self.reports)
-            && self
-                .topology
-                .holders(partition)
-                .iter()
-                .any(|owner| self.topology.departing.contains_key(owner))
+        let departs = |owner: &NodeNumber| self.topology.departing.contains_key(owner);
+        is_dead(node, self.reports) && self.topology.holders(partition).iter().any(departs)
     }
 
     /// Whether a partition can start to move: a quorum of its next owners and all its copiers answer, unless they
@@ -195,10 +193,9 @@ impl<'a> MovePlanner<'a> {
         if needs_newcomer || self.goes_to_closing(partition) {
             return false;
         }
-        self.topology
-            .copiers(partition)
-            .into_iter()
-            .all(|node| answers(node) || self.may_skip(node, partition))
+        let copiers = self.topology.copiers(partition);
+        let has_copiers = copiers.into_iter().all(|node| answers(node) || self.may_skip(node, partition));
+        has_copiers
             && self.topology.kinds(partition).into_iter().all(|bucket| {
                 let present = self.topology.replica_set(partition, bucket).present();
                 let is_there = |node| answers(node) && !self.is_given_up(&present, node);
@@ -216,8 +213,9 @@ impl<'a> MovePlanner<'a> {
             !self.topology.is_met(&self.topology.replica_set(partition, bucket).following(), &is_there)
                 && self.topology.is_met(&present, &is_there)
         };
-        let joint = self.topology.moves.iter().filter(|(_, stage)| **stage == Stage::Joint).map(|(p, _)| *p);
-        joint.filter(|p| self.topology.kinds(*p).into_iter().any(|bucket| is_stranded(*p, bucket))).collect()
+        self.joint_partitions()
+            .filter(|p| self.topology.kinds(*p).into_iter().any(|bucket| is_stranded(*p, bucket)))
+            .collect()
     }
 
     /// Returns joint partitions that are blocked because a node must copy them, but does not answer and is
@@ -225,8 +223,7 @@ impl<'a> MovePlanner<'a> {
     #[must_use]
     pub fn held_up(&self) -> BTreeMap<NodeNumber, BTreeSet<PartitionId>> {
         let mut held_up: BTreeMap<_, BTreeSet<_>> = BTreeMap::new();
-        let joint = self.topology.moves.iter().filter(|(_, stage)| **stage == Stage::Joint).map(|(p, _)| *p);
-        for partition in joint {
+        for partition in self.joint_partitions() {
             let is_awaited =
                 |node: &NodeNumber| !self.reports.contains_key(node) && !self.may_skip(*node, partition);
             for node in self.topology.copiers(partition).into_iter().filter(is_awaited) {
@@ -251,19 +248,16 @@ impl<'a> MovePlanner<'a> {
             // Fewer owners may lack committed writes. So may a replica that has lost data.
             let needed = if is_strong || by_majority { owners.len() + 1 - majority(owners.len()) } else { 1 };
             let has_data = |owner: &&NodeNumber| {
-                self.reports.get(*owner).filter(|_| !self.topology.is_removed(**owner)).is_some_and(
-                    |report| {
-                        let lacking = if is_strong { &report.incomplete } else { &report.recovering };
-                        !lacking.contains(&partition)
-                    },
-                )
+                let Some(report) = self.reports.get(*owner) else { return false };
+                let lacking = if is_strong { &report.incomplete } else { &report.recovering };
+                !self.topology.is_removed(**owner) && !lacking.contains(&partition)
             };
             owners.contains(&node) && owners.iter().filter(has_data).count() < needed
         };
-        let any = |partition: &PartitionId| {
+        let loses_data = |partition: &PartitionId| {
             self.topology.buckets.values().any(|bucket| is_lost(*partition, bucket))
         };
-        self.topology.partition_ids().filter(any).collect()
+        self.topology.partition_ids().filter(loses_data).collect()
     }
 
     /// Whether a majority of a partition's current owners considers a node down.

@@ -200,14 +200,14 @@ impl Topology {
             .collect_map();
         check_data_centres(&members)?;
         let next_node = members.keys().next_back().map_or(1, |last| last.0 + 1);
-        let all: Vec<&Member> = members.values().collect();
+        let founders: Vec<&Member> = members.values().collect();
         let topology = Self {
             cluster,
             context_key,
             epoch,
             rebuilt_from: Epoch::default(),
             partitions,
-            placement: place(&Placement::default(), &all, partitions),
+            placement: place(&Placement::default(), &founders, partitions),
             target: None,
             moves: BTreeMap::new(),
             departing: BTreeMap::new(),
@@ -297,14 +297,16 @@ impl Topology {
     pub fn share(&self, node: NodeNumber) -> f64 {
         let Some(bucket) = self.buckets.values().next() else { return 0.0 };
         let mut held = 0u32;
-        let mut all = 0u32;
+        let mut total = 0u32;
         for partition in self.partition_ids() {
             for owner in self.replica_set(partition, bucket).present() {
-                all += 1;
-                held += u32::from(owner == node);
+                total += 1;
+                if owner == node {
+                    held += 1;
+                }
             }
         }
-        f64::from(held) / f64::from(all.max(1))
+        f64::from(held) / f64::from(total.max(1))
     }
 
     /// Returns all partitions in order.

@@ -75,7 +75,7 @@ impl<'a> TurnoverPlanner<'a> {
             return Some(self.turnover(newcomers, None));
         }
         let dead = silent.into_iter().find(|member| self.may_remove(member, DEAD_AFTER))?;
-        let successor = newcomers.first().copied().filter(|_| places < copies);
+        let successor = if places < copies { newcomers.first().copied() } else { None };
         // Beside a dead member, a single one that stays would have no majority.
         (successor.is_some() || places == 1).then(|| self.turnover(successor, Some(dead.number)))
     }

@@ -18,12 +18,12 @@ impl NextEpoch {
     pub fn with_capabilities(self, id: &str, capabilities: Capabilities) -> Result<Topology> {
         self.check_capabilities(capabilities)?;
         let mut next = self;
-        let member = next.members.values_mut().find(|member| member.id == id);
-        member
-            .ok_or_else(|| {
-                Error::invalid(format!("node {id} is not a member: `ringkeep status` shows the ids"))
-            })?
-            .capabilities = capabilities;
+        let Some(member) = next.members.values_mut().find(|member| member.id == id) else {
+            return Err(Error::invalid(format!(
+                "node {id} is not a member: `ringkeep status` shows the ids"
+            )));
+        };
+        member.capabilities = capabilities;
         Ok(next.0)
     }
 
@@ -86,17 +86,17 @@ impl Topology {
     /// Returns the members that do not support the latest version that others support.
     #[must_use]
     pub fn held_back_by(&self) -> Vec<&Member> {
-        let there = || self.members.values().filter(|member| !self.is_removed(member.number));
-        let most = there().map(|member| member.capabilities.versions.most).max().unwrap_or(0);
-        there().filter(|member| member.capabilities.versions.most < most).collect()
+        let members = || self.members.values().filter(|member| !self.is_removed(member.number));
+        let most = members().map(|member| member.capabilities.versions.most).max().unwrap_or(0);
+        members().filter(|member| member.capabilities.versions.most < most).collect()
     }
 
     /// Raises the version in use to the latest one that all members support. Removed members do not count, as
     /// they never return.
     #[must_use]
     pub fn with_common_version(mut self) -> Self {
-        let there = self.members.values().filter(|member| !self.is_removed(member.number));
-        let common = there.map(|member| member.capabilities.versions.most).min();
+        let members = self.members.values().filter(|member| !self.is_removed(member.number));
+        let common = members.map(|member| member.capabilities.versions.most).min();
         self.version = self.version.max(common.unwrap_or(0));
         self
     }

@@ -54,14 +54,21 @@ fn best_seat<'a>(
         .copied()
 }
 
+/// Compared field by field, so the zone counts first.
+#[derive(PartialEq, Eq, PartialOrd, Ord)]
+struct NearbyVoters {
+    same_zone: usize,
+    same_data_centre: usize,
+}
+
 /// Returns how many other voters are in a member's zone, and in its data centre.
-fn crowd(member: &Member, voters: &[&Member]) -> (usize, usize) {
+fn crowd(member: &Member, voters: &[&Member]) -> NearbyVoters {
     let others = || voters.iter().filter(|voter| voter.number != member.number);
     let zone = member.location.zone();
     let same_zone = others().filter(|voter| zone.is_some() && voter.location.zone() == zone).count();
     let data_centre = member.location.data_centre();
     let same_data_centre = others().filter(|voter| voter.location.data_centre() == data_centre).count();
-    (same_zone, same_data_centre)
+    NearbyVoters { same_zone, same_data_centre }
 }
 
 /// Moves one seat from a zone with several voters to a zone without any.
@@ -74,13 +81,13 @@ fn spread_one<'a>(eligible: &[&'a Member], voters: &mut Vec<&'a Member>) {
     else {
         return;
     };
-    if crowd(crowded, voters).0 == 0 {
+    if crowd(crowded, voters).same_zone == 0 {
         return;
     }
     let mut rest = voters.clone();
     rest.retain(|voter| voter.number != crowded.number);
     let free = |member: &&&Member| voters.iter().all(|voter| voter.number != member.number);
-    if let Some(better) = eligible.iter().filter(free).find(|member| crowd(member, &rest).0 == 0) {
+    if let Some(better) = eligible.iter().filter(free).find(|member| crowd(member, &rest).same_zone == 0) {
         rest.push(better);
         *voters = rest;
     }

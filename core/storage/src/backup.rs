@@ -291,9 +291,12 @@ impl Summing {
     /// # Errors
     /// `Corruption` if the disk cannot read it, `Io`.
     pub fn step(&mut self) -> Result<u64> {
-        let read = self.file.read(&mut self.chunk).map_err(|error| match is_unreadable(&error) {
-            true => Error::corrupt(format!("{}: {error}", self.path.display())),
-            false => Error::io(self.path.display(), error),
+        let read = self.file.read(&mut self.chunk).map_err(|error| {
+            if is_unreadable(&error) {
+                Error::corrupt(format!("{}: {error}", self.path.display()))
+            } else {
+                Error::io(self.path.display(), error)
+            }
         })?;
         self.hash.update(self.chunk.get(..read).unwrap_or_default());
         self.bytes += read as u64;
@@ -340,8 +343,9 @@ pub fn unpack(directory: &Path, manifest: &Manifest, to: &Path) -> Result<()> {
         }
         // Finished tables are immutable, so hard links are safe. All other files are small.
         let is_table = Path::new(&file.path).parent().is_some_and(|folder| folder.ends_with("tables/tables"));
-        if !(is_table && fs::hard_link(&from, &target).is_ok()) {
-            fs::copy(&from, &target).map(drop).map_err(fault)?;
+        let is_linked = is_table && fs::hard_link(&from, &target).is_ok();
+        if !is_linked {
+            fs::copy(&from, &target).map_err(fault)?;
         }
     }
     // The manifest lists no empty folders, but the engine needs them.
@@ -358,9 +362,10 @@ pub fn unpack(directory: &Path, manifest: &Manifest, to: &Path) -> Result<()> {
 
 fn hex(bytes: &[u8]) -> String {
     use std::fmt::Write as _;
-    bytes.iter().fold(String::with_capacity(bytes.len() * 2), |mut text, byte| {
+    let mut text = String::with_capacity(bytes.len() * 2);
+    for byte in bytes {
         // Writing to a string does not fail.
         let _written = write!(text, "{byte:02x}");
-        text
-    })
+    }
+    text
 }

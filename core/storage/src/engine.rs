@@ -75,7 +75,9 @@ impl Batch {
             let usual = if self.operations.len() < 2 { 320 } else { 1_024 };
             self.space = BytesMut::with_capacity(length.max(usual));
         }
-        parts.iter().for_each(|part| self.space.extend_from_slice(part));
+        for part in parts {
+            self.space.extend_from_slice(part);
+        }
         self.space.split().freeze()
     }
 
@@ -103,16 +105,15 @@ impl Batch {
     /// Whether the batch may wait in the buffer. The node's metadata has files of its own, which must not be
     /// ahead of the log.
     pub(super) fn may_be_buffered(&self) -> bool {
-        self.buffered && !self.operations.iter().any(|one| is_own(&one.key))
+        self.buffered && !self.operations.iter().any(|operation| is_own(&operation.key))
     }
 
     /// Whether a full disk accepts the batch: it frees space, or it writes no user data (metadata and hints).
     pub(super) fn uses_reserve(&self) -> bool {
-        self.frees_space
-            || self
-                .operations
-                .iter()
-                .all(|one| one.value.is_none() || !matches!(one.key.first(), Some(&DATA | &STRONG)))
+        let puts_user_data = |operation: &Operation| {
+            operation.value.is_some() && matches!(operation.key.first(), Some(&DATA | &STRONG))
+        };
+        self.frees_space || !self.operations.iter().any(puts_user_data)
     }
 
     /// The changes, in order.
@@ -205,9 +206,13 @@ impl ScanPage {
             buffer.extend_from_slice(&bytes);
             buffer.split().freeze()
         };
-        let items = self.items.into_iter();
-        let items = items.map(|(key, value)| (copy(key), Some(value).filter(is_small).map(&mut copy)));
-        SmallPage { items: items.collect(), more: self.more }
+        let mut items = Vec::with_capacity(self.items.len());
+        for (key, value) in self.items {
+            let key = copy(key);
+            let value = if is_small(&value) { Some(copy(value)) } else { None };
+            items.push((key, value));
+        }
+        SmallPage { items, more: self.more }
     }
 }
 

@@ -107,8 +107,8 @@ impl State {
 
     fn push(&mut self, change: PendingWrite) -> Lsn {
         let pending = self.loses_unsynced.then(|| change.clone());
-        let (came, went) = change.apply_to(&mut self.current);
-        self.bytes = self.bytes + came - went;
+        let (added, removed) = change.apply_to(&mut self.current);
+        self.bytes = self.bytes + added - removed;
         if let Some(change) = pending {
             if let PendingWrite::Drop(from, to) = &change {
                 let range = Bounds { from: from.clone(), to: to.clone() };
@@ -173,10 +173,10 @@ impl State {
 
     fn check_disk(&mut self) -> Result<()> {
         self.has_refused = self.failing;
-        match self.failing {
-            true => Err(Error::new(ErrorKind::Io, "the memory disk is broken")),
-            false => Ok(()),
+        if self.failing {
+            return Err(Error::new(ErrorKind::Io, "the memory disk is broken"));
         }
+        Ok(())
     }
 
     fn synced(&self) -> Lsn {
@@ -455,7 +455,9 @@ impl Engine for MemoryEngine {
             state.held = false;
             if Arc::strong_count(&self.disk.0) == 1 {
                 // This was the last reference to the disk. Free the data now: the closed engine may live on.
-                (state.current, state.durable, state.pending) = Default::default();
+                state.current = Map::new();
+                state.durable = Map::new();
+                state.pending = VecDeque::new();
                 state.bytes = 0;
             }
         }

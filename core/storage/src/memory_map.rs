@@ -19,31 +19,31 @@ pub(super) enum PendingWrite {
 impl PendingWrite {
     /// Applies the change to a map. Returns the bytes added and removed.
     pub(super) fn apply_to(self, map: &mut Map) -> (u64, u64) {
-        let mut came = 0;
-        let mut went = 0;
+        let mut added = 0;
+        let mut removed = 0;
         match self {
             Self::Batch(batch) => {
                 for Operation { key, value } in batch.into_operations() {
                     let before = match value {
                         Some(value) => {
-                            came += size(&key, &value);
+                            added += size(&key, &value);
                             // A clone would allocate a reference counter for each value.
                             map.insert(TreeKey::new(&key), value)
                         }
                         None => map.remove(&TreeKey::new(&key)),
                     };
-                    went += before.map_or(0, |before| size(&key, &before));
+                    removed += before.map_or(0, |before| size(&key, &before));
                 }
             }
             Self::Drop(from, to) => {
                 let bounds = (Bound::Included(&*from), Bound::Excluded(&*to));
                 let gone: Vec<TreeKey> = map.range::<[u8], _>(bounds).map(|(key, _)| key.clone()).collect();
                 for key in gone {
-                    went += map.remove(&key).map_or(0, |value| size(key.bytes(), &value));
+                    removed += map.remove(&key).map_or(0, |value| size(key.bytes(), &value));
                 }
             }
         }
-        (came, went)
+        (added, removed)
     }
 }
 

@@ -8,11 +8,16 @@ use bytes::Bytes;
 
 /// A source's next key, after its first bytes as a number: most comparisons end there, without a look at the
 /// key in another place of the memory.
-type Next = Reverse<(u128, Bytes, usize)>;
+#[derive(PartialEq, Eq, PartialOrd, Ord, Debug)]
+struct Next {
+    prefix: u128,
+    key: Bytes,
+    source: usize,
+}
 
 /// The next key of each source that has one.
 #[derive(Debug, Default)]
-pub struct NextKeys(BinaryHeap<Next>);
+pub struct NextKeys(BinaryHeap<Reverse<Next>>);
 
 impl NextKeys {
     /// Adds the next key of a source.
@@ -23,20 +28,20 @@ impl NextKeys {
     /// The smallest key and its source. Among equal keys, the smallest source.
     #[must_use]
     pub fn first(&self) -> Option<(&Bytes, usize)> {
-        self.0.peek().map(|Reverse((_, key, source))| (key, *source))
+        self.0.peek().map(|Reverse(first)| (&first.key, first.source))
     }
 
     /// Removes the smallest key, and adds the key that follows it in the same source.
     pub fn replace_first(&mut self, following: Option<Bytes>) -> Option<Bytes> {
         let mut first = self.0.peek_mut()?;
-        let Reverse((_, key, _)) = match following {
+        let Reverse(removed) = match following {
             Some(key) => {
-                let source = first.0.2;
+                let Reverse(Next { source, .. }) = *first;
                 std::mem::replace(&mut *first, next(key, source))
             }
             None => PeekMut::pop(first),
         };
-        Some(key)
+        Some(removed.key)
     }
 }
 
@@ -49,10 +54,12 @@ pub fn refill(taken: usize, merged: usize, left: usize) -> usize {
     expected.saturating_add(2 * expected.isqrt() + 4)
 }
 
-fn next(key: Bytes, source: usize) -> Next {
-    let mut start = [0; 16];
-    start.iter_mut().zip(&key).for_each(|(to, from)| *to = *from);
-    Reverse((u128::from_be_bytes(start), key, source))
+fn next(key: Bytes, source: usize) -> Reverse<Next> {
+    let mut prefix = [0; 16];
+    for (to, from) in prefix.iter_mut().zip(&key) {
+        *to = *from;
+    }
+    Reverse(Next { prefix: u128::from_be_bytes(prefix), key, source })
 }
 
 #[cfg(test)]

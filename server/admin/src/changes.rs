@@ -24,10 +24,15 @@ const IDLE_MAX: Duration = Duration::from_secs(10);
 #[derive(Debug, Default)]
 pub(super) struct Changes(Mutex<VecDeque<Followed>>);
 
+#[derive(PartialEq, Eq, Debug)]
+struct KeyRange {
+    bucket: String,
+    prefix: String,
+}
+
 #[derive(Debug)]
 struct Followed {
-    /// The bucket and the prefix.
-    range: (String, String),
+    range: KeyRange,
     names: Subscription,
     /// Keys with the time of their change, newest first.
     recent: VecDeque<(Bytes, u64)>,
@@ -46,16 +51,16 @@ pub(super) struct Changed {
 impl Changes {
     /// Returns the keys that have changed last, with the beginning of their present values.
     pub(super) async fn recent(&self, node: &Node, bucket: &str, prefix: &str) -> Result<Vec<Changed>> {
-        let range = (bucket.to_owned(), prefix.to_owned());
+        let range = KeyRange { bucket: bucket.to_owned(), prefix: prefix.to_owned() };
         let bucket = node.bucket(bucket);
         let Some(keys) = self.take(node, &range) else {
-            let names = bucket.subscribe_keys(range.1.clone()).await?;
-            let mut all = self.0.lock();
-            all.retain(|other| other.range != range);
-            if all.len() == FOLLOWED_MAX {
-                all.pop_front();
+            let names = bucket.subscribe_keys(range.prefix.clone()).await?;
+            let mut subscriptions = self.0.lock();
+            subscriptions.retain(|other| other.range != range);
+            if subscriptions.len() == FOLLOWED_MAX {
+                subscriptions.pop_front();
             }
-            all.push_back(Followed {
+            subscriptions.push_back(Followed {
                 range,
                 names,
                 recent: VecDeque::new(),
@@ -76,10 +81,10 @@ impl Changes {
     }
 
     /// Returns the recent keys of a range, or `None` if it is not followed.
-    fn take(&self, node: &Node, range: &(String, String)) -> Option<VecDeque<(Bytes, u64)>> {
-        let mut all = self.0.lock();
-        let index = all.iter().position(|followed| followed.range == *range)?;
-        let mut followed = all.remove(index)?;
+    fn take(&self, node: &Node, range: &KeyRange) -> Option<VecDeque<(Bytes, u64)>> {
+        let mut subscriptions = self.0.lock();
+        let index = subscriptions.iter().position(|followed| followed.range == *range)?;
+        let mut followed = subscriptions.remove(index)?;
         let now_ms = node.env().unix_ms();
         let recent = &mut followed.recent;
         // The limit ends the loop even if names arrive faster than it takes them.
@@ -89,7 +94,7 @@ impl Changes {
             recent.truncate(SHOWN_MAX);
         }
         let keys = recent.clone();
-        all.push_back(Followed { until: node.env().deadline(IDLE_MAX), ..followed });
+        subscriptions.push_back(Followed { until: node.env().deadline(IDLE_MAX), ..followed });
         Some(keys)
     }
 

@@ -132,14 +132,13 @@ impl Page {
     fn serve(node: &Node, listener: TcpListener, access: Access) -> Result<Self> {
         let address = listener.local_addr().map_err(|error| Error::io("admin: its address", error))?;
         let open = CancellationToken::new();
-        let (refusals, history, changes) = Default::default();
         let shared = Arc::new(Shared {
             node: node.clone(),
             access,
             document: Document::new(),
-            refusals,
-            history,
-            changes,
+            refusals: Refusals::default(),
+            history: History::default(),
+            changes: Changes::default(),
         });
         let recorded = Arc::clone(&shared);
         let until = open.clone();

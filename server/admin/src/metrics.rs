@@ -5,7 +5,7 @@ use std::fmt::{Display, Write};
 
 use ringkeep_base::Refusals;
 use ringkeep_node::{Node, Operation, OperationLatency, PeerLoad};
-use ringkeep_store::Status;
+use ringkeep_store::{MemberInfo, Status};
 
 use Kind::{Counter, Gauge};
 
@@ -123,13 +123,15 @@ impl Page {
     /// Writes a gauge with one sample per member.
     fn members<T: Display>(
         &mut self,
-        (name, help): (&str, &str),
-        values: impl Iterator<Item = (String, Option<T>)>,
+        name: &str,
+        help: &str,
+        members: &[MemberInfo],
+        value_of: impl Fn(&MemberInfo) -> Option<T>,
     ) {
         let name = self.open(name, "gauge", help);
-        for (id, value) in values {
-            if let Some(value) = value {
-                self.sample(&name, &format!("member=\"{id}\""), value);
+        for member in members {
+            if let Some(value) = value_of(member) {
+                self.sample(&name, &format!("member=\"{}\"", member.id), value);
             }
         }
     }
@@ -195,36 +197,26 @@ fn operations(page: &mut Page, operations: &[(Operation, OperationLatency)]) {
 }
 
 fn cluster(page: &mut Page, status: &Status, peers: &[PeerLoad]) {
-    let gauges = [
-        ("partitions", "Partitions of the cluster", status.partitions),
-        (
-            "partitions_available",
-            "Partitions for which this node can reach a quorum",
-            status.partitions_available,
-        ),
-    ];
-    for (name, help, value) in gauges {
-        let name = page.open(name, "gauge", help);
-        page.sample(&name, "", value);
-    }
-    let members = || status.members.iter();
+    let name = page.open("partitions", "gauge", "Partitions of the cluster");
+    page.sample(&name, "", status.partitions);
+    let help = "Partitions for which this node can reach a quorum";
+    let name = page.open("partitions_available", "gauge", help);
+    page.sample(&name, "", status.partitions_available);
+    let members = &status.members;
     let up = |state: &str| u8::from(matches!(state, "up" | "leaving"));
     let help = "Whether a member is up, as this node sees it";
-    page.members(("member_up", help), members().map(|member| (member.id.clone(), Some(up(&member.state)))));
+    page.members("member_up", help, members, |member| Some(up(&member.state)));
     let help = "Share of the default bucket's replicas that a member owns";
-    page.members(("member_owns_ratio", help), members().map(|member| (member.id.clone(), Some(member.owns))));
+    page.members("member_owns_ratio", help, members, |member| Some(member.owns));
     let help = "Keys, partitions and fallback replicas that this node still has to hand over to a member";
-    let pending = members().map(|member| (member.id.clone(), Some(member.hints_pending)));
-    page.members(("member_hints_pending", help), pending);
-    let of = |number| peers.iter().find(|peer| peer.number == number);
+    page.members("member_hints_pending", help, members, |member| Some(member.hints_pending));
+    let peer_of = |number| peers.iter().find(|peer| peer.number == number);
     let help = "Operations in flight at a member, as it last reported, rounded up to a power of two";
-    let load = members().map(|member| (member.id.clone(), of(member.number).and_then(|peer| peer.load)));
-    page.members(("member_load", help), load);
+    page.members("member_load", help, members, |member| peer_of(member.number)?.load);
     let help = "How far a member's clock is ahead of this node's";
     #[expect(clippy::cast_precision_loss, reason = "a clock that is off by ages need not be exact")]
     let ahead = |peer: &PeerLoad| peer.clock_ahead_ms.map(|ms| ms as f64 / 1e3);
-    let clocks = members().map(|member| (member.id.clone(), of(member.number).and_then(ahead)));
-    page.members(("member_clock_ahead_seconds", help), clocks);
+    page.members("member_clock_ahead_seconds", help, members, |member| ahead(peer_of(member.number)?));
 }
 
 fn jobs(page: &mut Page, node: &Node) {

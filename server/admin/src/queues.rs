@@ -25,9 +25,13 @@ pub struct QueueRow {
 /// # Errors
 /// As for a scan.
 pub async fn queues(store: &Store, bucket: Option<&str>, limit: usize) -> Result<Vec<QueueRow>> {
-    let strong = store.buckets()?.into_iter().filter(|one| one.kind == Kind::Strong).map(|one| one.name);
+    let strong = store.buckets()?.into_iter().filter(|settings| settings.kind == Kind::Strong);
+    let buckets: Vec<String> = match bucket {
+        Some(name) => vec![name.to_owned()],
+        None => strong.map(|settings| settings.name).collect(),
+    };
     let mut rows = Vec::new();
-    for bucket in bucket.map_or_else(|| strong.collect(), |name| vec![name.to_owned()]) {
+    for bucket in buckets {
         for (name, stats) in store.bucket(&bucket).queues((limit - rows.len()) as u64).await? {
             let QueueStats { waiting, claimed, dead, age } = stats;
             let name = String::from_utf8_lossy(&name).into();

@@ -170,8 +170,8 @@ pub(super) async fn answer(shared: &Shared, peer: &Peer, request: Request<Incomi
     account.turn().await;
     account.work(REQUEST_WORK);
     match admitted {
-        Ok(admitted) => {
-            carry_out(shared, peer, admitted, account, request).await.unwrap_or_else(Answer::from)
+        Ok((route, grant)) => {
+            carry_out(shared, peer, route, grant, account, request).await.unwrap_or_else(Answer::from)
         }
         Err(refusal) => *refusal,
     }
@@ -184,10 +184,10 @@ type Admitted = (&'static Route, Option<Grant>);
 fn admit(shared: &Shared, request: &Request<Incoming>) -> Result<Admitted, Box<Answer>> {
     let path = request.uri().path();
     let headers = request.headers();
-    let here: Vec<&Route> = ROUTES.iter().filter(|route| route.path == path).collect();
+    let routes_at_path: Vec<&Route> = ROUTES.iter().filter(|route| route.path == path).collect();
     let method = if request.method() == Method::HEAD { "GET" } else { request.method().as_str() };
-    let Some(route) = here.iter().find(|route| route.method == method) else {
-        let Some(other) = here.first() else {
+    let Some(route) = routes_at_path.iter().find(|route| route.method == method) else {
+        let Some(other) = routes_at_path.first() else {
             let text = format!("there is nothing at {path:?}");
             return Err(Box::new(Refused::new(StatusCode::NOT_FOUND, text).into()));
         };
@@ -210,7 +210,8 @@ fn admit(shared: &Shared, request: &Request<Incoming>) -> Result<Admitted, Box<A
 async fn carry_out(
     shared: &Shared,
     peer: &Peer,
-    (route, grant): Admitted,
+    route: &'static Route,
+    grant: Option<Grant>,
     account: Arc<Account>,
     request: Request<Incoming>,
 ) -> Result<Answer, Refused> {

@@ -56,8 +56,9 @@ pub(super) async fn overview(node: &Node) -> Result<Value> {
     let peers = node.peer_loads();
     let member = |info: MemberInfo| {
         let peer = peers.iter().find(|peer| peer.number == info.number);
-        let (load, clock) = peer.map(|peer| (peer.load, peer.clock_ahead_ms)).unwrap_or_default();
-        Member { info, load, clock_ahead_ms: clock }
+        let load = peer.and_then(|peer| peer.load);
+        let clock_ahead_ms = peer.and_then(|peer| peer.clock_ahead_ms);
+        Member { info, load, clock_ahead_ms }
     };
     let members: Vec<_> = std::mem::take(&mut status.members).into_iter().map(member).collect();
     let more = json!({

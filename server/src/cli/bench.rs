@@ -91,11 +91,14 @@ pub(super) async fn run(client: Client, out: Output, wanted: Bench) -> Outcome {
     }
     let heads = ["", "done", "a second", "failed", "50%", "90%", "99%", "99.9%", "max"].map(str::to_owned);
     out.table(&[heads, reads.row("reads", took), writes.row("writes", took)])?;
-    let mut all = reads.micros.clone();
-    all.add(&writes.micros).map_err(|error| Error::invalid(error.to_string()))?;
-    bars(&all).iter().try_for_each(|line| out.line(line))?;
-    let failed = reads.failed.iter().chain(&writes.failed);
-    failed.into_iter().try_for_each(|(code, count)| out.line(format!("{count} failed with {code}")))?;
+    let mut latencies = reads.micros.clone();
+    latencies.add(&writes.micros).map_err(|error| Error::invalid(error.to_string()))?;
+    for line in bars(&latencies) {
+        out.line(line)?;
+    }
+    for (code, count) in reads.failed.iter().chain(&writes.failed) {
+        out.line(format!("{count} failed with {code}"))?;
+    }
     Ok(())
 }
 
@@ -103,11 +106,12 @@ pub(super) async fn run(client: Client, out: Output, wanted: Bench) -> Outcome {
 async fn send(load: &Arc<Load>, progress: &mut Progress) -> Duration {
     let rate = load.wanted.rate;
     let lasting = load.wanted.lasting;
-    let all = u64::try_from(lasting.as_nanos() * u128::from(rate) / 1_000_000_000).unwrap_or(u64::MAX).max(1);
-    let after = |number: u64| lasting.mul_f64(number as f64 / all as f64);
-    let places = Arc::new(Semaphore::new(IN_FLIGHT_MAX as usize));
+    let requests = lasting.as_nanos() * u128::from(rate) / 1_000_000_000;
+    let requests = u64::try_from(requests).unwrap_or(u64::MAX).max(1);
+    let after = |number: u64| lasting.mul_f64(number as f64 / requests as f64);
+    let in_flight = Arc::new(Semaphore::new(IN_FLIGHT_MAX as usize));
     let began = load.env.now();
-    for number in 0..all {
+    for number in 0..requests {
         let mut due = began + after(number);
         let early = due.saturating_duration_since(load.env.now());
         if !early.is_zero() {
@@ -124,15 +128,15 @@ async fn send(load: &Arc<Load>, progress: &mut Progress) -> Duration {
             // Lets the caller check for an interrupt.
             tokio::task::yield_now().await;
         }
-        let Ok(place) = Arc::clone(&places).acquire_owned().await else { break };
-        load.env.spawn(request(Arc::clone(load), due, place));
+        let Ok(permit) = Arc::clone(&in_flight).acquire_owned().await else { break };
+        load.env.spawn(request(Arc::clone(load), due, permit));
     }
     // All permits are available once every request has ended.
-    let _ended = places.acquire_many(IN_FLIGHT_MAX).await;
+    let _ended = in_flight.acquire_many(IN_FLIGHT_MAX).await;
     began.elapsed()
 }
 
-async fn request(load: Arc<Load>, due: tokio::time::Instant, _place: OwnedSemaphorePermit) {
+async fn request(load: Arc<Load>, due: tokio::time::Instant, _permit: OwnedSemaphorePermit) {
     let key = load.env.random_below(load.wanted.keys);
     let (seen, done) = if load.env.random_below(100) < load.wanted.reads.into() {
         (&load.reads, load.bucket.get(name(key)).options(load.read.clone()).await.map(drop))
@@ -185,13 +189,13 @@ impl Seen {
     }
 
     fn row(&self, name: &str, took: Duration) -> [String; 9] {
-        let [half, most, slow, slowest] = PERCENTILES
+        let [p50, p90, p99, p99_9] = PERCENTILES
             .map(|(_, percentile)| format!("{:.2} ms", ms(self.micros.value_at_percentile(percentile))));
         let done = self.micros.len().to_string();
         let a_second = format!("{:.0}", self.a_second(took));
         let failed = self.failed.values().sum::<u64>().to_string();
         let max = format!("{:.2} ms", ms(self.micros.max()));
-        [name.to_owned(), done, a_second, failed, half, most, slow, slowest, max]
+        [name.to_owned(), done, a_second, failed, p50, p90, p99, p99_9, max]
     }
 }
 

@@ -203,10 +203,14 @@ fn list(buckets: &[BucketSettings], out: Output) -> Outcome {
         ["name", "kind", "n", "ttl", "local reads", "r", "w", "sloppy", "resolver"].map(str::to_owned);
     let row = |bucket: &BucketSettings| {
         let name = bucket.name.clone();
-        let kind = text(&bucket.kind);
+        let mut kind = text(&bucket.kind);
+        if bucket.colocated {
+            kind += ", colocated";
+        }
+        if let Some(bytes) = bucket.max_bytes {
+            kind += &format!(", cache of {bytes} bytes");
+        }
         let n = text(&bucket.n);
-        let kind = if bucket.colocated { format!("{kind}, colocated") } else { kind };
-        let kind = bucket.max_bytes.map_or(kind.clone(), |bytes| format!("{kind}, cache of {bytes} bytes"));
         let ttl = bucket.ttl_ms.map_or_else(|| "never".to_owned(), |ttl| format!("{ttl} ms"));
         let [r, w, sloppy, resolver] = match bucket.kind {
             Kind::Strong => ["-"; 4].map(str::to_owned),

@@ -30,7 +30,10 @@ fn status_lines(status: &Status) -> Vec<String> {
         [number, id, state, address, owns, pending, member.location.clone(), member.version.clone()]
     };
     let rows: Vec<_> = std::iter::once(heads).chain(status.members.iter().map(member)).collect();
-    std::iter::once(summary(status)).chain(columns(&rows)).chain(status.notes.iter().cloned()).collect()
+    let mut lines = vec![summary(status)];
+    lines.extend(columns(&rows));
+    lines.extend(status.notes.iter().cloned());
+    lines
 }
 
 /// Table cells of a member: number, id, state, address, share of the data, pending hints.
@@ -71,11 +74,11 @@ pub(super) async fn ring(client: Client, out: Output, wanted: &Ring) -> Outcome 
         return Ok(());
     }
     let heads = ["partition", "leader", "owners"].map(str::to_owned);
-    let row = |(partition, placed): (usize, &Placed)| {
+    let mut rows = vec![heads];
+    for (partition, placed) in ring.iter().enumerate() {
         let leader = placed.leader.as_deref().unwrap_or("-").to_owned();
-        [partition.to_string(), leader, placed.owners.join(" ")]
-    };
-    let rows: Vec<_> = std::iter::once(heads).chain(ring.iter().enumerate().map(row)).collect();
+        rows.push([partition.to_string(), leader, placed.owners.join(" ")]);
+    }
     Ok(out.table(&rows)?)
 }
 

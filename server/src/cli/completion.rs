@@ -56,8 +56,8 @@ impl Completion {
             Some("consistency") => LEVELS.map(str::to_owned).to_vec(),
             _ => Vec::new(),
         };
-        let all = candidates.words.into_iter().chain(of_ring);
-        all.filter(|word| word.starts_with(begun)).collect()
+        let words = candidates.words.into_iter().chain(of_ring);
+        words.filter(|word| word.starts_with(begun)).collect()
     }
 
     fn keys(&self, bucket: &str, prefix: &str) -> Vec<String> {
@@ -67,7 +67,9 @@ impl Completion {
         let mut keys = Vec::new();
         let reading = async {
             while let Ok(Some(item)) = scan.next().await {
-                keys.extend(String::from_utf8(item.key.to_vec()));
+                if let Ok(key) = String::from_utf8(item.key.to_vec()) {
+                    keys.push(key);
+                }
             }
         };
         self.runtime.block_on(async {

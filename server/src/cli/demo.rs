@@ -112,9 +112,11 @@ async fn show(demo: &Demo) -> Outcome {
     client.create_bucket(carts).await?;
     let env = Env::system(Handle::current())?;
     let seen = Arc::<Seen>::default();
-    for node in (0..NODES).flat_map(|node| [node; CUSTOMERS]) {
-        env.spawn(order(env.clone(), Arc::clone(&cluster), Arc::clone(&seen), node));
-        env.spawn(shop(env.clone(), Arc::clone(&cluster), Arc::clone(&seen), node));
+    for node in 0..NODES {
+        for _ in 0..CUSTOMERS {
+            env.spawn(order(env.clone(), Arc::clone(&cluster), Arc::clone(&seen), node));
+            env.spawn(shop(env.clone(), Arc::clone(&cluster), Arc::clone(&seen), node));
+        }
     }
     env.spawn(listen(client, Arc::clone(&seen)));
     let end = demo.timeout.map(|timeout| env.deadline(timeout));
@@ -191,8 +193,8 @@ async fn shop(env: Env, cluster: Arc<Cluster>, seen: Arc<Seen>, index: usize) {
                 if siblings.len() > 1 {
                     merging.merged.fetch_add(1, Ordering::Relaxed);
                 }
-                let all = siblings.iter().flat_map(|value| value.bytes.split(|byte| *byte == b','));
-                let items: BTreeSet<_> = all.chain([item.as_bytes()]).collect();
+                let stored = siblings.iter().flat_map(|value| value.bytes.split(|byte| *byte == b','));
+                let items: BTreeSet<_> = stored.chain([item.as_bytes()]).collect();
                 Ok(Some(items.into_iter().collect::<Vec<_>>().join(&b',').into()))
             };
             let changing = node.bucket("carts").merge(format!("cart {cart}"), merge);
@@ -248,25 +250,27 @@ struct View {
 impl View {
     async fn now(cluster: &Cluster, cut: bool, seen: &Seen) -> Self {
         let nodes = cluster.nodes();
-        let view = |(index, (node, customers)): (usize, (&Option<Node>, &Customers))| NodeView {
-            state: match node {
-                Some(_) if cut && index == 0 => CUT,
-                Some(_) => UP,
-                None => KILLED,
-            },
-            orders: customers.orders.take(),
-            carts: customers.carts.take(),
-        };
         let mut hints_pending = 0;
         let mut healthy = true;
         for node in nodes.iter().flatten() {
-            let status = node.status().await.ok();
-            let members = status.iter().flat_map(|status| &status.members);
-            hints_pending += members.map(|member| member.hints_pending).sum::<u64>();
-            healthy &= status.is_some_and(|status| status.health == "healthy");
+            let Ok(status) = node.status().await else {
+                healthy = false;
+                continue;
+            };
+            hints_pending += status.members.iter().map(|member| member.hints_pending).sum::<u64>();
+            healthy &= status.health == "healthy";
+        }
+        let mut views = Vec::new();
+        for (index, (node, customers)) in nodes.iter().zip(&seen.customers).enumerate() {
+            let state = match node {
+                Some(_) if cut && index == 0 => CUT,
+                Some(_) => UP,
+                None => KILLED,
+            };
+            views.push(NodeView { state, orders: customers.orders.take(), carts: customers.carts.take() });
         }
         Self {
-            nodes: nodes.iter().zip(&seen.customers).enumerate().map(view).collect(),
+            nodes: views,
             given_twice: seen.twice.load(Ordering::Relaxed),
             conflicts: conflicts(&nodes).await,
             merged: seen.merged.load(Ordering::Relaxed),
@@ -278,21 +282,17 @@ impl View {
     /// Explains the current state to the user.
     fn remark(&self) -> &'static str {
         let count = |state: &str| self.nodes.iter().filter(|node| node.state == state).count();
-        match (count(KILLED), count(CUT), self.healthy && self.hints_pending == 0) {
-            (2.., _, _) => {
-                "One of three is not a majority: it refuses orders, but changes carts. Press h to restore \
+        if count(KILLED) >= 2 {
+            "One of three is not a majority: it refuses orders, but changes carts. Press h to restore \
                 the others."
-            }
-            (_, 1.., _) => {
-                "Node 1 has no majority: it refuses orders, but changes carts. The others do both."
-            }
-            (1, ..) => {
-                "Two of three are a majority: orders go on once they have a new leader. Carts never stop."
-            }
-            (_, _, false) => {
-                "Together again: the nodes exchange what they missed, and merge the carts that differ."
-            }
-            _ => "All three have everything. Kill one or cut one off, and compare the two kinds of buckets.",
+        } else if count(CUT) > 0 {
+            "Node 1 has no majority: it refuses orders, but changes carts. The others do both."
+        } else if count(KILLED) == 1 {
+            "Two of three are a majority: orders go on once they have a new leader. Carts never stop."
+        } else if !self.healthy || self.hints_pending > 0 {
+            "Together again: the nodes exchange what they missed, and merge the carts that differ."
+        } else {
+            "All three have everything. Kill one or cut one off, and compare the two kinds of buckets."
         }
     }
 }
@@ -305,7 +305,9 @@ async fn conflicts(nodes: &[Option<Node>]) -> u64 {
     let mut carts = node.bucket("carts").scan(ScanOptions { read, ..ScanOptions::default() });
     let mut conflicts = 0;
     while let Ok(Some(cart)) = carts.next().await {
-        conflicts += u64::from(cart.entry.conflicted());
+        if cart.entry.conflicted() {
+            conflicts += 1;
+        }
     }
     conflicts
 }
@@ -319,7 +321,7 @@ fn lines(past: &VecDeque<View>, events: &VecDeque<String>) -> Vec<String> {
     let columns = |state: &str, [orders, no_orders, carts, no_carts]: [&str; 4]| {
         format!("{state:<10}{orders:>17}{no_orders:>9}{carts:>20}{no_carts:>9}")
     };
-    let node = |(index, node): (usize, &NodeView)| {
+    let node_line = |index: usize, node: &NodeView| {
         let look = match node.state {
             UP => Look::Good,
             CUT => Look::Warning,
@@ -335,7 +337,9 @@ fn lines(past: &VecDeque<View>, events: &VecDeque<String>) -> Vec<String> {
     let head = "ringkeep demo: three nodes in this process, each with all data and customers";
     let heads = columns("", ["strong: orders/s", "refused", "eventual: carts/s", "refused"]);
     let mut lines = vec![Look::Head.paint(head), String::new(), format!("{:13}{heads}", "")];
-    lines.extend(view.nodes.iter().enumerate().map(node));
+    for (index, node) in view.nodes.iter().enumerate() {
+        lines.push(node_line(index, node));
+    }
     lines.extend([
         String::new(),
         row("orders a second", |view| view.nodes.iter().map(|node| node.orders.per_second).sum()),

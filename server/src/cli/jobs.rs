@@ -97,7 +97,11 @@ pub(super) async fn leave(client: Client, out: Output, leave: Leave) -> Outcome 
             Arc::clone(client.backend())
                 .refresh(client.env().deadline(Settings::default().timeout()))
                 .await?;
-            if client.topology().is_none_or(|now| now.member_with_id(&id).is_some_and(|one| !one.ephemeral)) {
+            let may_be_permanent = match client.topology() {
+                Some(topology) => topology.member_with_id(&id).is_some_and(|member| !member.ephemeral),
+                None => true,
+            };
+            if may_be_permanent {
                 let text = format!(
                     "this node is not ephemeral, so it could not join again: run `ringkeep leave {id}`"
                 );

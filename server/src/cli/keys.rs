@@ -188,12 +188,12 @@ pub(super) struct Scan {
 
 impl Conditions {
     fn chosen(self) -> Option<Condition> {
-        match self {
-            Self { if_absent: true, .. } => Some(Condition::Absent),
-            Self { if_present: true, .. } => Some(Condition::Present),
-            Self { if_match, .. } => {
-                if_match.map(|version| Condition::Version(Version::from_number(version)))
-            }
+        if self.if_absent {
+            Some(Condition::Absent)
+        } else if self.if_present {
+            Some(Condition::Present)
+        } else {
+            self.if_match.map(|version| Condition::Version(Version::from_number(version)))
         }
     }
 }
@@ -384,12 +384,11 @@ pub(super) async fn watch(client: Client, out: Output, wanted: Watch) -> Outcome
             let version = ("version".to_owned(), version_json(version));
             out.value(&Map::from_iter([named("key", &key), value, version]))?;
         } else {
-            let parts: Vec<_> = [Some(&key), value.as_ref()]
-                .into_iter()
-                .flatten()
-                .map(|part| String::from_utf8_lossy(part))
-                .collect();
-            out.stored(&parts.join("\t"))?;
+            let key = String::from_utf8_lossy(&key);
+            match value {
+                Some(value) => out.stored(&format!("{key}\t{}", String::from_utf8_lossy(&value)))?,
+                None => out.stored(&key)?,
+            }
         }
     }
     Ok(())

@@ -87,7 +87,7 @@ async fn answer(node: &Node, stream: tokio::net::UnixStream) -> io::Result<()> {
     let come = node.env().deadline(TIMEOUT).limit(read.read_line(&mut line)).await;
     come.map_err(|_| io::ErrorKind::TimedOut)??;
     let so_far = Mutex::new((0, 0));
-    let advance = |done: u64, all: u64| *so_far.lock() = (done, all);
+    let advance = |done: u64, total: u64| *so_far.lock() = (done, total);
     let mut work = std::pin::pin!(carry_out(node, &line, &advance));
     loop {
         let reply = tokio::select! {
@@ -99,8 +99,8 @@ async fn answer(node: &Node, stream: tokio::net::UnixStream) -> io::Result<()> {
             () = node.env().sleep(POLL_INTERVAL) => None,
         };
         // Report the final progress too.
-        let (done, all) = *so_far.lock();
-        let mut lines = serde_json::to_vec(&LocalReply::Progress(done, all))?;
+        let (done, total) = *so_far.lock();
+        let mut lines = serde_json::to_vec(&LocalReply::Progress(done, total))?;
         lines.push(b'\n');
         if let Some(ended) = &reply {
             serde_json::to_writer(&mut lines, ended)?;
@@ -173,8 +173,8 @@ fn ask(path: &Path, options: &ClientOptions, request: &LocalRequest) -> Outcome 
             LocalReply::Progress(0, 0) => {}
             // The total is unknown.
             LocalReply::Progress(done, 0) => progress.show(None, &format!("{done} so far")),
-            LocalReply::Progress(done, all) => {
-                progress.show(Some(done as f64 / all as f64), &format!("{done} of {all}"));
+            LocalReply::Progress(done, total) => {
+                progress.show(Some(done as f64 / total as f64), &format!("{done} of {total}"));
             }
             LocalReply::Done(what) => {
                 progress.end();

@@ -160,7 +160,10 @@ impl Lock {
             match ended {
                 // Dropping the watchdog waits until the command's own children have ended, too.
                 Some(_) if lost => return Ok(None),
-                Some(status) => return Ok(watchdog.dismiss().map(|()| Some(status))?),
+                Some(status) => {
+                    watchdog.dismiss()?;
+                    return Ok(Some(status));
+                }
                 // Somebody may have killed the watchdog.
                 None if lost && watchdog.has_ended()? => send(Signal::KILL, pid, group),
                 None => {}
@@ -249,10 +252,14 @@ impl Signals {
         ];
         // Signals that are ignored stay so, as under `nohup`. The command inherits that.
         let ignored = ignored();
-        let is_heeded = |kind: SignalKind| ignored & (1_u64 << (kind.as_raw_value() - 1)) == 0;
-        let heeded = kinds.into_iter().filter(|(kind, _)| is_heeded(*kind));
-        let listen = |(kind, passed)| signal(kind).map(|listener| (listener, passed));
-        Ok(Self(heeded.map(listen).collect::<io::Result<_>>()?))
+        let mut listeners = Vec::new();
+        for (kind, passed) in kinds {
+            let bit = 1_u64 << (kind.as_raw_value() - 1);
+            if ignored & bit == 0 {
+                listeners.push((signal(kind)?, passed));
+            }
+        }
+        Ok(Self(listeners))
     }
 
     /// Waits for a signal that the command must get.

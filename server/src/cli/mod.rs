@@ -54,13 +54,13 @@ pub fn run(arguments: impl IntoIterator<Item = OsString>) -> u8 {
         Ok(Arguments { command }) => (command.json(), carry_out(command)),
         Err(error) => (asks_json, Err(error.into())),
     };
-    outcome.map_or_else(
-        |failure| {
+    match outcome {
+        Ok(()) => 0,
+        Err(failure) => {
             failure.tell(json);
             failure.exit_code()
-        },
-        |()| 0,
-    )
+        }
+    }
 }
 
 fn carry_out(command: Command) -> Outcome {
@@ -178,12 +178,12 @@ async fn connect(options: &ClientOptions) -> Result<Client, Error> {
         ("secret", "RINGKEEP_SECRET", connect_options.secret.is_some()),
         ("key", "RINGKEEP_TLS_KEY", connect_options.tls.key.as_deref().and_then(pem_text).is_some()),
     ];
-    if let Some((what, variable, _)) = secrets.into_iter().find(|(.., given)| *given)
-        && variables.get("connect") != Some(&uri)
-    {
-        return Err(Error::invalid(format!(
-            "other users of this machine can read a {what} in --connect: set {variable} instead"
-        )));
+    for (what, variable, is_given) in secrets {
+        if is_given && variables.get("connect") != Some(&uri) {
+            return Err(Error::invalid(format!(
+                "other users of this machine can read a {what} in --connect: set {variable} instead"
+            )));
+        }
     }
     connect_options.defaults.timeout = options.timeout.or(connect_options.defaults.timeout);
     let connect_options = connect_options.with_variables(&variables)?;

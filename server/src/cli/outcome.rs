@@ -53,7 +53,11 @@ impl Failure {
                 let _told = error.print();
             }
             Self::Line(error) if !as_json => complain(redact(&error.render().to_string()).trim_end()),
-            _ => self.lines(as_json).iter().for_each(|line| complain(line)),
+            _ => {
+                for line in self.lines(as_json) {
+                    complain(&line);
+                }
+            }
         }
     }
 
@@ -92,9 +96,12 @@ impl Failure {
                 vec![format!("{error}{maybe}{more}")]
             }
         };
-        let line = |fault: &str| match as_json {
-            true => json!({ "error": ErrorKind::InvalidArgument.code(), "message": fault }).to_string(),
-            false => format!("ringkeep: {fault}"),
+        let line = |fault: &str| {
+            if as_json {
+                json!({ "error": ErrorKind::InvalidArgument.code(), "message": fault }).to_string()
+            } else {
+                format!("ringkeep: {fault}")
+            }
         };
         faults.iter().map(|fault| line(&redact(fault))).collect()
     }

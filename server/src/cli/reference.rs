@@ -36,7 +36,9 @@ fn template(groups: &[Group]) -> String {
         for setting in &group.settings {
             lines.push(String::new());
             lines.extend(setting.about.iter().map(|line| format!("#{line}")));
-            lines.extend(setting.accepts().map(|range| format!("# Accepts {range}.")));
+            if let Some(range) = setting.accepts() {
+                lines.push(format!("# Accepts {range}."));
+            }
             let value = if setting.value.is_null() { Value::from("") } else { setting.value.clone() };
             lines.push(format!("#{} = {value}", setting.name));
         }

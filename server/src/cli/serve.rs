@@ -40,7 +40,9 @@ pub(super) fn run(serve: &Serve) -> Outcome {
     let settings = gather(serve, &Variables::new(std::env::vars_os()))?;
     raise_descriptor_limit();
     let mut runtime = Builder::new_multi_thread();
-    if let Some(threads) = usize::try_from(settings.threads).ok().filter(|threads| *threads > 0) {
+    if let Ok(threads) = usize::try_from(settings.threads)
+        && threads > 0
+    {
         runtime.worker_threads(threads);
     }
     let runtime = runtime.on_thread_start(log::capture_this_thread).enable_all().build()?;
@@ -59,12 +61,13 @@ pub(super) fn run(serve: &Serve) -> Outcome {
     drop(output);
     // All senders are gone, so the thread ends after the last line. Stop waiting once the reader makes no
     // progress.
-    let mut left = usize::MAX;
+    let mut waiting_before = usize::MAX;
     while written.recv_timeout(LOG_FLUSH_TIMEOUT) == Err(RecvTimeoutError::Timeout) {
-        let now = waiting.load(Ordering::Relaxed);
-        if std::mem::replace(&mut left, now) <= now {
+        let waiting_now = waiting.load(Ordering::Relaxed);
+        if waiting_now >= waiting_before {
             break;
         }
+        waiting_before = waiting_now;
     }
     outcome.map_err(|failure| tell(failure, serve.json))
 }
@@ -91,7 +94,9 @@ fn tell(failure: Failure, json: bool) -> Failure {
         failure.tell(json);
     });
     // Without a thread, the message is lost.
-    let _written = writer.map(|_| written.recv_timeout(LOG_FLUSH_TIMEOUT));
+    if let Ok(_writer) = writer {
+        let _written = written.recv_timeout(LOG_FLUSH_TIMEOUT);
+    }
     reported
 }
 
@@ -207,8 +212,9 @@ async fn host(settings: ringkeep::Settings, env: Env, log: &Log) -> Outcome {
     let path = settings.path.clone();
     let patience = Duration::from_millis(settings.timeouts.close_ms);
     let (node, Ports { page, gateway }) = ringkeep_gateway::open(settings, env).await?;
-    let local = path.as_deref().map(|path| local::listen(&node, path));
-    if let Some(Err(error)) = &local {
+    if let Some(path) = path.as_deref()
+        && let Err(error) = local::listen(&node, path)
+    {
         log.say("local_socket", &format!("`ringkeep backup` will not work: {error}"), json!({}));
     }
     let outcome = tokio::select! {
@@ -260,7 +266,7 @@ async fn stop(
             () = node.env().sleep(PROGRESS_INTERVAL) => {
                 let text = match node.under_way() {
                     0 => "all requests have ended; closing the data directory".to_owned(),
-                    left => format!("{left} requests are still running"),
+                    running => format!("{running} requests are still running"),
                 };
                 log.say("stopping", &text, json!({ "under_way": node.under_way() }));
             }

@@ -51,7 +51,7 @@ pub(super) fn run(options: &ClientOptions) -> Outcome {
     let mut editor = Editor::<Completion, FileHistory>::with_config(config).map_err(fault)?;
     editor.set_helper(Some(Completion::new(Line::command(), client.clone(), runtime.handle().clone())));
     let typed = io::stdin().is_terminal();
-    let history = std::env::home_dir().filter(|_| typed).map(|home| home.join(HISTORY));
+    let history = if typed { std::env::home_dir().map(|home| home.join(HISTORY)) } else { None };
     if let Some(history) = &history {
         // The file does not exist yet when the shell is used for the first time.
         let _loaded = editor.load_history(history);
@@ -129,9 +129,10 @@ async fn carry_out(line: &str, client: &Client, options: &ClientOptions) -> Resu
     }
     let own = own_options(&matches, command.client(), options);
     let out = Output::new(own.json);
-    let same = (&own.connect, own.timeout) == (&options.connect, options.timeout);
+    let same = own.connect == options.connect && own.timeout == options.timeout;
     let client = if same { client.clone() } else { connect(&own).await? };
-    ask(client, out, command).await.map(|()| false)
+    ask(client, out, command).await?;
+    Ok(false)
 }
 
 /// Merges the options of a line with those of the shell. The line wins.

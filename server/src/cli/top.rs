@@ -43,7 +43,9 @@ impl View {
     /// The status, extended by the load of each member.
     fn json(&self) -> Value {
         let mut status = json!(self.status);
-        status.as_object_mut().and_then(|status| status.insert("members".to_owned(), json!(self.busy)));
+        if let Some(fields) = status.as_object_mut() {
+            fields.insert("members".to_owned(), json!(self.busy));
+        }
         status
     }
 }
@@ -59,12 +61,12 @@ pub(super) async fn run(client: Client, out: Output, top: &Top) -> Outcome {
     let env = client.env().clone();
     let screen = Screen::new(out)?;
     let mut past = Past::default();
-    for left in (0..top.limit.unwrap_or(u64::MAX)).rev() {
+    for frames_left in (0..top.limit.unwrap_or(u64::MAX)).rev() {
         let next = env.deadline(top.every);
         let look = async {
             let view = past.look(&client).await?;
             screen.draw(&past.lines(&view), &view.json())?;
-            if left > 0 {
+            if frames_left > 0 {
                 env.sleep(next.remaining()).await;
             }
             Ok::<(), Failure>(())
@@ -72,7 +74,7 @@ pub(super) async fn run(client: Client, out: Output, top: &Top) -> Outcome {
         tokio::select! {
             biased;
             // The last frame ignores keystrokes. They belong to the next program, such as a script's shell.
-            () = told_to_end(&env), if left > 0 => return Ok(()),
+            () = told_to_end(&env), if frames_left > 0 => return Ok(()),
             looked = look => looked?,
         }
     }
@@ -82,21 +84,19 @@ pub(super) async fn run(client: Client, out: Output, top: &Top) -> Outcome {
 impl Past {
     async fn look(&mut self, client: &Client) -> ringkeep::Result<View> {
         let mut status = client.status().await?;
-        let asked =
+        let reports =
             join_all(status.members.iter().map(|member| client.member_status(&member.id, TIMEOUT))).await;
         let now = client.env().now();
         // The hints for a member are stored on the other members, so add up their reports.
         for member in &mut status.members {
-            let reported = asked.iter().flatten().flat_map(|report| &report.cluster.members);
+            let reported = reports.iter().flatten().flat_map(|report| &report.cluster.members);
             member.hints_pending =
                 reported.filter(|other| other.id == member.id).map(|other| other.hints_pending).sum();
         }
-        let busy = status
-            .members
-            .iter()
-            .zip(asked)
-            .map(|(member, report)| self.row(member, now, report.ok()))
-            .collect();
+        let mut busy = Vec::new();
+        for (member, report) in status.members.iter().zip(reports) {
+            busy.push(self.row(member, now, report.ok()));
+        }
         Ok(View { status, busy })
     }
 
@@ -120,7 +120,9 @@ impl Past {
                 course.pop_front();
             }
         }
-        self.reports.extend(report.map(|report| (member.id.clone(), (now, report))));
+        if let Some(report) = report {
+            self.reports.insert(member.id.clone(), (now, report));
+        }
         row
     }
 
@@ -129,7 +131,7 @@ impl Past {
             .map(str::to_owned);
         let number =
             |number: Option<f64>| number.map_or_else(|| "-".to_owned(), |number| format!("{number:.0}"));
-        let all = |row: &Row| {
+        let row_cells = |row: &Row| {
             let [index, id, state, address, owns, pending] = cells(&row.member);
             let [operations, failed] = [row.operations_per_second, row.failed_per_second].map(number);
             let p99 = row.p99_ms.map_or_else(|| "-".to_owned(), |ms| format!("{ms:.2} ms"));
@@ -137,7 +139,7 @@ impl Past {
             let past = past.map_or_else(String::new, |past| course(past.iter().copied()));
             [index, id, state, address, owns, pending, operations, failed, p99, past]
         };
-        let rows: Vec<_> = std::iter::once(heads).chain(view.busy.iter().map(all)).collect();
+        let rows: Vec<_> = std::iter::once(heads).chain(view.busy.iter().map(row_cells)).collect();
         let table = columns(&rows);
         let looks = view.busy.iter().map(|row| match row.member.state.as_str() {
             "up" => Look::Plain,

@@ -20,7 +20,7 @@ const ANSWER_TIMEOUT: Duration = Duration::from_secs(2);
 struct Obstacle {
     reason: String,
     /// The repairs and moves that are left, if all members have answered.
-    left: Option<u32>,
+    unsettled: Option<u32>,
 }
 
 /// Waits until every member says `healthy`. Members that cannot be reached are waited for, too.
@@ -29,22 +29,29 @@ pub(super) async fn run(shared: Option<Client>, out: Output, options: &ClientOpt
     let deadline = options.timeout.map(|timeout| env.deadline(timeout));
     let mut client = shared.clone();
     let mut progress = Progress::new(out);
-    let mut most = 1;
+    let mut unsettled_max = 1;
     loop {
-        let Obstacle { reason, left } = match obstacle(&mut client, options).await {
+        let Obstacle { reason, unsettled } = match obstacle(&mut client, options).await {
             Ok(None) => break,
             Ok(Some(obstacle)) => obstacle,
             Err(error) if error.retryable() || error.kind() == ErrorKind::Io => {
-                Obstacle { reason: error.message().to_owned(), left: None }
+                Obstacle { reason: error.message().to_owned(), unsettled: None }
             }
             Err(error) => return Err(error.into()),
         };
         // A new client learns of members that have joined meanwhile.
-        if let Some(old) = client.take_if(|_| left.is_none() && shared.is_none()) {
+        if unsettled.is_none()
+            && shared.is_none()
+            && let Some(old) = client.take()
+        {
             let _closed = old.close(None).await;
         }
-        most = most.max(left.unwrap_or(0));
-        progress.show(left.map(|left| f64::from(most - left.max(1)) / f64::from(most)), &reason);
+        let mut share_done = None;
+        if let Some(unsettled) = unsettled {
+            unsettled_max = unsettled_max.max(unsettled);
+            share_done = Some(f64::from(unsettled_max - unsettled.max(1)) / f64::from(unsettled_max));
+        }
+        progress.show(share_done, &reason);
         if deadline.is_some_and(Deadline::passed) {
             return Err(
                 Error::new(ErrorKind::Timeout, format!("the cluster is not healthy: {reason}")).into()
@@ -54,7 +61,12 @@ pub(super) async fn run(shared: Option<Client>, out: Output, options: &ClientOpt
     }
     progress.show(Some(1.0), "");
     progress.end();
-    Ok(if out.json { out.value(&serde_json::json!({ "health": "healthy" })) } else { out.line("healthy") }?)
+    if out.json {
+        out.value(&serde_json::json!({ "health": "healthy" }))?;
+    } else {
+        out.line("healthy")?;
+    }
+    Ok(())
 }
 
 /// Asks each member, because the others learn of its problems only by gossip.
@@ -69,15 +81,19 @@ async fn obstacle(client: &mut Option<Client>, options: &ClientOptions) -> Resul
         match try_join_all(members.map(|member| client.member_status(&member.id, ANSWER_TIMEOUT))).await {
             Ok(reports) => reports,
             // The client may not know a new member yet.
-            Err(error) => return Ok(Some(Obstacle { reason: error.message().to_owned(), left: None })),
+            Err(error) => return Ok(Some(Obstacle { reason: error.message().to_owned(), unsettled: None })),
         };
-    let left =
+    let unsettled =
         reports.iter().map(|report| report.unsettled).fold(status.partitions_moving, u32::saturating_add);
     let mut views = std::iter::once(&status).chain(reports.iter().map(|report| &report.cluster));
-    Ok(views.find(|view| view.health != "healthy").map(|view| {
-        let absent = view.members.iter().find(|member| member.state != "up" && member.state != "leaving");
-        let absent = absent.map(|member| format!("{} (n{}) is {}", member.id, member.number, member.state));
-        let reason = absent.or_else(|| view.notes.first().cloned()).unwrap_or_else(|| summary(view));
-        Obstacle { reason, left: Some(left) }
-    }))
+    let Some(view) = views.find(|view| view.health != "healthy") else { return Ok(None) };
+    let absent = view.members.iter().find(|member| member.state != "up" && member.state != "leaving");
+    let reason = if let Some(member) = absent {
+        format!("{} (n{}) is {}", member.id, member.number, member.state)
+    } else if let Some(note) = view.notes.first() {
+        note.clone()
+    } else {
+        summary(view)
+    };
+    Ok(Some(Obstacle { reason, unsettled: Some(unsettled) }))
 }

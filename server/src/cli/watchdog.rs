@@ -61,7 +61,7 @@ impl Watchdog {
     /// The command's group exists before the command. So the watchdog knows it even if this program is killed at
     /// the moment at which the command starts.
     pub(super) fn start(grace: Duration, foreground: bool) -> io::Result<Self> {
-        let founder = (!foreground).then(|| shell("read -r end", &[])).transpose()?;
+        let founder = if foreground { None } else { Some(shell("read -r end", &[])?) };
         let step = format!("{:.3}", (grace / STEPS).as_secs_f64());
         let group = founder.as_ref().map(|founder| format!("-{}", founder.id())).unwrap_or_default();
         Ok(Self {
@@ -78,8 +78,13 @@ impl Watchdog {
 
     /// Names the command once it has started.
     pub(super) fn watch(&mut self, pid: u32) -> io::Result<()> {
-        self.shell.stdin.as_mut().map_or(Ok(()), |input| input.write_all(format!("{pid}\n").as_bytes()))?;
-        self.founder.take().map_or(Ok(()), |mut founder| founder.wait().map(drop))
+        if let Some(input) = &mut self.shell.stdin {
+            input.write_all(format!("{pid}\n").as_bytes())?;
+        }
+        if let Some(mut founder) = self.founder.take() {
+            founder.wait()?;
+        }
+        Ok(())
     }
 
     /// Begins to end the command.
@@ -101,8 +106,9 @@ impl Watchdog {
 impl Drop for Watchdog {
     fn drop(&mut self) {
         // `wait` closes the input first. It fails only if the process is gone.
-        for process in self.founder.iter_mut().chain([&mut self.shell]) {
-            let _ended = process.wait();
+        if let Some(founder) = &mut self.founder {
+            let _ended = founder.wait();
         }
+        let _ended = self.shell.wait();
     }
 }

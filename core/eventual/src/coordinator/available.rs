@@ -16,28 +16,27 @@ pub fn partitions_available(
     refusing: &[NodeNumber],
 ) -> u32 {
     let writable: Vec<_> = up.iter().copied().filter(|node| !refusing.contains(node)).collect();
-    let mut rules: Vec<&BucketSettings> = Vec::new();
+    let mut distinct_buckets: Vec<&BucketSettings> = Vec::new();
     for bucket in topology.buckets.values() {
         let alike = |seen: &&BucketSettings| {
             (&seen.n, &seen.earlier, seen.r, seen.w) == (&bucket.n, &bucket.earlier, bucket.r, bucket.w)
         };
-        if !rules.iter().any(alike) {
-            rules.push(bucket);
+        if !distinct_buckets.iter().any(alike) {
+            distinct_buckets.push(bucket);
         }
     }
     let has_quorums = |partition: &_| {
-        rules.iter().all(|bucket| {
+        distinct_buckets.iter().all(|bucket| {
             // A new owner's answer always counts.
             let sure = |node: &NodeNumber| {
                 is_sure(*node, *partition) || topology.replica_set(*partition, bucket).is_newcomer(*node)
             };
             let sure: Vec<_> = up.iter().copied().filter(sure).collect();
-            [("r", bucket.r, &sure[..]), ("w", bucket.w, &writable)].into_iter().all(
-                |(name, level, there)| {
-                    Requirement::of(name, level, topology, bucket, *partition, from)
-                        .is_ok_and(|requirement| requirement.met_by(there))
-                },
-            )
+            let is_met = |name: &str, level, nodes: &[NodeNumber]| {
+                Requirement::of(name, level, topology, bucket, *partition, from)
+                    .is_ok_and(|requirement| requirement.met_by(nodes))
+            };
+            is_met("r", bucket.r, &sure) && is_met("w", bucket.w, &writable)
         })
     };
     u32::try_from(topology.partition_ids().filter(has_quorums).count()).unwrap_or(u32::MAX)

@@ -159,7 +159,7 @@ pub fn inspect_reply(key_state: KeyState) -> proto::InspectReply {
 fn key_state_of(reply: &Bytes) -> Result<KeyState> {
     match control::accept_reply(control::decode(reply)?)? {
         Kind::InspectReply(reply) => {
-            let record = (!reply.record.is_empty()).then(|| encoding::decode(&reply.record)).transpose()?;
+            let record = if reply.record.is_empty() { None } else { Some(encoding::decode(&reply.record)?) };
             let missing_owners = reply.owed.into_iter().map(NodeNumber).collect();
             Ok(KeyState { record, recovering: reply.recovering, missing_owners })
         }
@@ -230,8 +230,9 @@ pub fn answer(
             Err(reason) => reasons.push_str(&format!("; n{}: {reason}", owner.node)),
             Ok(key_state) => {
                 // The coordinator uses its own record even if its copy does not count.
-                if let Some(record) =
-                    key_state.record.as_ref().filter(|_| position == 0 || !key_state.recovering)
+                let is_coordinator = position == 0;
+                if (is_coordinator || !key_state.recovering)
+                    && let Some(record) = &key_state.record
                 {
                     merged = merged.merge(record);
                 }

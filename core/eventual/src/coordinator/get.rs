@@ -38,6 +38,15 @@ struct LocalRead {
     failed: Option<Error>,
 }
 
+/// The nodes that a read asks.
+struct ReadPlan {
+    tally: Tally,
+    /// As many nodes as the level needs.
+    first: Vec<NodeNumber>,
+    /// Asked once one of the first fails or is slow.
+    later: Vec<NodeNumber>,
+}
+
 /// Whether this node's disk is damaged or fails, so that other owners must be asked.
 pub(super) fn is_disk_failure(error: &Error) -> bool {
     matches!(error.kind(), ErrorKind::Corruption | ErrorKind::Io | ErrorKind::StorageFull)
@@ -96,7 +105,7 @@ impl Coordinator {
         };
         let LocalRead { record, captured, counts, failed } = own;
         let own_hash = record.as_ref().map(|bytes| encoding::hash_of(bytes)).transpose()?;
-        let (tally, first, later) = self
+        let ReadPlan { tally, first, later } = self
             .owners_to_ask(replicas, requirement, counts)
             .map_err(|error| failed.clone().unwrap_or(error))?;
         let fetch = Request::Fetch { route: replicas.route(), key: request.key.clone(), full: false };
@@ -128,8 +137,8 @@ impl Coordinator {
         if digests.iter().all(|(_, hash)| *hash == own_hash) {
             return Ok((record, self.context.env.time()));
         }
-        let own = (record.zip(own_hash), captured);
-        let merged = Box::pin(self.reconcile(replicas, requirement, request, own, digests)).await?;
+        let own = record.zip(own_hash);
+        let merged = Box::pin(self.reconcile(replicas, requirement, request, own, captured, digests)).await?;
         Ok((merged, self.context.env.time()))
     }
 
@@ -190,7 +199,7 @@ impl Coordinator {
         replicas: &KeyReplicas,
         requirement: &Requirement,
         counts: bool,
-    ) -> Result<(Tally, Vec<NodeNumber>, Vec<NodeNumber>)> {
+    ) -> Result<ReadPlan> {
         let me = self.me();
         let mut tally = Tally::new("r", requirement.clone());
         if replicas.copy.role == CopyRole::Fallback {
@@ -206,7 +215,7 @@ impl Coordinator {
         first.sort_by_key(|node| !self.context.peers.is_healthy(*node));
         let answered: &[NodeNumber] = if counts { &[me] } else { &[] };
         let later = first.split_off(requirement.enough_of(&first, answered));
-        Ok((tally, first, later))
+        Ok(ReadPlan { tally, first, later })
     }
 
     /// Merges differing records, and makes sure that enough owners hold the result.
@@ -215,7 +224,8 @@ impl Coordinator {
         replicas: &KeyReplicas,
         requirement: &Requirement,
         request: &ReadRequest,
-        (own, since): (Option<(Bytes, RecordHash)>, Time),
+        own: Option<(Bytes, RecordHash)>,
+        since: Time,
         mut digests: Digests,
     ) -> Result<Option<Bytes>> {
         let pending = self.context.replica.locks.begin_fetch(request.bucket, &request.key, since);
@@ -242,7 +252,8 @@ impl Coordinator {
             if let Some(bytes) = &record {
                 merged = merged.merge(&encoding::decode(bytes)?);
             }
-            held.push((*node, record.map(|bytes| encoding::hash_of(&bytes)).transpose()?));
+            let their_hash = record.map(|bytes| encoding::hash_of(&bytes)).transpose()?;
+            held.push((*node, their_hash));
         }
         let hash = merged.hash();
         account::hold(encoding::encoded_len(&merged))?;

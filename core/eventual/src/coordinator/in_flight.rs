@@ -20,7 +20,7 @@ const PERMIT_BYTES: u64 = 1 << 10;
 #[derive(Debug)]
 pub struct InFlightLimit {
     free: Arc<Semaphore>,
-    all: u32,
+    permits_max: u32,
 }
 
 impl InFlightLimit {
@@ -29,8 +29,8 @@ impl InFlightLimit {
     #[must_use]
     pub fn new(settings: &Settings) -> Self {
         let bytes = u32::try_from(settings.memory().peer / PERMIT_BYTES).unwrap_or(u32::MAX);
-        let all = (settings.limits.requests_in_flight.min(bytes) / 2).max(1);
-        Self { free: Arc::new(Semaphore::new(all as usize)), all }
+        let permits_max = (settings.limits.requests_in_flight.min(bytes) / 2).max(1);
+        Self { free: Arc::new(Semaphore::new(permits_max as usize)), permits_max }
     }
 
     /// Takes the permits for a request of this size. Returns `None` if it must wait.
@@ -55,13 +55,13 @@ impl InFlightLimit {
 
     /// The number of permits that requests hold.
     pub(super) fn taken(&self) -> usize {
-        (self.all as usize).saturating_sub(self.free.available_permits())
+        (self.permits_max as usize).saturating_sub(self.free.available_permits())
     }
 
     /// The number of permits for this many bytes. A request larger than the limit takes all permits.
     fn of(&self, bytes: usize) -> u32 {
         let permits = 1 + bytes as u64 / PERMIT_BYTES;
-        u32::try_from(permits).unwrap_or(u32::MAX).min(self.all)
+        u32::try_from(permits).unwrap_or(u32::MAX).min(self.permits_max)
     }
 }
 

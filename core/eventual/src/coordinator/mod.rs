@@ -75,9 +75,10 @@ impl KeyReplicas {
     /// The route for replicas. Sloppy requests need the current epoch, as fallbacks depend on all members.
     fn route(&self) -> Route {
         let Self { bucket, partition, sloppy, trace, .. } = *self;
-        let epoch = match sloppy {
-            true => self.topology.epoch,
-            false => self.topology.required_epoch(self.topology.changed_for(partition, self.settings())),
+        let epoch = if sloppy {
+            self.topology.epoch
+        } else {
+            self.topology.required_epoch(self.topology.changed_for(partition, self.settings()))
         };
         Route { bucket, partition, epoch, sloppy, trace }
     }
@@ -116,12 +117,11 @@ impl Coordinator {
     /// Whether this node's copy counts for a key: it is not recovering, or this node is a new owner
     /// (`is_newcomer`).
     fn counts(&self, replicas: &KeyReplicas) -> bool {
-        self.context.replica.counts(replicas.copy)
-            || replicas.copy.role == CopyRole::Owner
-                && replicas
-                    .topology
-                    .replica_set(replicas.partition, replicas.settings())
-                    .is_newcomer(self.me())
+        if self.context.replica.counts(replicas.copy) {
+            return true;
+        }
+        replicas.copy.role == CopyRole::Owner
+            && replicas.topology.replica_set(replicas.partition, replicas.settings()).is_newcomer(self.me())
     }
 
     /// Whether no copy here may have lost writes since this write was minted.

@@ -128,7 +128,10 @@ impl Coordinator {
         let Some(permit) = self.permit_now(&replicas, request) else { return Ok(None) };
         let mint = self.mint_of(request, &replicas);
         let write = Admitted { mint, replicas, requirement, permit, deadline: request.deadline };
-        Ok(Some(write).filter(|write| !self.may_block(&write.mint, request)))
+        if self.may_block(&write.mint, request) {
+            return Ok(None);
+        }
+        Ok(Some(write))
     }
 
     /// Mints, stores and sends all queued writes.
@@ -147,7 +150,7 @@ impl Coordinator {
             Ok(minted) => minted,
             Err(refusal) => return refusal.lease().map(|_| None),
         };
-        let sent = self.send(&replicas, &requirement, &minted, (mint.key, deadline), permit);
+        let sent = self.send(&replicas, &requirement, &minted, mint.key, deadline, permit);
         Ok(Some(Begun { replicas, minted, sent }))
     }
 
@@ -161,8 +164,7 @@ impl Coordinator {
         let permit = self.permit(&replicas, request).await?;
         let (replicas, requirement) = self.replicas_of(request)?;
         let minted = self.mint(&self.mint_of(request, &replicas), request.deadline).await?;
-        let sent =
-            self.send(&replicas, &requirement, &minted, (request.key.clone(), request.deadline), permit);
+        let sent = self.send(&replicas, &requirement, &minted, request.key.clone(), request.deadline, permit);
         let ended = self.finish(sent, &minted, request).await;
         self.retry_replication(replicas, ended, minted, request).await
     }
@@ -195,7 +197,7 @@ impl Coordinator {
                 Err((_, reported)) => reported,
             };
             let again = self.catch_up(&replicas, reported, request.deadline).await;
-            if let (false, Err((error, _))) = (again, ended) {
+            if !again && let Err((error, _)) = ended {
                 return Err(error);
             }
             if request.deadline.passed() {
@@ -206,7 +208,7 @@ impl Coordinator {
             (replicas, requirement) =
                 self.replicas_of(request).map_err(|error| error.maybe_applied_if(true))?;
             let sent =
-                self.send(&replicas, &requirement, &minted, (request.key.clone(), request.deadline), None);
+                self.send(&replicas, &requirement, &minted, request.key.clone(), request.deadline, None);
             ended = self.finish(sent, &minted, request).await;
         }
     }
@@ -288,9 +290,10 @@ impl Coordinator {
             return Ok(Replies::from_iter([(self.me(), ())]));
         };
         let result = request.deadline.limit(result);
-        let ended = match self.counts_at_once() {
-            true => result.await,
-            false => Box::pin(beside(result, self.count_once_stored(&call, minted.lsn))).await,
+        let ended = if self.counts_at_once() {
+            result.await
+        } else {
+            Box::pin(beside(result, self.count_once_stored(&call, minted.lsn))).await
         };
         match ended {
             Ok(Ok(Ok(stored))) => Ok(stored),
@@ -326,7 +329,8 @@ impl Coordinator {
         replicas: &KeyReplicas,
         requirement: &Requirement,
         minted: &Minted,
-        (key, deadline): (Bytes, Deadline),
+        key: Bytes,
+        deadline: Deadline,
         permit: InFlightPermit,
     ) -> Option<Sent> {
         if self.is_alone(replicas) {
@@ -347,7 +351,9 @@ impl Coordinator {
         };
         let (mut call, result) = QuorumCall::new(self, apply, deadline, tally, applied);
         // A fallback copy needs no hints, as its drain reaches every owner.
-        call.hints = is_owner.then(|| (Arc::clone(&self.context.hints), replicas.owners.clone()));
+        if is_owner {
+            call.hints = Some((Arc::clone(&self.context.hints), replicas.owners.clone()));
+        }
         call.counted = Some(Arc::clone(&self.writes));
         call.state.get_mut().permit = permit;
         let call = Arc::new(call);

@@ -67,23 +67,19 @@ impl Requirement {
     ) -> Result<Self> {
         level.validate(name, &bucket.n)?;
         let mut groups: SmallVec<[Group; 1]> = SmallVec::new();
-        let sets = topology
-            .replica_set(partition, bucket)
-            .sets()
-            .into_iter()
-            .zip(topology.replica_set(partition, bucket).counts());
-        for (set, (owners, n)) in sets.enumerate() {
+        let sets = topology.replica_set(partition, bucket).sets();
+        let counts = topology.replica_set(partition, bucket).counts();
+        for (set, (owners, n)) in sets.into_iter().zip(counts).enumerate() {
             let of_set = groups_of(level.scaled(&bucket.n, n), topology, owners, from);
             groups.extend(of_set.into_iter().map(|group| Group { set, ..group }));
         }
-        let requirement = Self::strict(groups);
-        match requirement.groups.iter().find(|group| group.owners.len() < group.needed) {
-            None if !requirement.groups.is_empty() => Ok(requirement),
-            short => {
-                let (needed, there) = short.map_or((1, 0), |group| (group.needed, group.owners.len()));
-                Err(unavailable(name, "owners", needed, 0, there, BTreeMap::new()))
-            }
+        if groups.is_empty() {
+            return Err(unavailable(name, "owners", 1, 0, 0, BTreeMap::new()));
         }
+        if let Some(short) = groups.iter().find(|group| group.owners.len() < group.needed) {
+            return Err(unavailable(name, "owners", short.needed, 0, short.owners.len(), BTreeMap::new()));
+        }
+        Ok(Self::strict(groups))
     }
 
     /// Whether an owner's reply counts for the level.
@@ -202,21 +198,22 @@ impl Requirement {
 
 /// The groups that a level needs from one set of owners.
 fn groups_of(level: Level, topology: &Topology, owners: Nodes, from: NodeNumber) -> SmallVec<[Group; 1]> {
-    let here = data_centre(topology, from);
-    let local =
-        || -> Nodes { owners.iter().copied().filter(|node| data_centre(topology, *node) == here).collect() };
-    let one = |owners: Nodes, needed| smallvec::smallvec![Group::strict(owners, needed)];
+    let local_dc = data_centre(topology, from);
+    let local = || -> Nodes {
+        owners.iter().copied().filter(|node| data_centre(topology, *node) == local_dc).collect()
+    };
+    let single_group = |owners: Nodes, needed| smallvec::smallvec![Group::strict(owners, needed)];
     let count = owners.len();
     match level {
-        Level::Count(needed) => one(owners, needed.into()),
-        Level::Consistency(Consistency::One) => one(owners, 1),
-        Level::Consistency(Consistency::Quorum) => one(owners, majority(count)),
-        Level::Consistency(Consistency::All) => one(owners, count.max(1)),
-        Level::Consistency(Consistency::LocalOne) => one(local(), 1),
+        Level::Count(needed) => single_group(owners, needed.into()),
+        Level::Consistency(Consistency::One) => single_group(owners, 1),
+        Level::Consistency(Consistency::Quorum) => single_group(owners, majority(count)),
+        Level::Consistency(Consistency::All) => single_group(owners, count.max(1)),
+        Level::Consistency(Consistency::LocalOne) => single_group(local(), 1),
         Level::Consistency(Consistency::LocalQuorum) => {
             let local = local();
             let needed = majority(local.len());
-            one(local, needed)
+            single_group(local, needed)
         }
         Level::Consistency(Consistency::EachQuorum) => each_data_centre(topology, &owners),
     }

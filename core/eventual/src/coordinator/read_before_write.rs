@@ -56,13 +56,10 @@ impl Coordinator {
             &request.key,
             self.context.replica.clock.now(),
         );
-        match self.get(&read).await?.0 {
-            // The write itself has not been applied yet.
-            Some(record) => {
-                let merged = self.merge_here(replicas.copy, request, &record, &pending).await;
-                merged.map_err(|error| error.maybe_applied_if(false))
-            }
-            None => Ok(()),
-        }
+        let (record, _) = self.get(&read).await?;
+        let Some(record) = record else { return Ok(()) };
+        let merged = self.merge_here(replicas.copy, request, &record, &pending).await;
+        // The write itself has not been applied yet.
+        merged.map_err(|error| error.maybe_applied_if(false))
     }
 }

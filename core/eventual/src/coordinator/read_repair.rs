@@ -47,9 +47,10 @@ impl Coordinator {
         let (call, result) = QuorumCall::new(self, apply, request.deadline, tally, applied);
         let call = Arc::new(call);
         call.ask(&owners);
-        let merged_here = match up_to_date.contains(&me) {
-            true => None,
-            false => Some(self.merge_locally(replicas, request, merged).await),
+        let merged_here = if up_to_date.contains(&me) {
+            None
+        } else {
+            Some(self.merge_locally(replicas, request, merged).await)
         };
         let own = async {
             let stored = match merged_here {
@@ -61,7 +62,9 @@ impl Coordinator {
                 Ok(()) if self.counts(replicas) => call.answered(me, ()),
                 Ok(()) => {}
                 // The other owners may still have space for the record.
-                Err(error) => drop(call.failed(me, &error, Epoch::default())),
+                Err(error) => {
+                    call.failed(me, &error, Epoch::default());
+                }
             }
         };
         let result = beside(call.wait(result), own).await;

@@ -58,8 +58,11 @@ impl Coordinator {
             }
             let now = current(self.context.source.as_ref())?;
             let overtaken = now.changed != topology.changed || now.epoch > topology.epoch && ended.is_err();
-            if !overtaken || request.deadline.passed() {
-                return if overtaken { ended.and_then(|_| Err(changing())) } else { ended };
+            if !overtaken {
+                return ended;
+            }
+            if request.deadline.passed() {
+                return ended.and_then(|_| Err(changing()));
             }
         }
     }
@@ -138,8 +141,9 @@ impl Coordinator {
             });
             for read in join_all(reads).await {
                 let (key, record) = read?;
-                if let Ok(at) = page.items.binary_search_by(|(one, _)| one.cmp(key)) {
-                    page.items[at].1 = record;
+                if let Ok(at) = page.items.binary_search_by(|(listed_key, _)| listed_key.cmp(key)) {
+                    let (_, listed_record) = &mut page.items[at];
+                    *listed_record = record;
                 }
             }
         }

@@ -219,10 +219,12 @@ impl Coverage {
 
     fn count(&mut self, node: NodeNumber) -> Progress {
         self.open.retain(|open| *open != node);
-        match self.is_met() {
-            true => Progress::Done,
-            false if self.open.is_empty() => Progress::Impossible,
-            false => Progress::Wait,
+        if self.is_met() {
+            Progress::Done
+        } else if self.open.is_empty() {
+            Progress::Impossible
+        } else {
+            Progress::Wait
         }
     }
 

@@ -89,9 +89,9 @@ impl AntiEntropy {
         let topology = current(self.context.source.as_ref())?;
         let mut pairs = BTreeSet::new();
         for partition in topology.partition_ids() {
-            pairs.extend(
-                self.scheduler.others(&topology, partition).into_iter().map(|owner| (owner, partition)),
-            );
+            for owner in self.scheduler.others(&topology, partition) {
+                pairs.insert((owner, partition));
+            }
         }
         Ok(pairs)
     }
@@ -106,7 +106,7 @@ impl AntiEntropy {
         let healthy = pairs.iter().filter(|(peer, _)| self.context.peers.is_healthy(*peer));
         let mut ages: Vec<(Instant, Pair)> = healthy.map(|pair| (last(pair), *pair)).collect();
         ages.sort();
-        let peer = ages.first()?.1.0;
+        let (_, (peer, _)) = *ages.first()?;
         let of_peer = ages.into_iter().filter(|(_, (other, _))| *other == peer);
         Some((peer, of_peer.take(ROOTS).map(|(_, (_, partition))| partition).collect()))
     }
@@ -140,19 +140,22 @@ impl AntiEntropy {
     /// # Errors
     /// The error of the first comparison that failed. The others run all the same.
     pub async fn repair_now(&self) -> Result<Exchanged> {
-        let mut all = Exchanged::default();
+        let mut total = Exchanged::default();
         let mut failed = None;
         for (peer, partition) in self.pairs()? {
             match self.exchange.run(partition, peer).await {
                 Ok(exchanged) => {
                     self.scheduler.count(exchanged);
-                    all.add(exchanged);
+                    total.add(exchanged);
                     self.turns.lock().compared.insert((peer, partition), self.context.env.now());
                 }
                 Err(error) => failed = failed.or(Some(error)),
             }
         }
-        failed.map_or(Ok(all), Err)
+        match failed {
+            Some(error) => Err(error),
+            None => Ok(total),
+        }
     }
 
     /// Builds missing trees until the environment stops.

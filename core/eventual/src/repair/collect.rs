@@ -32,8 +32,10 @@ const PAGE_ITEMS: usize = 128;
 const PAGE_BYTES: usize = 256 << 10;
 /// Keys confirmed together: enough to share one disk sync, few enough not to delay other requests.
 const BATCH: usize = 256;
-/// Bounds, in milliseconds, of the delay before unconfirmed keys are tried again.
-const RETRY_MS: (u64, u64) = (1_000, 60_000);
+/// The shortest delay before unconfirmed keys are tried again.
+const RETRY_MIN_MS: u64 = 1_000;
+/// The longest such delay.
+const RETRY_MAX_MS: u64 = 60_000;
 
 /// Collects records in the partitions whose first owner is this node.
 #[derive(Debug)]
@@ -93,7 +95,7 @@ impl Collector {
         Self {
             peer_timeout: Duration::from_millis(settings.timeouts.peer_ms),
             clock_skew_max_ms: settings.limits.clock_skew_ms,
-            retry_ms: settings.limits.record_age_ms.clamp(RETRY_MS.0, RETRY_MS.1),
+            retry_ms: settings.limits.record_age_ms.clamp(RETRY_MIN_MS, RETRY_MAX_MS),
             state: Mutex::default(),
             gc_participant,
             context,
@@ -144,7 +146,7 @@ impl Collector {
                 continue;
             }
             let Some(nodes) = self.driven(&topology, partition) else { continue };
-            let away: Vec<_> = nodes.into_iter().filter(|node| !self.is_here(*node)).collect();
+            let away: Vec<_> = nodes.into_iter().filter(|node| !self.is_reachable(*node)).collect();
             for node in &away {
                 *waits_for.entry(*node).or_insert(0) += 1;
             }
@@ -162,7 +164,7 @@ impl Collector {
         bytes as u64 >= self.context.settings.memory().collection
     }
 
-    fn is_here(&self, node: NodeNumber) -> bool {
+    fn is_reachable(&self, node: NodeNumber) -> bool {
         node == self.context.replica.number() || self.context.peers.is_healthy(node)
     }
 
@@ -170,12 +172,10 @@ impl Collector {
     /// if there is no such bucket.
     fn driven(&self, topology: &Topology, partition: PartitionId) -> Option<Nodes> {
         let mut nodes = Nodes::new();
-        for bucket_settings in topology
-            .buckets
-            .values()
-            .filter(|bucket_settings| self.drives(topology, partition, bucket_settings))
-        {
-            nodes.extend(self.confirmers(topology, partition, bucket_settings));
+        for bucket_settings in topology.buckets.values() {
+            if self.drives(topology, partition, bucket_settings) {
+                nodes.extend(self.confirmers(topology, partition, bucket_settings));
+            }
         }
         nodes.sort_unstable();
         nodes.dedup();
@@ -203,7 +203,7 @@ impl Collector {
                 self.context.replica.page(&PageQuery::of(partition, after.clone(), PAGE_ITEMS, PAGE_BYTES))
             else {
                 // The copy is damaged or the engine closed; try again much later.
-                due_ms = due_ms.min(self.context.env.unix_ms() + RETRY_MS.1);
+                due_ms = due_ms.min(self.context.env.unix_ms() + RETRY_MAX_MS);
                 break;
             };
             let found = self.candidates(topology, partition, &page.items, &mut due_ms);
@@ -258,7 +258,9 @@ impl Collector {
             let Some(collect) = collectable(&record, bucket_settings.resolver == Resolver::Lww, now_ms)
             else {
                 let expiries = record.siblings.iter().filter_map(|sibling| sibling.expires);
-                *due_ms = expiries.filter(|expires| *expires > now_ms).min().unwrap_or(u64::MAX).min(*due_ms);
+                if let Some(next_expiry) = expiries.filter(|expires| *expires > now_ms).min() {
+                    *due_ms = next_expiry.min(*due_ms);
+                }
                 continue;
             };
             if record.clock.greatest() > now {
@@ -269,9 +271,13 @@ impl Collector {
             // A slice would keep its whole page in memory.
             let key = Bytes::copy_from_slice(&item.key);
             let settled = SettledItem { key, hash: record.hash().0, truncate: collect == Collect::Truncate };
-            match found.last_mut().filter(|(bucket, batch)| *bucket == item.bucket && batch.len() < BATCH) {
-                Some((_, batch)) => batch.push(settled),
-                None => found.push((item.bucket, vec![settled])),
+            if let Some((bucket, batch)) = found.last_mut()
+                && *bucket == item.bucket
+                && batch.len() < BATCH
+            {
+                batch.push(settled);
+            } else {
+                found.push((item.bucket, vec![settled]));
             }
         }
         found
@@ -369,10 +375,8 @@ impl Collector {
             let partition = confirmed.request.partition;
             let keys = confirmed.request.items.len();
             if !self.order(confirmed).await {
-                self.context
-                    .replica
-                    .gc_schedule
-                    .expect_due(partition, self.context.env.unix_ms() + self.retry_ms);
+                let retry_at_ms = self.context.env.unix_ms() + self.retry_ms;
+                self.context.replica.gc_schedule.expect_due(partition, retry_at_ms);
             }
             self.state.lock().ordered -= keys;
         }
@@ -404,10 +408,8 @@ impl Collector {
             if owners.contains(&node) {
                 continue;
             }
-            match self.ask(node, &request).await {
-                Ok(GcReplies { answers, .. }) => drop(keep_confirmed(&mut request, &answers)),
-                Err(_) => return false,
-            }
+            let Ok(GcReplies { answers, .. }) = self.ask(node, &request).await else { return false };
+            keep_confirmed(&mut request, &answers);
         }
         let mut collected = Nodes::new();
         let until = self.context.replica.clock.now().unix_ms().saturating_add(self.peer_timeout_ms());

@@ -76,7 +76,13 @@ pub struct Shipped {
 }
 
 /// A key with its partition and bucket.
-type RecordKey = (PartitionId, BucketId, Bytes);
+#[derive(Clone, PartialEq, Eq, PartialOrd, Ord)]
+struct RecordKey {
+    partition: PartitionId,
+    bucket: BucketId,
+    key: Bytes,
+}
+
 /// The hints for one key, one per owner.
 type KeyHints = Vec<(Hint, Noted)>;
 
@@ -157,9 +163,10 @@ impl CrossDcReplicator {
                 failed: None,
             };
             let dc = remote_dcs.entry(dc.to_owned()).or_insert_with(fresh);
-            if std::mem::replace(&mut dc.busy, true) {
+            if dc.busy {
                 return Round::Delivered;
             }
+            dc.busy = true;
             let now = self.context.env.now();
             dc.refusing.retain(|_, until| *until > now);
         }
@@ -176,8 +183,8 @@ impl CrossDcReplicator {
     fn owners(&self, dc: &str) -> BTreeSet<NodeNumber> {
         let refusing = self.with(dc, |dc| dc.refusing.clone()).unwrap_or_default();
         let owners = self.context.hints.owners().into_iter().filter(|owner| !refusing.contains_key(owner));
-        let here = |owner: &NodeNumber| self.remote_dc_of(*owner).as_deref() == Some(dc);
-        owners.filter(|owner| self.context.peers.is_healthy(*owner) && here(owner)).collect()
+        let is_in_dc = |owner: &NodeNumber| self.remote_dc_of(*owner).as_deref() == Some(dc);
+        owners.filter(|owner| self.context.peers.is_healthy(*owner) && is_in_dc(owner)).collect()
     }
 
     /// Chooses the node that forwards to the others: the one with the most hints, as it needs most of the
@@ -234,18 +241,21 @@ impl CrossDcReplicator {
         owners: &BTreeSet<NodeNumber>,
         after: Option<&RecordKey>,
     ) -> (BTreeMap<RecordKey, KeyHints>, Option<RecordKey>) {
-        let key_of = |hint: &Hint| (hint.partition, hint.bucket, hint.key.clone());
+        let key_of =
+            |hint: &Hint| RecordKey { partition: hint.partition, bucket: hint.bucket, key: hint.key.clone() };
         let mut bound: Option<RecordKey> = None;
         let mut pages = Vec::new();
         for owner in owners {
-            let from = after.map(|(partition, bucket, key)| Hint {
+            let from = after.map(|RecordKey { partition, bucket, key }| Hint {
                 owner: *owner,
                 partition: *partition,
                 bucket: *bucket,
                 key: key.clone(),
             });
             let page = self.context.hints.pending_hints(*owner, from.as_ref(), PAGE);
-            if let (PAGE, Some((last, _))) = (page.len(), page.last()) {
+            if page.len() == PAGE
+                && let Some((last, _)) = page.last()
+            {
                 // End at the shortest page: beyond it some owners' hints are missing, and records would be
                 // sent twice.
                 let last = key_of(last);
@@ -267,7 +277,7 @@ impl CrossDcReplicator {
     fn pack(&self, dc: &str, pending: BTreeMap<RecordKey, KeyHints>, round: &mut Round) -> Vec<Cargo> {
         let heard = self.with(dc, |dc| dc.heard).unwrap_or_default();
         let mut shipments: Vec<Cargo> = Vec::new();
-        for ((_, _, key), hints) in pending {
+        for (RecordKey { key, .. }, hints) in pending {
             let mut due = KeyHints::new();
             let mut found = None;
             for (hint, noted) in hints.into_iter().take(SHIPMENT_OWNERS_MAX) {
@@ -287,15 +297,15 @@ impl CrossDcReplicator {
                 shipments.push(Cargo::default());
             }
             let cargo = shipments.last_mut().expect("there is a shipment with room");
-            let fits = |last: &&mut ShippedBatch| {
-                last.owners == owners && last.batch.route == route && last.batch.records.len() < BATCH_RECORDS
-            };
-            match cargo.batches.last_mut().filter(fits) {
-                Some(last) => last.batch.records.push((key, record)),
-                None => {
-                    let batch = Ingest { route, captured, records: vec![(key, record)] };
-                    cargo.batches.push(ShippedBatch { owners, batch });
-                }
+            if let Some(last) = cargo.batches.last_mut()
+                && last.owners == owners
+                && last.batch.route == route
+                && last.batch.records.len() < BATCH_RECORDS
+            {
+                last.batch.records.push((key, record));
+            } else {
+                let batch = Ingest { route, captured, records: vec![(key, record)] };
+                cargo.batches.push(ShippedBatch { owners, batch });
             }
             cargo.raw_bytes += bytes;
             cargo.hints.push(due);

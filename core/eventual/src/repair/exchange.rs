@@ -76,13 +76,20 @@ pub struct Exchange {
 #[derive(Debug)]
 struct Syncs {
     begun: AtomicU64,
-    /// The number and result of the last request that has ended.
-    last: tokio::sync::Mutex<(u64, Result<Memory>)>,
+    last: tokio::sync::Mutex<LastSync>,
+}
+
+/// The last request to sync that has ended.
+#[derive(Debug)]
+struct LastSync {
+    number: u64,
+    result: Result<Memory>,
 }
 
 impl Default for Syncs {
     fn default() -> Self {
-        Self { begun: AtomicU64::new(0), last: (0, Ok(Memory::default())).into() }
+        let last = LastSync { number: 0, result: Ok(Memory::default()) };
+        Self { begun: AtomicU64::new(0), last: last.into() }
     }
 }
 
@@ -91,11 +98,11 @@ impl Syncs {
     async fn next(&self, ask: impl Future<Output = Result<Memory>>) -> Result<Memory> {
         let begun = self.begun.load(Ordering::Acquire);
         let mut last = self.last.lock().await;
-        if last.0 <= begun {
+        if last.number <= begun {
             let number = self.begun.fetch_add(1, Ordering::AcqRel) + 1;
-            *last = (number, ask.await);
+            *last = LastSync { number, result: ask.await };
         }
-        last.1.clone()
+        last.result.clone()
     }
 }
 
@@ -210,8 +217,8 @@ impl Exchange {
 
     /// Whether a member is in another data centre.
     pub(super) fn is_remote(&self, peer: NodeNumber) -> bool {
-        let here = self.context.replica.number();
-        self.topology().is_ok_and(|topology| topology.data_centre_of(peer) != topology.data_centre_of(here))
+        let me = self.context.replica.number();
+        self.topology().is_ok_and(|topology| topology.data_centre_of(peer) != topology.data_centre_of(me))
     }
 
     /// Counts bytes exchanged with a member, and waits until the rate limit allows the next request to it.

@@ -106,7 +106,9 @@ impl GcParticipant {
         let replica = &self.context.replica;
         let partition = request.partition;
         let has_bucket = || {
-            replica.leftover_buckets(topology, partition).is_none_or(|left| left.contains(&request.bucket))
+            replica
+                .leftover_buckets(topology, partition)
+                .is_none_or(|buckets| buckets.contains(&request.bucket))
         };
         replica.copies().get(partition).is_some()
             && (!topology.owns_any(replica.number(), partition) || has_bucket())
@@ -124,11 +126,10 @@ impl GcParticipant {
                 (_, Some(until), _) if self.context.replica.clock.now() > until => {
                     return Ok(Confirmation::No);
                 }
-                (Some(confirmed), Some(_), _) => self
-                    .context
-                    .replica
-                    .collect(settled, confirmed)
-                    .map(|done| if done { Confirmation::Yes } else { Confirmation::No }),
+                (Some(confirmed), Some(_), _) => {
+                    let collected = self.context.replica.collect(settled, confirmed);
+                    collected.map(|done| if done { Confirmation::Yes } else { Confirmation::No })
+                }
                 (Some(confirmed), None, CopyRole::Fallback) => {
                     self.context.replica.confirms_past(settled, confirmed)
                 }

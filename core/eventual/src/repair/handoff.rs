@@ -94,10 +94,14 @@ impl Handoff {
             let _fetched =
                 self.context.source.refresh(epoch, self.context.env.deadline(self.peer_timeout)).await;
         }
-        match (flight.halted.load(Ordering::Acquire), flight.refused.load(Ordering::Acquire)) {
-            (true, _) => Round::Halted,
-            (_, true) => Round::Refused,
-            _ => Round::Delivered,
+        let halted = flight.halted.load(Ordering::Acquire);
+        let refused = flight.refused.load(Ordering::Acquire);
+        if halted {
+            Round::Halted
+        } else if refused {
+            Round::Refused
+        } else {
+            Round::Delivered
         }
     }
 
@@ -122,7 +126,7 @@ impl Handoff {
         for (number, (hint, noted)) in (1..).zip(page) {
             let full = match self.context.resolve(&hint, noted, flight.heard()) {
                 Ok(HintState::Record { route, captured, record }) => {
-                    let single = flight.splits.load(Ordering::Acquire).then(|| batcher.finish()).flatten();
+                    let single = if flight.splits.load(Ordering::Acquire) { batcher.finish() } else { None };
                     let full = batcher.add(route, captured, hint.key.clone(), record).or(single);
                     let full = full.map(|batch| (batch, std::mem::take(&mut hints)));
                     hints.push((hint, noted));
@@ -197,7 +201,8 @@ impl Flight {
                 if matches!(error.kind(), ErrorKind::InvalidArgument | ErrorKind::Corruption) =>
             {
                 self.splits.fetch_or(hints.len() > 1, Ordering::AcqRel);
-                return self.refused.store(true, Ordering::Release);
+                self.refused.store(true, Ordering::Release);
+                return;
             }
             _ => {}
         }

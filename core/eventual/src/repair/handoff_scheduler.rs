@@ -54,12 +54,18 @@ pub struct HandoffScheduler {
 struct Progress {
     /// Owners that a task is working on.
     serving: BTreeSet<NodeNumber>,
-    /// Per partition: the actor number of this node's copy, and the owners that it was compared with under
-    /// that number. True if the owner's copy counted in quorums then.
-    met: BTreeMap<PartitionId, (Option<CopyNumber>, BTreeMap<NodeNumber, bool>)>,
+    met: BTreeMap<PartitionId, ComparedOwners>,
     /// Partitions whose copies have recovered since the start.
     recovered: BTreeSet<PartitionId>,
     exchanged: Exchanged,
+}
+
+/// The owners that this node's copy was compared with under one actor number.
+#[derive(Debug, Default)]
+struct ComparedOwners {
+    actor: Option<CopyNumber>,
+    /// True if the owner's copy counted in quorums then.
+    owners: BTreeMap<NodeNumber, bool>,
 }
 
 impl HandoffScheduler {
@@ -115,13 +121,15 @@ impl HandoffScheduler {
         let me = self.context.replica.number();
         let mut noted = Vec::new();
         for partition in topology.partition_ids() {
-            let owners: BTreeSet<NodeNumber> = match bucket.map(|bucket| topology.buckets.get(&bucket)) {
+            let owners: BTreeSet<NodeNumber> = match bucket {
                 None => self.others(&topology, partition),
-                Some(settings) => {
-                    let owners =
-                        settings.map(|settings| topology.owners(partition, settings)).unwrap_or_default();
-                    let among = owners.contains(&me);
-                    owners.into_iter().filter(|owner| among && *owner != me).collect()
+                Some(bucket) => {
+                    let Some(settings) = topology.buckets.get(&bucket) else { continue };
+                    let owners = topology.owners(partition, settings);
+                    if !owners.contains(&me) {
+                        continue;
+                    }
+                    owners.into_iter().filter(|owner| *owner != me).collect()
                 }
             };
             for owner in owners {
@@ -141,8 +149,8 @@ impl HandoffScheduler {
                 .entry(owner)
                 .or_insert_with(|| self.context.hints.pending_comparisons(owner).into_iter().collect());
         }
-        let is_pending = |one: &Comparison| {
-            pending.get(&one.owner).is_some_and(|pending| pending.contains(&one.partition))
+        let is_pending = |comparison: &Comparison| {
+            pending.get(&comparison.owner).is_some_and(|pending| pending.contains(&comparison.partition))
         };
         noted.iter().copied().filter(is_pending).collect()
     }
@@ -150,8 +158,8 @@ impl HandoffScheduler {
     /// Explains, for people, why comparisons are still pending.
     #[must_use]
     pub fn why_left(&self, left: &[Comparison]) -> String {
-        let away: BTreeSet<_> =
-            left.iter().map(|one| one.owner).filter(|owner| !self.can_serve(*owner)).collect();
+        let owners = left.iter().map(|comparison| comparison.owner);
+        let away: BTreeSet<_> = owners.filter(|owner| !self.can_serve(*owner)).collect();
         let away: Vec<String> = away.into_iter().map(|owner| format!("n{owner}")).collect();
         let count = left.len();
         if away.is_empty() {
@@ -220,9 +228,9 @@ impl HandoffScheduler {
                 self.compare_roots(owner).await;
                 let pending: BTreeSet<_> =
                     self.context.hints.pending_comparisons(owner).into_iter().collect();
-                let left = partitions.get_or_insert_with(|| pending.iter().copied().collect());
-                left.retain(|partition| pending.contains(partition));
-                turns_to_roots = TURNS_MIN.max(left.len() / TURNS_MIN);
+                let remaining = partitions.get_or_insert_with(|| pending.iter().copied().collect());
+                remaining.retain(|partition| pending.contains(partition));
+                turns_to_roots = TURNS_MIN.max(remaining.len() / TURNS_MIN);
             }
             turns_to_roots -= 1;
             let Some(partition) = partitions.as_mut().and_then(VecDeque::pop_front) else { return complete };
@@ -254,7 +262,7 @@ impl HandoffScheduler {
         if exchanged.left_out > 0 {
             return false;
         }
-        self.met(&topology, (partition, copy), owner, mark, exchanged.unsound == 0);
+        self.met(&topology, partition, copy, owner, mark, exchanged.unsound == 0);
         true
     }
 
@@ -275,7 +283,7 @@ impl HandoffScheduler {
             for (partition, state) in states.unwrap_or_default() {
                 if state.known && state.equal {
                     let copy = copies.get(&partition).copied().flatten();
-                    self.met(&topology, (partition, copy), owner, mark, state.counts);
+                    self.met(&topology, partition, copy, owner, mark, state.counts);
                 }
             }
         }
@@ -286,7 +294,8 @@ impl HandoffScheduler {
     fn met(
         &self,
         topology: &Topology,
-        (partition, copy): (PartitionId, Option<CopyNumber>),
+        partition: PartitionId,
+        copy: Option<CopyNumber>,
         owner: NodeNumber,
         mark: Noted,
         sound: bool,
@@ -308,12 +317,12 @@ impl HandoffScheduler {
             let mut progress = self.progress.lock();
             let has_recovered = progress.recovered.contains(&partition);
             let met = progress.met.entry(partition).or_default();
-            if met.0 != actor {
-                *met = (actor, BTreeMap::new());
+            if met.actor != actor {
+                *met = ComparedOwners { actor, owners: BTreeMap::new() };
             }
-            let is_late = has_recovered && !met.1.contains_key(&owner);
-            *met.1.entry(owner).or_default() |= sound;
-            (met.1.clone(), is_late)
+            let is_late = has_recovered && !met.owners.contains_key(&owner);
+            *met.owners.entry(owner).or_default() |= sound;
+            (met.owners.clone(), is_late)
         };
         if is_late {
             // This owner may have returned a write whose hints were lost with it. The others may still lack it.
@@ -328,8 +337,8 @@ impl HandoffScheduler {
     fn met_now(&self, partition: PartitionId) -> BTreeMap<NodeNumber, bool> {
         let actor = self.actor(partition);
         let progress = self.progress.lock();
-        let met = progress.met.get(&partition).filter(|met| met.0 == actor);
-        met.map(|met| met.1.clone()).unwrap_or_default()
+        let met = progress.met.get(&partition).filter(|met| met.actor == actor);
+        met.map(|met| met.owners.clone()).unwrap_or_default()
     }
 
     fn actor(&self, partition: PartitionId) -> Option<CopyNumber> {
@@ -393,19 +402,19 @@ impl HandoffScheduler {
             // `Rebalance` decides this for a partition that is still being copied.
             return;
         }
+        let has_met_enough = |bucket: &BucketSettings, owners: &[NodeNumber]| {
+            let others = || owners.iter().filter(|owner| **owner != me);
+            let sound = others().filter(|owner| met.get(owner) == Some(&true)).count();
+            let met_or_lost = |owner: &NodeNumber| met.contains_key(owner) || topology.is_removed(*owner);
+            // Earlier writes were acknowledged under another replica count: assume no more than a
+            // majority.
+            let most = if bucket.earlier.is_empty() { owners.len() } else { majority(owners.len()) };
+            let acked_by = write_quorum(bucket.w, owners.len()).min(most);
+            sound > owners.len() - acked_by || others().all(met_or_lost)
+        };
         let enough = eventual(&topology).all(|bucket| {
-            topology.replica_set(partition, bucket).sets().iter().filter(|owners| owners.contains(&me)).all(
-                |owners| {
-                    let others = || owners.iter().filter(|owner| **owner != me);
-                    let sound = others().filter(|owner| met.get(owner) == Some(&true)).count();
-                    let met_or_lost = |owner| met.contains_key(owner) || topology.is_removed(*owner);
-                    // Earlier writes were acknowledged under another replica count: assume no more than a
-                    // majority.
-                    let most = if bucket.earlier.is_empty() { owners.len() } else { majority(owners.len()) };
-                    let acked_by = write_quorum(bucket.w, owners.len()).min(most);
-                    sound > owners.len() - acked_by || others().all(met_or_lost)
-                },
-            )
+            let sets = topology.replica_set(partition, bucket).sets();
+            sets.iter().filter(|owners| owners.contains(&me)).all(|owners| has_met_enough(bucket, owners))
         });
         let recovering = self.context.replica.copies().get(partition).is_some_and(|copy| copy.recovering);
         if enough && recovering {

@@ -8,6 +8,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use bytes::Bytes;
 
 use super::exchange::{Exchange, Exchanged};
+use super::transfer::DifferingKey;
 use crate::replica::TreeSummary;
 use crate::replica::merkle::{BITS_MAX, LEVEL_BITS, Region, differing};
 use ringkeep_base::CollectMap;
@@ -95,10 +96,12 @@ impl Exchange {
         let topology = self.topology()?;
         let trees = self.trees(&topology, Pair { partition, peer }, exchanged).await?;
         let Some((ours, theirs)) = trees else { return Ok(false) };
-        let here: u64 = ours.values().map(|tree| tree.keys).sum();
-        let there = theirs.values().map(|tree| tree.keys).fold(0, u64::saturating_add);
-        theirs.values().for_each(|tree| self.context.replica.presize_tree(partition, tree.bucket, tree.keys));
-        Ok(here >= there.div_ceil(2))
+        let our_keys: u64 = ours.values().map(|tree| tree.keys).sum();
+        let their_keys = theirs.values().map(|tree| tree.keys).fold(0, u64::saturating_add);
+        for tree in theirs.values() {
+            self.context.replica.presize_tree(partition, tree.bucket, tree.keys);
+        }
+        Ok(our_keys >= their_keys.div_ceil(2))
     }
 
     /// Whether an owner has exactly the records of this copy, in all buckets that it owns or in the given one.
@@ -132,7 +135,9 @@ impl Exchange {
     ) -> Result<bool> {
         let states = self.roots(peer, &[partition], exchanged).await?;
         let Some((_, state)) = states.first() else { return Ok(false) };
-        exchanged.unsound += u64::from(!state.counts);
+        if !state.counts {
+            exchanged.unsound += 1;
+        }
         if !state.known {
             return Ok(false);
         }
@@ -193,7 +198,9 @@ impl Exchange {
         let MerkleResponse::Trees { counts, trees } = self.ask_merkle(peer, request, exchanged).await? else {
             return Err(wrong());
         };
-        exchanged.unsound += u64::from(!counts);
+        if !counts {
+            exchanged.unsound += 1;
+        }
         let ours = self.context.replica.trees.summaries(partition, |bucket| shared.contains(&bucket));
         let (Some(ours), Some(theirs)) = (ours, trees) else { return Ok(None) };
         let ours = ours.into_iter().map(|tree| (tree.bucket, tree)).collect_map();
@@ -267,7 +274,9 @@ impl Exchange {
                 };
                 let reply = self.ask_merkle(pair.peer, request, exchanged).await?;
                 let MerkleResponse::Sums { counts, sums } = reply else { return Err(wrong()) };
-                exchanged.unsound += u64::from(!counts);
+                if !counts {
+                    exchanged.unsound += 1;
+                }
                 let Some(sums) = sums else { return Ok(None) };
                 let began = self.context.env.now();
                 let found = self.context.replica.trees.with_tree(pair.partition, bucket, |tree| {
@@ -302,13 +311,15 @@ impl Exchange {
             };
             let reply = self.ask_merkle(pair.peer, request, exchanged).await?;
             let MerkleResponse::Leaves { counts, until, keys } = reply else { return Err(wrong()) };
-            exchanged.unsound += u64::from(!counts);
+            if !counts {
+                exchanged.unsound += 1;
+            }
             let mut theirs: BTreeMap<Bytes, u128> = keys.into_iter().collect_map();
             let belongs = |key: &Bytes| topology.partition_of(bucket, key) == pair.partition;
             if (!until.is_empty() && until <= after) || !theirs.keys().all(belongs) {
                 return Err(Error::corrupt("a page with keys of another range"));
             }
-            let (ours, until) = self.list_regions(pair.partition, bucket, regions, (&after, &until)).await?;
+            let (ours, until) = self.list_regions(pair.partition, bucket, regions, &after, &until).await?;
             theirs.retain(|key, _| until.is_empty() || *key <= until);
             let mut keys: Vec<&Bytes> = ours.keys().chain(theirs.keys()).collect();
             keys.sort();
@@ -316,8 +327,10 @@ impl Exchange {
             exchanged.compared += keys.len() as u64;
             keys.retain(|key| ours.get(*key) != theirs.get(*key));
             differed += keys.len() as u64;
-            let differing: Vec<_> =
-                keys.into_iter().map(|key| (theirs.contains_key(key), (bucket, key.clone()))).collect();
+            let differing: Vec<_> = keys
+                .into_iter()
+                .map(|key| DifferingKey { bucket, key: key.clone(), is_at_peer: theirs.contains_key(key) })
+                .collect();
             self.mend(pair.partition, pair.peer, &differing, exchanged).await?;
             if until.is_empty() {
                 return Ok(differed);
@@ -333,7 +346,8 @@ impl Exchange {
         partition: PartitionId,
         bucket: BucketId,
         regions: &[Region],
-        (after, until): (&Bytes, &Bytes),
+        after: &Bytes,
+        until: &Bytes,
     ) -> Result<(BTreeMap<Bytes, u128>, Bytes)> {
         let regions: BTreeSet<Region> = regions.iter().copied().collect();
         let mut found = BTreeMap::new();

@@ -93,12 +93,15 @@ impl Quarantine {
                 Err(refusal) => self.context.lease.extend(refusal.lease()?).await?,
             }
         };
-        doubted.iter().for_each(|partition| self.scheduler.has_met_nobody(*partition));
-        let alone = (self.strong_damage.0)(&ranges)?;
+        for partition in &doubted {
+            self.scheduler.has_met_nobody(*partition);
+        }
+        let StrongDamageHandler(handle_strong_damage) = &self.strong_damage;
+        let alone = handle_strong_damage(&ranges)?;
         let barrier = replica.engine().apply(self.loss_batch()?)?;
         replica.engine().synced(barrier).await?;
         replica.engine().accept_damage(self.older(&doubted, alone)?).await?;
-        (self.strong_damage.0)(&[])?;
+        handle_strong_damage(&[])?;
         // Writes confirmed until now may rest on data that is lost.
         replica.copies().note_loss();
         for partition in doubted {

@@ -298,14 +298,11 @@ impl Rebalance {
         if !is_joint_since(&now, partition, since) {
             return Ok(());
         }
-        let copies = now
-            .kinds(partition)
-            .into_iter()
-            .filter(|bucket| now.replica_set(partition, bucket).must_copy(me));
-        if !copies
-            .into_iter()
-            .all(|bucket| now.is_met(&now.replica_set(partition, bucket).present(), &|n| met.contains(&n)))
-        {
+        let has_met_enough = now.kinds(partition).into_iter().all(|bucket| {
+            let replica_set = now.replica_set(partition, bucket);
+            !replica_set.must_copy(me) || now.is_met(&replica_set.present(), &|node| met.contains(&node))
+        });
+        if !has_met_enough {
             return Err(waits(partition, "too few owners have a complete copy to copy from"));
         }
         self.on_disk().await?;
@@ -336,9 +333,10 @@ impl Rebalance {
         let mut exchanged = Exchanged::default();
         let is_pulled = self.progress.lock().pulled.get(&partition) == Some(&since);
         let compares = is_pulled || self.exchange.has_most(partition, owner, &mut exchanged).await?;
-        match compares {
-            true => exchanged.add(self.exchange.run(partition, owner).await?),
-            false => self.exchange.pull_pages(partition, owner, None, &mut exchanged).await?,
+        if compares {
+            exchanged.add(self.exchange.run(partition, owner).await?);
+        } else {
+            self.exchange.pull_pages(partition, owner, None, &mut exchanged).await?;
         }
         self.progress.lock().pulled.insert(partition, since);
         Ok(exchanged)
@@ -350,19 +348,18 @@ impl Rebalance {
         let me = self.context.replica.number();
         let topology = current(self.context.source.as_ref())?;
         let since = topology.changed_at(partition);
-        let leftovers = match topology.owns_any(me, partition) {
-            true => self.context.replica.leftover_buckets(&topology, partition).unwrap_or_default(),
-            false => Vec::new(),
+        let leftovers = if topology.owns_any(me, partition) {
+            self.context.replica.leftover_buckets(&topology, partition).unwrap_or_default()
+        } else {
+            Vec::new()
         };
         let buckets = topology.buckets.values();
         let buckets = buckets.filter(|bucket| leftovers.is_empty() || leftovers.contains(&bucket.id));
         let is_down = |node| self.context.peers.is_down(node);
         let owners: BTreeSet<_> =
             buckets.flat_map(|bucket| topology.replica_set(partition, bucket).recipients(&is_down)).collect();
-        let buckets: Vec<_> = match leftovers.is_empty() {
-            true => vec![None],
-            false => leftovers.iter().copied().map(Some).collect(),
-        };
+        let buckets: Vec<_> =
+            if leftovers.is_empty() { vec![None] } else { leftovers.iter().copied().map(Some).collect() };
         let mut sent = 0;
         let mut handed = Vec::new();
         for owner in &owners {

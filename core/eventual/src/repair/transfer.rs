@@ -25,24 +25,37 @@ const PULL_BYTES: u32 = 1 << 20;
 /// A key to push, with the hash of the peer's record if that is known.
 type Push = (Position, Option<RecordHash>);
 
+/// A key whose record may differ from the peer's.
+pub(super) struct DifferingKey {
+    pub(super) bucket: BucketId,
+    pub(super) key: Bytes,
+    /// Whether the peer has a record of the key.
+    pub(super) is_at_peer: bool,
+}
+
 impl Exchange {
-    /// Repairs keys whose records may differ. The flag says whether the peer has a record of the key.
+    /// Repairs keys whose records may differ.
     pub(super) async fn mend(
         &self,
         partition: PartitionId,
         peer: NodeNumber,
-        keys: &[(bool, Position)],
+        keys: &[DifferingKey],
         exchanged: &mut Exchanged,
     ) -> Result<()> {
         for keys in keys.chunks(PULL_KEYS) {
             let mut theirs = BTreeMap::new();
-            for one in keys.chunk_by(|(_, (a, _)), (_, (b, _))| a == b) {
-                let Some((_, (bucket, _))) = one.first() else { continue };
-                let there = one.iter().filter(|(there, _)| *there).map(|(_, (_, key))| key.clone()).collect();
-                theirs.extend(self.pull(partition, peer, *bucket, there, exchanged).await?);
+            for of_bucket in keys.chunk_by(|a, b| a.bucket == b.bucket) {
+                let Some(first) = of_bucket.first() else { continue };
+                let to_pull =
+                    of_bucket.iter().filter(|item| item.is_at_peer).map(|item| item.key.clone()).collect();
+                theirs.extend(self.pull(partition, peer, first.bucket, to_pull, exchanged).await?);
             }
-            let push: Vec<_> =
-                keys.iter().map(|(_, position)| (position.clone(), theirs.remove(position))).collect();
+            let mut push = Vec::with_capacity(keys.len());
+            for item in keys {
+                let position = (item.bucket, item.key.clone());
+                let their_hash = theirs.remove(&position);
+                push.push((position, their_hash));
+            }
             self.push(partition.into(), peer, &push, exchanged).await?;
         }
         Ok(())
@@ -73,7 +86,9 @@ impl Exchange {
             let Response::Page { items, more, counts, .. } = reply else {
                 return Err(Error::corrupt("unexpected answer to a request for records"));
             };
-            exchanged.unsound += u64::from(!counts);
+            if !counts {
+                exchanged.unsound += 1;
+            }
             let asked_for =
                 items.iter().all(|item| item.bucket == bucket && keys.binary_search(&item.key).is_ok());
             let last = items.last().map(|item| item.key.clone());
@@ -83,12 +98,13 @@ impl Exchange {
             self.merge_all(partition, peer, &items, &pending, exchanged).await?;
             for item in items {
                 // A slice would keep the whole response in memory.
-                fetched
-                    .insert((bucket, Bytes::copy_from_slice(&item.key)), encoding::hash_of(&item.content)?);
+                let key = Bytes::copy_from_slice(&item.key);
+                fetched.insert((bucket, key), encoding::hash_of(&item.content)?);
             }
-            match last.filter(|_| more) {
-                Some(last) => keys.retain(|key| *key > last),
-                None => keys.clear(),
+            if more && let Some(last) = last {
+                keys.retain(|key| *key > last);
+            } else {
+                keys.clear();
             }
         }
         Ok(fetched)
@@ -165,7 +181,10 @@ impl Exchange {
                 }
                 Delivery::Stale(_) if is_repeated => return Err(too_slow(peer)),
                 // The peer's clock may be ahead. Read the records again, and stamp them with its time.
-                Delivery::Stale(now) => (heard, is_repeated) = (now, true),
+                Delivery::Stale(now) => {
+                    heard = now;
+                    is_repeated = true;
+                }
             }
             self.wait_for_rate_limit(peer, cost).await;
         }
@@ -189,8 +208,11 @@ impl Exchange {
             let differs = |ours: &Bytes| theirs.is_none() || *theirs != encoding::hash_of(ours).ok();
             let ours = replica.read(copy, *bucket, key)?.filter(differs);
             let route = route(copy.partition, *bucket, epoch);
-            if let Some(batch) = ours.and_then(|ours| batcher.add(route, captured, key.clone(), ours)) {
-                return Ok(Some((batch, keys.split_at(index).1)));
+            if let Some(ours) = ours
+                && let Some(batch) = batcher.add(route, captured, key.clone(), ours)
+            {
+                let (_, remaining) = keys.split_at(index);
+                return Ok(Some((batch, remaining)));
             }
             if (index + 1) % LOOKUPS_MAX == 0 {
                 self.rest(began).await;

@@ -71,7 +71,8 @@ impl Exchange {
             let page = self.context.replica.page(&query)?;
             let mut ours = Vec::with_capacity(page.items.len());
             for item in page.items {
-                ours.push(((item.bucket, item.key), encoding::hash_of(&item.record)?.0.to_be_bytes()));
+                let hash = encoding::hash_of(&item.record)?;
+                ours.push(((item.bucket, item.key), hash.0.to_be_bytes()));
             }
             self.rest(began).await;
             let Some((first, _)) = ours.first() else { return Ok(exchanged.pushed) };
@@ -82,13 +83,17 @@ impl Exchange {
             let theirs: BTreeMap<Position, Bytes> =
                 theirs.into_iter().map(|item| ((item.bucket, item.key), item.content)).collect_map();
             // The last position that both pages cover, or `None` for the end.
-            let our_last = ours.last().filter(|_| page.more).map(|(last, _)| last.clone());
-            after = our_last.into_iter().chain(their_last).min();
+            let our_last = if page.more { ours.last().map(|(last, _)| last.clone()) } else { None };
+            after = match (our_last, their_last) {
+                (Some(our_last), Some(their_last)) => Some(our_last.min(their_last)),
+                (last, None) | (None, last) => last,
+            };
             let topology = self.topology()?;
             let is_lacking = |(position, hash): &(Position, [u8; 16])| {
+                let (bucket, _) = position;
                 let owns = |settings| topology.owners(copy.partition, settings).contains(&owner);
                 after.as_ref().is_none_or(|last| position <= last)
-                    && topology.buckets.get(&position.0).is_some_and(owns)
+                    && topology.buckets.get(bucket).is_some_and(owns)
                     && theirs.get(position).is_none_or(|theirs| theirs[..] != hash[..])
             };
             let lacking: Vec<_> =
@@ -120,8 +125,10 @@ impl Exchange {
         else {
             return Err(Error::corrupt("unexpected answer to a request for a page"));
         };
-        exchanged.unsound += u64::from(!counts);
-        let last = items.last().filter(|_| more).map(|item| (item.bucket, item.key.clone()));
+        if !counts {
+            exchanged.unsound += 1;
+        }
+        let last = if more { items.last().map(|item| (item.bucket, item.key.clone())) } else { None };
         let reached = last.as_ref().map(|(bucket, key)| position(*bucket, key));
         if more && !reached.is_some_and(|reached| reached > from || inclusive && reached == from) {
             return Err(Error::corrupt("a page that makes no progress"));

@@ -198,10 +198,10 @@ impl Replica {
             (CopyRole::Owner, None) => return Ok(Confirmation::Differs),
             (CopyRole::Owner, Some(bytes)) => decode(&bytes)?,
         };
-        match record.hash() == settled.hash {
-            true => Ok(yes_if(self.agrees(settled, &record))),
-            false => Ok(Confirmation::Differs),
+        if record.hash() != settled.hash {
+            return Ok(Confirmation::Differs);
         }
+        Ok(yes_if(self.agrees(settled, &record)))
     }
 
     /// Like `confirms`, for a fallback node after the wait: once its clock has passed the confirmation, it

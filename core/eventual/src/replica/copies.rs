@@ -39,8 +39,10 @@ impl CopyRole {
         if topology.owners(partition, bucket).contains(&node) {
             return Some(Self::Owner);
         }
-        (sloppy && topology.replica_set(partition, bucket).fallbacks().contains(&node))
-            .then_some(Self::Fallback)
+        if sloppy && topology.replica_set(partition, bucket).fallbacks().contains(&node) {
+            return Some(Self::Fallback);
+        }
+        None
     }
 }
 
@@ -240,7 +242,10 @@ impl Copies {
     ) -> Result<()> {
         // Writers hold this lock shared: none is active now, and later ones find no copy.
         let mut slot = self.slot(partition)?.change();
-        let Some(state) = slot.held.filter(|_| may_go()) else { return Ok(()) };
+        let Some(state) = *slot.held else { return Ok(()) };
+        if !may_go() {
+            return Ok(());
+        }
         end(engine, NAME_PREFIX, partition, &state)?;
         slot.set(None);
         Ok(())
@@ -307,8 +312,13 @@ pub(super) fn store(
     state: &CopyState,
     ending: bool,
 ) -> Result<()> {
-    let mut flags = if state.recovering { FLAG_RECOVERING } else { 0 };
-    flags |= if ending { FLAG_ENDING } else { 0 };
+    let mut flags = 0;
+    if state.recovering {
+        flags |= FLAG_RECOVERING;
+    }
+    if ending {
+        flags |= FLAG_ENDING;
+    }
     let mut value = BytesMut::with_capacity(18);
     value.put_u8(VERSION);
     value.put_u8(flags);

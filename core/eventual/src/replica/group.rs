@@ -53,24 +53,31 @@ impl Replica {
         records: &[(Bytes, Bytes)],
         captured: Time,
     ) -> Result<Vec<usize>, Refusal> {
-        let all = || Ok((0..records.len()).collect());
-        let [(first, _), .., (last, _)] = records else { return all() };
+        let all_indexes = || Ok((0..records.len()).collect());
+        let [(first, _), .., (last, _)] = records else { return all_indexes() };
         self.clock.check_age(captured)?;
         let open = self.open_copy(partition.into())?;
         let generation = open.state.generation;
         let from = data_key(partition, generation, bucket, first);
         let to = after(&data_key(partition, generation, bucket, last));
         let stored = || {
-            let page = self.engine.scan(&from, &to, records.len() / 2, STORED_BYTES_MAX);
-            let items = page.ok().filter(|page| !page.more)?.items.into_iter();
-            Some(items.map(|(key, _)| key.slice(DATA_PREFIX_BYTES..)).collect::<BTreeSet<_>>())
+            let page = self.engine.scan(&from, &to, records.len() / 2, STORED_BYTES_MAX).ok()?;
+            if page.more {
+                return None;
+            }
+            Some(
+                page.items
+                    .into_iter()
+                    .map(|(key, _)| key.slice(DATA_PREFIX_BYTES..))
+                    .collect::<BTreeSet<_>>(),
+            )
         };
         // The first scan does the disk reads, so that no writer waits for them. It is slow if it passes many
         // deleted keys.
         let is_sorted = records.is_sorted_by(|(a, _), (b, _)| a < b);
         let limit = self.env.deadline(STORED_TIME_MAX);
         if !is_sorted || self.engine.is_slow() || stored().is_none() || limit.passed() {
-            return all();
+            return all_indexes();
         }
         // In ascending order, to prevent deadlocks.
         let numbers: BTreeSet<_> = records.iter().map(|(key, _)| stripe_of(bucket, key)).collect();
@@ -78,7 +85,7 @@ impl Replica {
         let mut stripes: BTreeMap<_, _> = numbers.into_iter().filter_map(lock).collect_map();
         self.retired.check(bucket)?;
         self.clock.check_age(captured)?;
-        let Some(stored) = stored() else { return all() };
+        let Some(stored) = stored() else { return all_indexes() };
         let mut changes = Vec::with_capacity(records.len());
         let mut others = Vec::new();
         for (index, (key, record)) in records.iter().enumerate() {
@@ -96,8 +103,9 @@ impl Replica {
         let _entered = self.trees.enter(partition)?;
         match self.write_all(&changes) {
             // A full disk may still accept some of them.
-            Err(error) if error.kind() == ErrorKind::StorageFull => all(),
-            written => Ok(written.map(|_| others)?),
+            Err(error) if error.kind() == ErrorKind::StorageFull => all_indexes(),
+            Err(error) => Err(error.into()),
+            Ok(_) => Ok(others),
         }
     }
 
@@ -131,7 +139,10 @@ impl Replica {
     /// Takes the locks for a write to an existing copy of an owner. Never waits, because the holder of a lock may
     /// wait for another lock of the group.
     fn try_lock(&self, mint: &Mint) -> Option<Locks<'_>> {
-        let partition = Some(mint.copy.partition).filter(|_| mint.copy.role == CopyRole::Owner)?;
+        if mint.copy.role != CopyRole::Owner {
+            return None;
+        }
+        let partition = mint.copy.partition;
         Some(Locks {
             open: OpenCopy::of_owner(self.copies.try_hold(partition)?)?,
             _stripe: self.locks.stripe(mint.bucket, &mint.key).lock.try_lock()?,
@@ -149,11 +160,13 @@ impl Replica {
             after: Some(&minted.record),
         });
         match self.write_all(&changes.collect::<Vec<_>>()) {
-            Ok(lsn) => results.extend(group.drain(..).map(|one| Ok(Minted { lsn, ..one.minted }))),
+            Ok(lsn) => results.extend(group.drain(..).map(|pending| Ok(Minted { lsn, ..pending.minted }))),
             // A full disk may still accept some of them.
             Err(error) if error.kind() == ErrorKind::StorageFull => {
-                let unlocked: Vec<_> = group.drain(..).map(|one| one.mint).collect();
-                results.extend(unlocked.into_iter().map(|mint| self.mint(mint)));
+                let unlocked: Vec<_> = group.drain(..).map(|pending| pending.mint).collect();
+                for mint in unlocked {
+                    results.push(self.mint(mint));
+                }
             }
             Err(error) => results.extend(group.drain(..).map(|_| Err(error.clone().into()))),
         }
@@ -169,9 +182,12 @@ impl Replica {
             let key = data_key(*partition, *generation, *bucket, key);
             batch.put(key, after.cloned().unwrap_or_default());
         }
-        let slots: Vec<_> = changes.iter().map(|one| self.unsynced.begin(one.bucket, one.key)).collect();
+        let slots: Vec<_> =
+            changes.iter().map(|change| self.unsynced.begin(change.bucket, change.key)).collect();
         let lsn = self.engine.apply(batch).inspect_err(|error| {
-            changes.iter().for_each(|change| self.write_failed(change.partition, error));
+            for change in changes {
+                self.write_failed(change.partition, error);
+            }
         })?;
         self.unsynced.note_written(lsn);
         for (change, mut slot) in changes.iter().zip(slots) {

@@ -26,7 +26,8 @@ impl Replica {
             let settings = topology.buckets.get(&bucket);
             settings.is_some_and(|settings| !topology.owners(partition, settings).contains(&self.number()))
         };
-        Some(self.trees.summaries(partition, is_leftover)?.into_iter().map(|tree| tree.bucket).collect())
+        let trees = self.trees.summaries(partition, is_leftover)?;
+        Some(trees.into_iter().map(|tree| tree.bucket).collect())
     }
 
     /// Gives a copy a new actor number. Call this before it forgets anything, so that no dot is issued twice.
@@ -59,7 +60,10 @@ impl Replica {
         for item in &page.items {
             self.forget_one(Target { copy, bucket, key: &item.key })?;
         }
-        Ok(page.items.into_iter().next_back().map(|item| item.key).filter(|_| page.more))
+        if !page.more {
+            return Ok(None);
+        }
+        Ok(page.items.last().map(|item| item.key.clone()))
     }
 
     fn forget_one(&self, target: Target<'_>) -> Result<(), Refusal> {

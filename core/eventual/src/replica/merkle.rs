@@ -120,9 +120,16 @@ impl Tree {
             *leaf = leaf.wrapping_add(change);
         }
         self.total = self.total.wrapping_add(change);
-        let keys = (self.keys + u64::from(after.is_some())).checked_sub(u64::from(before.is_some()));
-        self.keys = keys.unwrap_or(0);
-        keys.is_some()
+        if after.is_some() {
+            self.keys += 1;
+        }
+        if before.is_some() {
+            if self.keys == 0 {
+                return false;
+            }
+            self.keys -= 1;
+        }
+        true
     }
 
     /// The sum over a region, which must not be deeper than the tree's leaves.
@@ -159,7 +166,9 @@ impl Tree {
         let mut bytes = Vec::with_capacity(9 + 16 * self.leaves.len());
         bytes.put_u8(self.bits);
         bytes.put_u64_le(self.keys);
-        self.leaves.iter().for_each(|leaf| bytes.put_u128_le(*leaf));
+        for leaf in &self.leaves {
+            bytes.put_u128_le(*leaf);
+        }
         bytes
     }
 

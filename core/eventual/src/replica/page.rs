@@ -204,7 +204,7 @@ impl PageListing {
         let items_max = share(u32::try_from(query.items_max).unwrap_or(u32::MAX), copies.len());
         let items_max = (items_max as usize).saturating_add(1).min(PIECE_ITEMS);
         let bytes_max = query.bytes_max.saturating_add(query.bytes_max / 4) / copies.len().max(1);
-        let chunk = (items_max, bytes_max.min(SCAN_BYTES_MAX));
+        let chunk = ChunkLimits { items_max, bytes_max: bytes_max.min(SCAN_BYTES_MAX) };
         let source = |(id, copy): &(CopyId, CopyState)| Source::new(query, *id, copy.generation, chunk);
         Self {
             sources: copies.iter().filter_map(source).collect(),
@@ -228,7 +228,7 @@ impl PageListing {
             if let Some(key) = source.next_key(replica)? {
                 self.keys.push(key, self.opened);
             }
-            keys += source.chunk.0;
+            keys += source.chunk.items_max;
             self.opened += 1;
         }
         while let Some((_, index)) = self.keys.first() {
@@ -245,7 +245,8 @@ impl PageListing {
             source.taken += 1;
             if source.items.is_empty() {
                 let merged = self.page.items.len();
-                source.chunk.0 = refill(source.taken, merged, self.items_max - merged).min(PIECE_ITEMS);
+                source.chunk.items_max =
+                    refill(source.taken, merged, self.items_max - merged).min(PIECE_ITEMS);
             }
             let following = source.next_key(replica)?;
             let (Some(key), Some((parts, record))) = (self.keys.replace_first(following), item) else {
@@ -285,10 +286,9 @@ impl PageListing {
         }
         // The page must not show records that a crash would lose.
         if replica.engine.write_buffered().is_err() {
-            self.page
-                .items
-                .iter()
-                .try_for_each(|item| replica.unsynced.write_log_of(item.bucket, &item.key))?;
+            for item in &self.page.items {
+                replica.unsynced.write_log_of(item.bucket, &item.key)?;
+            }
         }
         Ok(self.page)
     }
@@ -318,11 +318,11 @@ impl Replica {
         regions: &BTreeSet<Region>,
         after: &Bytes,
     ) -> Result<RegionPage> {
-        let after = (!after.is_empty()).then(|| (bucket, after.clone()));
+        let after = if after.is_empty() { None } else { Some((bucket, after.clone())) };
         let query = PageQuery::of(partition, after, REGION_ITEMS, REGION_BYTES);
         let page = self.page(&PageQuery { bucket: Some(bucket), ..query })?;
         let bits = regions.first().map_or(0, |region| region.bits);
-        let until = page.items.last().map(|item| item.key.clone()).filter(|_| page.more);
+        let until = if page.more { page.items.last().map(|item| item.key.clone()) } else { None };
         let mut found = RegionPage { until, ..RegionPage::default() };
         for item in page.items {
             found.bytes += item.key.len() + item.record.len();
@@ -334,12 +334,18 @@ impl Replica {
     }
 }
 
+/// The most items and bytes to read at once.
+#[derive(Clone, Copy)]
+struct ChunkLimits {
+    items_max: usize,
+    bytes_max: usize,
+}
+
 /// One copy's part of a page, read from the engine in chunks.
 struct Source {
     from: Bytes,
     to: Bytes,
-    /// The most items and bytes to read at once.
-    chunk: (usize, usize),
+    chunk: ChunkLimits,
     /// Items that have been read but not returned yet. The first one's key is taken. Large records are read
     /// again when returned.
     items: VecDeque<(DataKey, Option<Bytes>)>,
@@ -349,7 +355,7 @@ struct Source {
 }
 
 impl Source {
-    fn new(query: &PageQuery, copy: CopyId, generation: CopyNumber, chunk: (usize, usize)) -> Option<Self> {
+    fn new(query: &PageQuery, copy: CopyId, generation: CopyNumber, chunk: ChunkLimits) -> Option<Self> {
         let partition = copy.partition;
         let Bounds { mut from, mut to } = match query.bucket {
             None => copy_bounds(partition, generation),
@@ -371,7 +377,7 @@ impl Source {
     /// Takes the key of the first item. Reads more items if necessary.
     fn next_key(&mut self, replica: &Replica) -> Result<Option<Bytes>> {
         if self.items.is_empty() && !self.exhausted {
-            let (items_max, bytes_max) = self.chunk;
+            let ChunkLimits { items_max, bytes_max } = self.chunk;
             let page = replica.engine.scan_small(&self.from, &self.to, items_max, bytes_max)?;
             if let Some((last, _)) = page.items.last() {
                 self.from = after(last);

@@ -422,7 +422,9 @@ impl Replica {
         if let Some(after) = change.after {
             self.gc_schedule.note(change.partition, after);
             // Records have no order, so watchers read the key in any case.
-            self.sessions.iter().for_each(|all| all.changed(change.bucket, Time::MAX, [change.key]));
+            if let Some(sessions) = &self.sessions {
+                sessions.changed(change.bucket, Time::MAX, [change.key]);
+            }
         }
     }
 

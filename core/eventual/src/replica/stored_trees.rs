@@ -8,8 +8,7 @@ use std::collections::BTreeMap;
 use bytes::{Buf, BufMut, Bytes};
 
 use super::merkle::Tree;
-use super::trees::Forest;
-use super::trees::Trees;
+use super::trees::{Forest, SealedForest, Trees};
 use ringkeep_base::CollectMap;
 use ringkeep_base::error::{ErrorKind, Result};
 use ringkeep_base::ids::{BucketId, CopyNumber, PartitionId};
@@ -32,7 +31,7 @@ impl Trees {
     /// # Errors
     /// Errors of the engine. The next start rebuilds missing trees.
     pub fn store(&self, engine: &dyn Engine) -> Result<()> {
-        for (partition, generation, forest) in self.seal() {
+        for SealedForest { partition, generation, forest } in self.seal() {
             // The main entry comes last: its number of parts shows that nothing is missing.
             let mut parts: u32 = 0;
             for (bucket, tree) in &forest {
@@ -71,8 +70,9 @@ pub(super) fn take(
             // Unreadable parts cannot be listed. Delete each copy's main entry, without which its parts are
             // ignored.
             let mut batch = Batch::new();
-            (0..partitions)
-                .for_each(|partition| batch.delete(meta_key(&format!("{NAME_PREFIX}{partition:05}"))));
+            for partition in 0..partitions {
+                batch.delete(meta_key(&format!("{NAME_PREFIX}{partition:05}")));
+            }
             engine.apply(batch)?;
             Ok(BTreeMap::new())
         }
@@ -111,14 +111,9 @@ fn read(key: &Bytes, value: &Bytes, parts: &mut StoredTreeParts, expected: &mut 
     let name =
         key.get(1 + NAME_PREFIX.len()..).and_then(|name| std::str::from_utf8(name).ok()).unwrap_or_default();
     let mut numbers = name.split('/').map(str::parse::<u32>);
-    let partition = numbers.next();
-    let bucket = numbers.next();
-    let Some(partition) =
-        partition.and_then(std::result::Result::ok).and_then(|p| u16::try_from(p).ok()).map(PartitionId)
-    else {
-        return;
-    };
-    let Some(Ok(bucket)) = bucket.map(|bucket| bucket.map(BucketId)) else {
+    let Some(Ok(partition)) = numbers.next() else { return };
+    let Ok(partition) = u16::try_from(partition).map(PartitionId) else { return };
+    let Some(Ok(bucket)) = numbers.next() else {
         let mut value = value.clone();
         if value.len() == 13 && value.get_u8() == VERSION {
             parts.insert(partition, (CopyNumber(value.get_u64()), BTreeMap::new()));
@@ -126,9 +121,11 @@ fn read(key: &Bytes, value: &Bytes, parts: &mut StoredTreeParts, expected: &mut 
         }
         return;
     };
-    if let (Some((_, buckets)), Some(left)) = (parts.get_mut(&partition), expected.get_mut(&partition)) {
-        buckets.entry(bucket).or_default().extend_from_slice(value);
-        *left = left.wrapping_sub(1);
+    if let Some((_, buckets)) = parts.get_mut(&partition)
+        && let Some(missing) = expected.get_mut(&partition)
+    {
+        buckets.entry(BucketId(bucket)).or_default().extend_from_slice(value);
+        *missing = missing.wrapping_sub(1);
     }
 }
 

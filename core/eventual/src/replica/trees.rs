@@ -68,6 +68,13 @@ struct Build {
     forest: Forest,
 }
 
+/// The final trees of one copy.
+pub(super) struct SealedForest {
+    pub(super) partition: PartitionId,
+    pub(super) generation: CopyNumber,
+    pub(super) forest: Forest,
+}
+
 /// A summary of one bucket's tree.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct TreeSummary {
@@ -135,7 +142,11 @@ impl Trees {
 
     /// Like `enter`, but returns `None` instead of waiting or failing.
     pub(super) fn try_enter(&self, partition: PartitionId) -> Option<RwLockReadGuard<'_, ()>> {
-        self.slot(partition)?.gate.try_read().filter(|_| !self.sealed.load(Ordering::Acquire))
+        let gate = self.slot(partition)?.gate.try_read()?;
+        if self.sealed.load(Ordering::Acquire) {
+            return None;
+        }
+        Some(gate)
     }
 
     /// Updates the trees with a change that the engine has applied.
@@ -144,11 +155,8 @@ impl Trees {
         let mut state = slot.state.lock();
         state.meet(change.generation);
         let followed = state.follow(change).unwrap_or(false);
-        let crowded = state
-            .ready
-            .as_ref()
-            .and_then(|ready| ready.get(&change.bucket))
-            .is_some_and(|tree| tree.crowded(self.bits_max));
+        let tree = state.ready.as_ref().and_then(|ready| ready.get(&change.bucket));
+        let crowded = tree.is_some_and(|tree| tree.crowded(self.bits_max));
         if !followed {
             state.ready = None;
             state.build = None;
@@ -187,22 +195,25 @@ impl Trees {
         let _alone = slot.gate.write();
         remove()?;
         let mut state = slot.state.lock();
-        let State { ready, build, .. } = &mut *state;
-        for forest in ready.iter_mut().chain(build.as_mut().map(|build| &mut build.forest)) {
-            forest.remove(&bucket);
+        if let Some(ready) = &mut state.ready {
+            ready.remove(&bucket);
+        }
+        if let Some(build) = &mut state.build {
+            build.forest.remove(&bucket);
         }
         Ok(())
     }
 
     /// Refuses all further writes and returns the final trees.
-    pub(super) fn seal(&self) -> Vec<(PartitionId, CopyNumber, Forest)> {
+    pub(super) fn seal(&self) -> Vec<SealedForest> {
         self.sealed.store(true, Ordering::Release);
         let mut sealed = Vec::new();
         for (number, slot) in (0..=u16::MAX).zip(&self.slots) {
             let _alone = slot.gate.write();
             let mut state = slot.state.lock();
             if let Some(forest) = state.ready.take() {
-                sealed.push((PartitionId(number), state.generation, forest));
+                let partition = PartitionId(number);
+                sealed.push(SealedForest { partition, generation: state.generation, forest });
             }
         }
         sealed
@@ -322,10 +333,8 @@ impl State {
             right &= count(ready, change.bucket, change.key, before, after);
         }
         if let Some(build) = &mut self.build
-            && build
-                .cursor
-                .as_ref()
-                .is_some_and(|(bucket, key)| (change.bucket, change.key) <= (*bucket, key))
+            && let Some((bucket, key)) = &build.cursor
+            && (change.bucket, change.key) <= (*bucket, key)
         {
             right &= count(&mut build.forest, change.bucket, change.key, before, after);
         }
@@ -351,9 +360,8 @@ impl Replica {
         if let Some(mut state) = self.trees.ready(partition, open.state)
             && let Some(forest) = &mut state.ready
         {
-            forest
-                .entry(bucket)
-                .or_insert_with(|| Tree::new(Tree::bits_for(keys).min(BUILD_BITS).min(self.trees.bits_max)));
+            let bits = Tree::bits_for(keys).min(BUILD_BITS).min(self.trees.bits_max);
+            forest.entry(bucket).or_insert_with(|| Tree::new(bits));
         }
     }
 
@@ -365,15 +373,13 @@ impl Replica {
         let Some(held) = self.trees.held(partition) else { return Ok(None) };
         let (Some(copy), Some(slot)) = (*held, self.trees.slot(partition)) else { return Ok(None) };
         let _alone = slot.gate.write();
-        let (from, build) = {
+        let mut build = {
             let mut state = slot.state.lock();
             state.meet(copy.generation);
-            let build = state.build.take().unwrap_or_default();
-            (build.cursor.clone(), build)
+            state.build.take().unwrap_or_default()
         };
         // Writers wait at the gate, so the build can be taken out of its slot.
-        let page = self.page(&PageQuery::of(partition, from, STEP_ITEMS, STEP_BYTES))?;
-        let mut build = build;
+        let page = self.page(&PageQuery::of(partition, build.cursor.clone(), STEP_ITEMS, STEP_BYTES))?;
         let mut state = slot.state.lock();
         let mut bytes = 0;
         for item in page.items {
@@ -385,7 +391,9 @@ impl Replica {
             state.build = Some(build);
             return Ok(Some(bytes));
         }
-        build.forest.values_mut().for_each(|tree| tree.fit(self.trees.bits_max));
+        for tree in build.forest.values_mut() {
+            tree.fit(self.trees.bits_max);
+        }
         state.ready = Some(build.forest);
         self.trees.built.fetch_add(1, Ordering::Relaxed);
         Ok(None)
@@ -426,8 +434,9 @@ impl Replica {
 impl Build {
     /// Adds a scanned key. The previous tree, if known, tells how large the new one must be.
     fn add(&mut self, bucket: BucketId, key: Bytes, hash: RecordHash, known: Option<&Forest>) {
-        if self.cursor.as_ref().is_some_and(|(last, _)| *last != bucket)
-            && let Some(done) = self.cursor.as_ref().and_then(|(last, _)| self.forest.get_mut(last))
+        if let Some((last_bucket, _)) = &self.cursor
+            && *last_bucket != bucket
+            && let Some(done) = self.forest.get_mut(last_bucket)
         {
             done.fit(BITS_MAX);
         }

@@ -132,7 +132,10 @@ impl Unsynced {
     /// The same for everything read so far.
     #[must_use]
     pub fn of_all(&self) -> Option<Lsn> {
-        let stats = self.reads_wait().then(|| self.engine.stats())?;
+        if !self.reads_wait() {
+            return None;
+        }
+        let stats = self.engine.stats();
         (stats.applied > stats.synced).then_some(stats.applied)
     }
 

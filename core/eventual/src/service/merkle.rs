@@ -54,19 +54,23 @@ impl ReplicaService {
         let replica = &self.context.replica;
         let response = match request {
             MerkleRequest::Roots { epoch, from, roots } => {
-                let current = |partition: PartitionId| self.checks.stale(epoch, Some(partition)).is_none();
-                let states = roots.iter().map(|root| match current(root.partition) {
-                    true => self.compare_root(replica, &topology, from, root, peer),
-                    false => Ok(RootState { equal: false, known: false, counts: false }),
-                });
-                MerkleResponse::Roots { now: replica.clock.now(), states: states.collect::<Result<_>>()? }
+                let now = replica.clock.now();
+                let mut states = Vec::with_capacity(roots.len());
+                for root in &roots {
+                    if self.checks.stale(epoch, Some(root.partition)).is_some() {
+                        states.push(RootState { equal: false, known: false, counts: false });
+                    } else {
+                        states.push(self.compare_root(replica, &topology, from, root, peer)?);
+                    }
+                }
+                MerkleResponse::Roots { now, states }
             }
             MerkleRequest::Trees { partition, .. } => trees(replica, &topology, partition),
             MerkleRequest::Sums { regions, parts_bits, .. } => sums(replica, &regions, parts_bits)?,
             MerkleRequest::Leaves { regions, after, .. } => self.leaves(&regions, after).await?,
             MerkleRequest::Records { partition, bucket, bytes_max, keys, .. } => {
                 let read =
-                    move |replica: &Replica| records(replica, (partition, bucket), &keys, bytes_max as usize);
+                    move |replica: &Replica| records(replica, partition, bucket, &keys, bytes_max as usize);
                 let began = self.context.env.now();
                 let found = replica.read_off_thread(read).await;
                 self.context.throttle.rest(began).await;
@@ -121,7 +125,9 @@ impl ReplicaService {
         // Read before the root: if the copy recovers in between, it is reported as not recovered.
         let counts = replica.counts(root.partition);
         let sum = replica.trees.root(root.partition, |bucket| shared.contains(&bucket));
-        if let (Some(peer), true) = (peer, root.counts) {
+        if root.counts
+            && let Some(peer) = peer
+        {
             self.scheduler.heard_of_sound_copy(root.partition, peer);
         }
         let known = sum.is_some() && !shared.is_empty();
@@ -154,10 +160,10 @@ fn checked(regions: &Regions) -> Result<Vec<Region>> {
 
 fn sums(replica: &Replica, named: &Regions, parts_bits: u8) -> Result<MerkleResponse> {
     let regions = checked(named)?;
-    let further =
-        parts_bits.checked_sub(named.bits).filter(|further| *further <= 8 && parts_bits <= BITS_MAX);
-    let parts = further.map(|further| regions.len() << further).filter(|parts| *parts <= REGIONS_MAX);
-    if parts.is_none() {
+    let further = parts_bits.checked_sub(named.bits);
+    let is_within_limits = parts_bits <= BITS_MAX
+        && further.is_some_and(|further| further <= 8 && (regions.len() << further) <= REGIONS_MAX);
+    if !is_within_limits {
         let bits = named.bits;
         let count = regions.len();
         return Err(Error::invalid(format!("sums of {count} regions of {bits} bits by {parts_bits} bits")));
@@ -169,7 +175,8 @@ fn sums(replica: &Replica, named: &Regions, parts_bits: u8) -> Result<MerkleResp
 
 fn records(
     replica: &Replica,
-    (partition, bucket): (PartitionId, BucketId),
+    partition: PartitionId,
+    bucket: BucketId,
     keys: &[Bytes],
     bytes_max: usize,
 ) -> Result<Response> {

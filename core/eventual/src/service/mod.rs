@@ -153,7 +153,8 @@ impl ReplicaService {
                 return Ok(Response::StaleRecord { now });
             }
         };
-        self.stored(self.context.replica.engine().apply(Batch::new().buffered())?).await?;
+        let barrier = self.context.replica.engine().apply(Batch::new().buffered())?;
+        self.stored(barrier).await?;
         // A node that has copied the partition since may lack the records.
         Ok(match self.checks.current(route) {
             Ok(topology) => {
@@ -206,13 +207,13 @@ impl ReplicaService {
     /// Whether a copy counts towards read quorums. See `Coordinator::counts`.
     fn counts(&self, replica: &Replica, copy: CopyId, route: Route) -> bool {
         let topology = self.context.source.current();
-        let settings =
-            topology.as_ref().and_then(|topology| Some((topology, topology.buckets.get(&route.bucket)?)));
-        replica.counts(copy)
-            || settings.is_some_and(|(topology, settings)| {
-                copy.role == CopyRole::Owner
-                    && topology.replica_set(copy.partition, settings).is_newcomer(replica.number())
-            })
+        if replica.counts(copy) {
+            return true;
+        }
+        let Some(topology) = topology else { return false };
+        let Some(settings) = topology.buckets.get(&route.bucket) else { return false };
+        copy.role == CopyRole::Owner
+            && topology.replica_set(copy.partition, settings).is_newcomer(replica.number())
     }
 
     /// Answers a request to confirm settled keys, or carries out an order to collect them.

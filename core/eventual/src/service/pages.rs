@@ -33,9 +33,12 @@ impl ReplicaService {
             let text = "copies of this node are recovering and cannot be listed yet";
             return Err(Error::new(ErrorKind::QuorumUnavailable, text));
         }
+        let copies = match partition {
+            Some(partition) => CopySet::One(partition.into()),
+            None => self.scanned(bucket, &prefix, sloppy),
+        };
         let query = PageQuery {
-            copies: partition
-                .map_or_else(|| self.scanned(bucket, &prefix, sloppy), |one| CopySet::One(one.into())),
+            copies,
             bucket,
             after: split_position(&after)?,
             inclusive,
@@ -68,9 +71,11 @@ impl ReplicaService {
 
     /// The copies that can have the keys of a scan.
     fn scanned(&self, bucket: Option<BucketId>, prefix: &[u8], sloppy: bool) -> CopySet {
-        match self.context.source.current().and_then(|topology| topology.partition_of_prefix(bucket?, prefix))
-        {
-            _ if sloppy => CopySet::All,
+        if sloppy {
+            return CopySet::All;
+        }
+        let topology = self.context.source.current();
+        match topology.and_then(|topology| topology.partition_of_prefix(bucket?, prefix)) {
             Some(partition) => CopySet::One(partition.into()),
             None => CopySet::Owned,
         }

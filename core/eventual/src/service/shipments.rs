@@ -35,7 +35,9 @@ impl ReplicaService {
             for (owner, reply) in replies.into_iter().enumerate() {
                 match reply {
                     Ok(Response::Shipped { confirmed, .. }) => {
-                        masks.iter_mut().zip(confirmed).for_each(|(mask, has)| *mask |= (has & 1) << owner);
+                        for (mask, has) in masks.iter_mut().zip(confirmed) {
+                            *mask |= (has & 1) << owner;
+                        }
                     }
                     Ok(Response::StaleRecord { now }) => stale = stale.max(Some(now)),
                     // The sender keeps its hints and sends the records again.

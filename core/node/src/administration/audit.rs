@@ -41,7 +41,8 @@ impl AuditLog {
 
     /// Logs the outcome of an action. Actions without a name are not logged.
     pub(super) fn log<T>(&self, by: &impl Display, action: Option<String>, done: &Result<T>) {
-        let (Some(action), node) = (action, &self.node) else { return };
+        let Some(action) = action else { return };
+        let node = &self.node;
         match done {
             Ok(_) => tracing::info!(target: "ringkeep::audit", node, %by, action, "admin operation done"),
             Err(error) => {

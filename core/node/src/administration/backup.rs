@@ -93,12 +93,12 @@ pub async fn verify_backup(directory: &Path, on_progress: OnProgress<'_>) -> Res
     check_path("the backup directory", directory)?;
     let manifest = Manifest::read(directory)?;
     let mut done = 0;
-    let all = manifest.bytes();
+    let total = manifest.bytes();
     for file in &manifest.files {
         let mut summing = Summing::begin(directory, &file.path)?;
         while let read @ 1.. = summing.step()? {
             done += read;
-            on_progress(done, all);
+            on_progress(done, total);
             tokio::task::yield_now().await;
         }
         check(directory, &summing.sum(), file)?;
@@ -109,9 +109,17 @@ pub async fn verify_backup(directory: &Path, on_progress: OnProgress<'_>) -> Res
 /// A backup that fails or is canceled leaves no files.
 struct Unfinished(Option<PathBuf>);
 
+impl Unfinished {
+    fn keep(mut self) {
+        self.0 = None;
+    }
+}
+
 impl Drop for Unfinished {
     fn drop(&mut self) {
-        self.0.iter().for_each(|directory| discard(directory));
+        if let Some(directory) = &self.0 {
+            discard(directory);
+        }
     }
 }
 
@@ -143,9 +151,11 @@ impl Administration {
         prepare(&directory)?;
         let admin = Arc::clone(self);
         Ok(body(async move |progress: Progress| {
-            let on_progress = |done: u64, all: u64| {
-                progress
-                    .set(part(done, all), format!("{done} of {all} bytes are copied and have a checksum"));
+            let on_progress = |done: u64, total: u64| {
+                progress.set(
+                    part(done, total),
+                    format!("{done} of {total} bytes are copied and have a checksum"),
+                );
             };
             admin.backup(&directory, &on_progress).await.map(drop)
         }))
@@ -160,8 +170,8 @@ impl Administration {
         let has_gone = Arc::clone(&caller.0);
         let reported = Arc::clone(&progress);
         let mut work = std::pin::pin!(self.env.aside(move || {
-            admin.write_backup(&directory, &|done, all| {
-                reported.replace((done, all));
+            admin.write_backup(&directory, &|done, total| {
+                reported.replace((done, total));
                 !has_gone.load(Ordering::Acquire) && !admin.env.stopped()
             })
         }));
@@ -172,11 +182,11 @@ impl Administration {
                 ended = &mut work => break ended,
                 now = progress.wait(|now| (*now != seen).then_some(*now)) => now,
             };
-            on_progress(seen.0, seen.1);
+            let (done, total) = seen;
+            on_progress(done, total);
         };
-        let (size, mut files) =
-            ended.ok_or_else(|| Error::new(ErrorKind::Closed, "the node is closed"))??;
-        files.0 = None;
+        let (size, files) = ended.ok_or_else(|| Error::new(ErrorKind::Closed, "the node is closed"))??;
+        files.keep();
         on_progress(size.bytes, size.bytes);
         Ok(size)
     }
@@ -191,7 +201,7 @@ impl Administration {
         let number = self.serving()?.number;
         prepare(directory)?;
         // If this fails, another node may have made its backup here in the meantime.
-        self.engine.checkpoint(&data_of(directory), &|done, all| go_on(done / 2, all))?;
+        self.engine.checkpoint(&data_of(directory), &|done, total| go_on(done / 2, total))?;
         let unfinished = Unfinished(Some(directory.to_owned()));
         let clock = self.clock.now();
         let taken_ms = self.env.unix_ms();
@@ -201,7 +211,7 @@ impl Administration {
             Manifest::new(cluster, number.0, id, taken_ms, clock.0, &encode_topology(&topology));
         let files = list(directory)?;
         let mut done = 0;
-        let all = files.iter().map(|(_, bytes)| bytes).sum::<u64>();
+        let total = files.iter().map(|(_, bytes)| bytes).sum::<u64>();
         let failed = |error: Error| {
             if error.kind() != ErrorKind::Corruption {
                 return error;
@@ -217,7 +227,7 @@ impl Administration {
             let mut summing = Summing::begin(directory, &name).map_err(failed)?;
             while let read @ 1.. = summing.step().map_err(failed)? {
                 done += read;
-                if !go_on(all.midpoint(done), all) {
+                if !go_on(total.midpoint(done), total) {
                     return Err(Error::new(ErrorKind::Canceled, "the backup was canceled"));
                 }
             }
@@ -230,6 +240,6 @@ impl Administration {
 }
 
 #[expect(clippy::cast_precision_loss, reason = "a share for people")]
-fn part(done: u64, all: u64) -> f64 {
-    done as f64 / all.max(1) as f64
+fn part(done: u64, total: u64) -> f64 {
+    done as f64 / total.max(1) as f64
 }

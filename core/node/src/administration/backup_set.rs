@@ -30,24 +30,29 @@ impl Backup {
     }
 }
 
+struct OwnerCount {
+    total: usize,
+    backed_up: usize,
+}
+
 /// Counts the owners of a partition in the newest backup, and those of them that were backed up as owners.
 fn owners(
     backups: &[Backup],
     there: &Topology,
     partition: PartitionId,
     bucket: &BucketSettings,
-) -> (usize, usize) {
+) -> OwnerCount {
     let owners = there.replica_set(partition, bucket).present();
     let had = |backup: &&Backup| owners.contains(&backup.node()) && backup.has(partition, bucket);
-    (owners.len(), backups.iter().filter(had).count())
+    OwnerCount { total: owners.len(), backed_up: backups.iter().filter(had).count() }
 }
 
 /// Identifies a set of backups, whatever their order and directories.
 pub(super) fn fingerprint(backups: &[Backup]) -> u64 {
-    let one = |Backup { manifest, .. }: &Backup| {
+    let hash = |Backup { manifest, .. }: &Backup| {
         xxh3_64(format!("{} {} {}", manifest.cluster, manifest.node, manifest.clock).as_bytes())
     };
-    backups.iter().map(one).fold(0, u64::wrapping_add)
+    backups.iter().map(hash).fold(0, u64::wrapping_add)
 }
 
 /// Checks that the backups form a complete set that can be loaded into this cluster.
@@ -78,8 +83,10 @@ pub(super) fn check_set(backups: &[Backup], there: &Topology, here: &Topology) -
         ));
     }
     for partition in there.partition_ids() {
-        let missing =
-            there.buckets.values().find(|settings| owners(backups, there, partition, settings).1 == 0);
+        let missing = there
+            .buckets
+            .values()
+            .find(|settings| owners(backups, there, partition, settings).backed_up == 0);
         if let Some(settings) = missing {
             return Err(Error::invalid(format!(
                 "no backup has partition {partition} of bucket {:?}: add the backups of more nodes. If the \
@@ -96,8 +103,8 @@ pub(super) fn notes(backups: &[Backup], there: &Topology, record_age_max_ms: u64
     let mut notes = Vec::new();
     for settings in there.buckets.values() {
         let few = there.partition_ids().filter(|partition| {
-            let (owners, had) = owners(backups, there, *partition, settings);
-            had * 2 <= owners
+            let count = owners(backups, there, *partition, settings);
+            count.backed_up * 2 <= count.total
         });
         let few = few.count();
         if few > 0 {

@@ -76,13 +76,13 @@ impl Administration {
                     }
                 }
             }
-            let all = topology.members.len();
+            let total = topology.members.len();
             let done = topology.members.keys().filter(|node| swept.contains(node)).count();
-            if done == all {
+            if done == total {
                 return Ok(());
             }
             let reason = first_reason.map(|reason| format!(": {reason}")).unwrap_or_default();
-            progress.set(share(done, all), format!("{done} of {all} members have deleted it{reason}"));
+            progress.set(share(done, total), format!("{done} of {total} members have deleted it{reason}"));
             self.env.sleep(backoff.pause()).await;
         }
     }

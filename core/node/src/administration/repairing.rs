@@ -184,12 +184,12 @@ impl Administration {
             let noted = scheduler.note(bucket)?;
             let mut backoff = Backoff::from_ms(10, 250);
             loop {
-                let left = scheduler.left_of(&noted);
-                if left.is_empty() {
+                let pending = scheduler.left_of(&noted);
+                if pending.is_empty() {
                     break;
                 }
-                let detail = scheduler.why_left(&left);
-                progress.set(share(noted.len() - left.len(), noted.len()), detail);
+                let detail = scheduler.why_left(&pending);
+                progress.set(share(noted.len() - pending.len(), noted.len()), detail);
                 env.sleep(backoff.pause()).await;
             }
             if accepts_damage {
@@ -223,8 +223,8 @@ pub(super) fn no_bucket_named(name: &str) -> Error {
 
 /// A fraction from 0 to 1.
 #[expect(clippy::cast_precision_loss, reason = "a share for people")]
-pub(super) fn share(done: usize, all: usize) -> f64 {
-    if all == 0 { 1.0 } else { done as f64 / all as f64 }
+pub(super) fn share(done: usize, total: usize) -> f64 {
+    if total == 0 { 1.0 } else { done as f64 / total as f64 }
 }
 
 fn mean(repairs: &BTreeMap<NodeNumber, MemberRepair>) -> f64 {
@@ -236,9 +236,9 @@ fn mean(repairs: &BTreeMap<NodeNumber, MemberRepair>) -> f64 {
 
 /// Describes what the repair waits for: a member that does not answer, or else the first part with a detail.
 fn waits_for(repairs: &BTreeMap<NodeNumber, MemberRepair>) -> String {
-    let left: Vec<(&NodeNumber, &MemberRepair)> = repairs.iter().filter(|(_, part)| !part.done).collect();
-    let silent = left.iter().find(|(_, part)| part.silent);
-    let first = silent.or_else(|| left.iter().find(|(_, part)| !part.detail.is_empty()));
+    let pending: Vec<(&NodeNumber, &MemberRepair)> = repairs.iter().filter(|(_, part)| !part.done).collect();
+    let silent = pending.iter().find(|(_, part)| part.silent);
+    let first = silent.or_else(|| pending.iter().find(|(_, part)| !part.detail.is_empty()));
     let first = first.map(|(node, part)| format!(": n{node}: {}", part.detail)).unwrap_or_default();
-    format!("{} of {} members have compared{first}", repairs.len() - left.len(), repairs.len())
+    format!("{} of {} members have compared{first}", repairs.len() - pending.len(), repairs.len())
 }

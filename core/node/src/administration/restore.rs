@@ -32,9 +32,11 @@ use ringkeep_wire::{Ingest, Route};
 /// Number of batches in flight to owners.
 const CONCURRENCY: usize = 8;
 /// The most records and bytes that are sorted into batches at a time.
-const SORTED: (usize, usize) = (16_384, 4 << 20);
-/// Page size for reading a backup: records, and bytes.
-const PAGE: (usize, usize) = (256, 1 << 20);
+const SORT_RECORDS_MAX: usize = 16_384;
+const SORT_BYTES_MAX: usize = 4 << 20;
+/// Page size for reading a backup.
+const PAGE_RECORDS_MAX: usize = 256;
+const PAGE_BYTES_MAX: usize = 1 << 20;
 /// Block cache of each open backup, in bytes.
 const CACHE_BYTES: u64 = 4 << 20;
 /// Maximum number of retries before a restore gives up.
@@ -83,8 +85,8 @@ pub(super) async fn restore(
         core.agreement.propose(&TopologyChange::Seal, deadline).await?;
     }
     load(core, &opened, &buckets, &mut restored, on_progress).await?;
-    let strong = (&engines[..], &newest.topology);
-    Box::pin(load_strong(core, strong, &buckets, &mut restored, on_progress)).await?;
+    let engines: Vec<&dyn Engine> = opened.iter().map(|backup| &backup.engine as &dyn Engine).collect();
+    Box::pin(load_strong(core, &engines, &newest.topology, &buckets, &mut restored, on_progress)).await?;
     let engine = &core.engine;
     let barrier = engine.apply(Batch::new())?;
     engine.synced(barrier).await?;
@@ -147,15 +149,10 @@ async fn check_empty(core: &Arc<NodeCore>, here: &Topology) -> Result<()> {
         };
         let first = match bucket_settings.kind {
             Kind::Strong => core.scan_strong(&request).await?.items.first().map(|(key, _)| key.clone()),
-            Kind::Eventual => core
-                .serving()?
-                .eventual
-                .coordinator
-                .scan(&request)
-                .await?
-                .items
-                .first()
-                .map(|(key, _)| key.clone()),
+            Kind::Eventual => {
+                let page = core.serving()?.eventual.coordinator.scan(&request).await?;
+                page.items.first().map(|(key, _)| key.clone())
+            }
         };
         if let Some(key) = first {
             let remedy = match here.restoring {
@@ -250,7 +247,7 @@ async fn load(
             restored.records += merged.copies;
             bytes += merged.key.len() + merged.record.len();
             records.push(MergedRecord { bucket: *bucket, ..merged });
-            if records.len() >= SORTED.0 || bytes >= SORTED.1 {
+            if records.len() >= SORT_RECORDS_MAX || bytes >= SORT_BYTES_MAX {
                 send_all(core, std::mem::take(&mut records)).await?;
                 on_progress(restored.records, 0);
                 bytes = 0;
@@ -266,7 +263,7 @@ async fn load(
 async fn send_all(core: &NodeCore, mut records: Vec<MergedRecord>) -> Result<()> {
     let topology = current(core.topology.as_ref())?;
     // The sort is stable, so the keys of a partition stay in order.
-    records.sort_by_cached_key(|one| topology.partition_of(one.bucket, &one.key));
+    records.sort_by_cached_key(|record| topology.partition_of(record.bucket, &record.key));
     let mut batcher = Batcher::default();
     let mut batches = Vec::new();
     for MergedRecord { bucket, key, record, .. } in records {
@@ -351,7 +348,13 @@ struct Run<'a> {
     engine: &'a DiskEngine,
     unread: Option<Bounds>,
     page: std::vec::IntoIter<(Bytes, Bytes)>,
-    next: Option<((BucketId, Bytes), Bytes)>,
+    next: Option<RunEntry>,
+}
+
+struct RunEntry {
+    bucket: BucketId,
+    key: Bytes,
+    record: Bytes,
 }
 
 impl<'a> Run<'a> {
@@ -363,18 +366,21 @@ impl<'a> Run<'a> {
 
     /// Returns the current record and reads the next one.
     fn take(&mut self) -> Result<Option<Bytes>> {
-        let after_it = loop {
+        let following = loop {
             if let Some((key, record)) = self.page.next() {
                 let parts = split_data_key(&key)?;
-                break Some(((parts.bucket, parts.key), record));
+                break Some(RunEntry { bucket: parts.bucket, key: parts.key, record });
             }
             let Some(Bounds { from, to }) = self.unread.take() else { break None };
-            let page = self.engine.scan(&from, &to, PAGE.0, PAGE.1)?;
-            let last = page.items.last().filter(|_| page.more);
-            self.unread = last.map(|(last, _)| Bounds { from: after(last), to });
+            let page = self.engine.scan(&from, &to, PAGE_RECORDS_MAX, PAGE_BYTES_MAX)?;
+            if page.more
+                && let Some((last, _)) = page.items.last()
+            {
+                self.unread = Some(Bounds { from: after(last), to });
+            }
             self.page = page.items.into_iter();
         };
-        Ok(std::mem::replace(&mut self.next, after_it).map(|(_, record)| record))
+        Ok(std::mem::replace(&mut self.next, following).map(|entry| entry.record))
     }
 }
 
@@ -391,12 +397,13 @@ struct MergedRecord {
 /// Returns the lowest remaining key in the copies of a partition.
 fn next_of(runs: &mut [Run<'_>]) -> Result<Option<MergedRecord>> {
     let heads = runs.iter().filter_map(|run| run.next.as_ref());
-    let Some((bucket, key)) = heads.map(|(position, _)| position).min().cloned() else { return Ok(None) };
+    let Some((bucket, key)) = heads.map(|head| (head.bucket, &head.key)).min() else { return Ok(None) };
+    let key = key.clone();
     let mut merged = None;
     let mut copies = 0;
     for run in runs {
-        let has = run.next.as_ref().is_some_and(|(position, _)| (position.0, &position.1) == (bucket, &key));
-        if has && let Some(record) = run.take()? {
+        let has_key = run.next.as_ref().is_some_and(|head| head.bucket == bucket && head.key == key);
+        if has_key && let Some(record) = run.take()? {
             merged = encoding::merge(merged.as_ref(), &record)?.changed.or(merged);
             copies += 1;
         }

@@ -19,8 +19,13 @@ use ringkeep_store::rounds;
 use ringkeep_strong::StoredShard;
 use ringkeep_wire::strong::Transactions;
 
-/// The latest replica of each shard, with its engine and the number of backups that have one.
-type Latest<'a> = BTreeMap<ShardId, (&'a dyn Engine, StoredShard, usize)>;
+/// The latest replica of a shard.
+struct LatestReplica<'a> {
+    engine: &'a dyn Engine,
+    shard: StoredShard,
+    /// The number of backups that have a replica of the shard.
+    backups: usize,
+}
 
 /// Refuses backups that have some shard only from a node that was catching up.
 pub(super) fn check_strong(engines: &[&dyn Engine]) -> Result<()> {
@@ -36,19 +41,22 @@ pub(super) fn check_strong(engines: &[&dyn Engine]) -> Result<()> {
 /// Writes the values of all shards to this cluster, where they get new versions.
 pub(super) async fn load_strong(
     core: &Arc<NodeCore>,
-    (engines, there): (&[&dyn Engine], &Topology),
+    engines: &[&dyn Engine],
+    there: &Topology,
     buckets: &BTreeMap<BucketId, BucketId>,
     restored: &mut Restored,
     on_progress: OnProgress<'_>,
 ) -> Result<()> {
-    let mut few = 0;
-    for (id, (engine, shard, backups)) in latest(engines)? {
+    let mut few = 0_usize;
+    for (id, LatestReplica { engine, shard, backups }) in latest(engines)? {
         let Some(bucket) = buckets.get(&id.bucket) else { continue };
         let owners = there
             .buckets
             .get(&id.bucket)
             .map_or(0, |settings| there.replica_set(id.partition, settings).present().len());
-        few += usize::from(backups < majority(owners));
+        if backups < majority(owners) {
+            few += 1;
+        }
         let mut behind: Option<Bytes> = None;
         loop {
             let page = shard.read(engine, behind.as_ref())?;
@@ -59,11 +67,10 @@ pub(super) async fn load_strong(
                 let deadline = core.env.deadline(core.settings.timeout());
                 let trace = core.env.trace();
                 let request = TransactRequest::of(*bucket, transactions, deadline, trace);
-                core.transact_anywhere(&request)
-                    .await?
-                    .0
-                    .into_iter()
-                    .try_for_each(|written| written.map(drop))?;
+                let results = core.transact_anywhere(&request).await?;
+                for written in results.0 {
+                    written?;
+                }
             }
             on_progress(restored.records, 0);
         }
@@ -98,15 +105,16 @@ fn writes_of(
     Ok(rounds(&topology, bucket, &calls).into_iter().map(|round| round.transactions).collect())
 }
 
-fn latest<'a>(engines: &[&'a dyn Engine]) -> Result<Latest<'a>> {
-    let mut latest = Latest::new();
+fn latest<'a>(engines: &[&'a dyn Engine]) -> Result<BTreeMap<ShardId, LatestReplica<'a>>> {
+    let mut latest = BTreeMap::new();
     for engine in engines {
         for shard in StoredShard::list(*engine)? {
-            let known = latest.entry(shard.id).or_insert((*engine, shard, 0));
-            known.2 += 1;
-            if shard.position > known.1.position {
-                known.0 = *engine;
-                known.1 = shard;
+            let known =
+                latest.entry(shard.id).or_insert(LatestReplica { engine: *engine, shard, backups: 0 });
+            known.backups += 1;
+            if shard.position > known.shard.position {
+                known.engine = *engine;
+                known.shard = shard;
             }
         }
     }

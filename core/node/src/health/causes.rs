@@ -28,7 +28,7 @@ pub(super) fn absence_notes(
     }
     let up: Reports = up.into_iter().map(|member| (number(member), Report::default())).collect_map();
     let is_ephemeral =
-        |member: &&MemberInfo| topology.members.get(&number(member)).is_some_and(|one| one.ephemeral);
+        |member: &&MemberInfo| topology.members.get(&number(member)).is_some_and(|listed| listed.ephemeral);
     let voters = topology.voters.iter().filter(|voter| up.contains_key(voter)).count();
     let has_voters = voters >= majority(topology.voters.len());
     let command = match (absent.iter().all(is_ephemeral), has_voters) {
@@ -59,7 +59,7 @@ pub(super) fn absence_notes(
             || !MovePlanner::new(topology, &up).lost_without(number(member), true).is_empty()
         {
             format!("it is not removed, because data could be lost. Start it again; or {command}")
-        } else if !proven.iter().any(|one| one.number == number(member)) {
+        } else if !proven.iter().any(|other| other.number == number(member)) {
             "it is removed soon, unless it returns".to_owned()
         } else if live < members_min(settings) {
             "it stays a member until a new replica takes its place. Start one".to_owned()

@@ -87,7 +87,7 @@ impl NodeClock {
 
     /// How far a member's system clock is ahead of this node's, in milliseconds. `None` if unknown.
     pub(crate) fn ahead_ms(&self, node: NodeNumber) -> Option<i64> {
-        let (_, theirs) = self.state.lock().peers.at(self.env.uptime_ms()).find(|(one, _)| *one == node)?;
+        let (_, theirs) = self.state.lock().peers.at(self.env.uptime_ms()).find(|(peer, _)| *peer == node)?;
         Some(i64::try_from(i128::from(theirs) - i128::from(self.system_ms())).unwrap_or(i64::MAX))
     }
 
@@ -97,7 +97,9 @@ impl NodeClock {
         let mut state = self.state.lock();
         if let Some(neighbours) = neighbours {
             state.peers.retain(|node| neighbours.contains(&node));
-            state.suspicion_ms.take_if(|_| neighbours.is_empty());
+            if neighbours.is_empty() {
+                state.suspicion_ms = None;
+            }
         }
         self.follow_median(&mut state);
         drop(state);
@@ -124,7 +126,8 @@ impl NodeClock {
         let median_ms = state.peers.median_ms(system.unix_ms(), expected_ms, uptime_ms);
         let agrees = |(_, ms): &(NodeNumber, u64)| ms.abs_diff(median_ms) <= self.skew_ms_max;
         let peers = state.peers.at(uptime_ms).count();
-        self.trusted.follow(Some(Time::from_unix_ms(median_ms)).filter(|_| peers > 0));
+        let median = Time::from_unix_ms(median_ms);
+        self.trusted.follow(if peers > 0 { Some(median) } else { None });
         let is_wrong = system.unix_ms().abs_diff(median_ms) > self.skew_ms_max;
         if peers > 1 || !is_wrong && state.peers.at(uptime_ms).any(|peer| agrees(&peer)) {
             state.suspicion_ms = None;

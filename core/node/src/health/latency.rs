@@ -66,6 +66,12 @@ pub(crate) struct Served {
     pub(crate) from_member: bool,
 }
 
+#[derive(Debug, Default)]
+struct Histograms {
+    done: Histogram,
+    failed: Histogram,
+}
+
 /// The latencies of all operations since this node started.
 #[derive(Debug)]
 pub(crate) struct Latencies {
@@ -73,8 +79,8 @@ pub(crate) struct Latencies {
     /// Operations that take this long are logged. Zero: none.
     slow: Duration,
     pub(super) throttle: Arc<Throttle>,
-    /// Successful and failed operations, in the order of `Operation::ALL`.
-    histograms: [(Histogram, Histogram); 4],
+    /// In the order of `Operation::ALL`.
+    histograms: [Histograms; 4],
 }
 
 impl Latencies {
@@ -111,10 +117,10 @@ impl Latencies {
         result
     }
 
-    pub(crate) fn note(&self, operation: Operation, took: Duration, well: bool) {
+    pub(crate) fn note(&self, operation: Operation, took: Duration, succeeded: bool) {
         self.throttle.note_request();
-        if let Some((done, failed)) = self.histograms.get(operation as usize) {
-            if well { done.note(took) } else { failed.note(took) }
+        if let Some(Histograms { done, failed }) = self.histograms.get(operation as usize) {
+            if succeeded { done.note(took) } else { failed.note(took) }
         }
     }
 
@@ -126,7 +132,7 @@ impl Latencies {
 
     /// The latencies of each kind of operation.
     pub(super) fn by_operation(&self) -> Vec<(Operation, OperationLatency)> {
-        let read = |(done, failed): &(Histogram, Histogram)| OperationLatency {
+        let read = |Histograms { done, failed }: &Histograms| OperationLatency {
             done: done.read(),
             failed: failed.read(),
         };
@@ -135,17 +141,20 @@ impl Latencies {
 
     /// The latency histogram of all successful operations, and the number of failed ones.
     pub(crate) fn all(&self) -> (Vec<u64>, u64) {
-        let failed = self.histograms.iter().map(|(_, failed)| failed.read().count());
+        let failed = self.histograms.iter().map(|histograms| histograms.failed.read().count());
         (self.sum(&Operation::ALL), failed.sum())
     }
 
     /// The latency histogram of the successful operations of some kinds.
     fn sum(&self, operations: &[Operation]) -> Vec<u64> {
         let mut sums = Vec::new();
-        for (done, _) in operations.iter().filter_map(|operation| self.histograms.get(*operation as usize)) {
-            let done = done.read();
+        for operation in operations {
+            let Some(histograms) = self.histograms.get(*operation as usize) else { continue };
+            let done = histograms.done.read();
             sums.resize(done.counts().len(), 0);
-            sums.iter_mut().zip(done.counts()).for_each(|(sum, count)| *sum += count);
+            for (sum, count) in sums.iter_mut().zip(done.counts()) {
+                *sum += count;
+            }
         }
         sums
     }

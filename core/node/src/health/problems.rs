@@ -187,16 +187,15 @@ impl ProblemMonitor {
         }
         if let Some(topology) = self.topology.current() {
             self.add_common(&topology, &mut found);
-            found.extend(
-                self.unreachable_member(&topology).map(|text| (ProblemKind::MemberUnreachable, text)),
-            );
+            if let Some(text) = self.unreachable_member(&topology) {
+                found.insert(ProblemKind::MemberUnreachable, text);
+            }
             let lag = self.serving.get().map(|serving| serving.strong.maintenance.lag()).unwrap_or_default();
             let hints =
                 self.serving.get().map(|serving| serving.eventual.behind(&topology)).unwrap_or_default();
-            found.extend(
-                lag_text(&lag, &hints, self.time_left(lag.bytes), &topology)
-                    .map(|text| (ProblemKind::ReplicasBehind, text)),
-            );
+            if let Some(text) = lag_text(&lag, &hints, self.time_left(lag.bytes), &topology) {
+                found.insert(ProblemKind::ReplicasBehind, text);
+            }
         }
         if self.peers.pool().lacks_descriptors() {
             let text = "the process has few file descriptors left and refuses connections: raise its limit (ulimit -n)";
@@ -245,7 +244,11 @@ impl ProblemMonitor {
     fn time_left(&self, bytes: u64) -> Option<Duration> {
         let mut copying = self.copying.lock();
         let now = self.env.now();
-        *copying = copying.filter(|(most, _)| *most >= bytes).or(Some((bytes, now))).filter(|_| bytes > 0);
+        if bytes == 0 {
+            *copying = None;
+        } else if copying.is_none_or(|(most, _)| most < bytes) {
+            *copying = Some((bytes, now));
+        }
         let (most, began) = (*copying)?;
         let elapsed_ms = u64::try_from(now.saturating_duration_since(began).as_millis()).ok()?;
         elapsed_ms.saturating_mul(bytes).checked_div(most - bytes).map(Duration::from_millis)
@@ -330,25 +333,30 @@ fn lag_text(
     time_left: Option<Duration>,
     topology: &Topology,
 ) -> Option<String> {
-    let own = (lag.own > 0).then(|| format!("{} on this node", lag.own));
     let name = |number| {
         let id = topology.members.get(number).map_or("", |member| member.id.as_str());
         format!("{id} (n{number})")
     };
-    let others = lag.followers.iter().map(|(number, count)| format!("{count} on {}", name(number)));
-    let hints = hints.iter().map(|(number, count)| format!("{count} hints for {}", name(number)));
-    let places: Vec<_> = own.into_iter().chain(others).chain(hints).collect();
-    let left = match (lag.bytes / 1_000_000, time_left) {
+    let mut places = Vec::new();
+    if lag.own > 0 {
+        places.push(format!("{} on this node", lag.own));
+    }
+    for (number, count) in &lag.followers {
+        places.push(format!("{count} on {}", name(number)));
+    }
+    for (number, count) in hints {
+        places.push(format!("{count} hints for {}", name(number)));
+    }
+    if places.is_empty() {
+        return None;
+    }
+    let estimate = match (lag.bytes / 1_000_000, time_left) {
         (0, _) => String::new(),
         (megabytes, None) => format!("; about {megabytes} MB are left to copy"),
         (megabytes, Some(time)) => format!("; about {megabytes} MB and {} s are left", time.as_secs() + 1),
     };
-    (!places.is_empty()).then(|| {
-        format!(
-            "replicas are behind: {}{left}. Run \"ringkeep wait\" before you stop a node",
-            places.join(", ")
-        )
-    })
+    let places = places.join(", ");
+    Some(format!("replicas are behind: {places}{estimate}. Run \"ringkeep wait\" before you stop a node"))
 }
 
 /// Counts partitions that gain owners in a move and do not have them yet.
@@ -357,13 +365,10 @@ fn partitions_short(topology: &Topology) -> usize {
         return 0;
     }
     let is_short = |partition: &PartitionId| {
-        let owners = |bucket| {
-            (
-                topology.replica_set(*partition, bucket).present(),
-                topology.replica_set(*partition, bucket).following(),
-            )
-        };
-        topology.buckets.values().map(owners).any(|(present, next)| present.len() < next.len())
+        topology.buckets.values().any(|bucket| {
+            let replicas = topology.replica_set(*partition, bucket);
+            replicas.present().len() < replicas.following().len()
+        })
     };
     topology.partition_ids().filter(is_short).count()
 }

@@ -65,17 +65,20 @@ impl Health {
     }
 
     pub(crate) fn status(&self) -> Status {
-        let Some(topology) = self.topology.current().filter(|_| !self.topology.standing.has_left()) else {
-            return Status {
-                health: "unavailable".to_owned(),
-                available: false,
-                epoch: 0,
-                partitions: 0,
-                partitions_available: 0,
-                partitions_moving: 0,
-                members: Vec::new(),
-                notes: vec![self.membership_obstacle()],
-            };
+        let topology = match self.topology.current() {
+            Some(topology) if !self.topology.standing.has_left() => topology,
+            _ => {
+                return Status {
+                    health: "unavailable".to_owned(),
+                    available: false,
+                    epoch: 0,
+                    partitions: 0,
+                    partitions_available: 0,
+                    partitions_moving: 0,
+                    members: Vec::new(),
+                    notes: vec![self.membership_obstacle()],
+                };
+            }
         };
         let members: Vec<MemberInfo> =
             topology.members.keys().map(|number| self.member_info(&topology, *number)).collect();
@@ -179,7 +182,11 @@ impl Health {
             refusing.map(|state| state.number).collect::<Vec<_>>()
         };
         let mut refusing = self.topology.with_members(read).unwrap_or_default();
-        refusing.extend(me.filter(|_| self.problems.current().keys().any(|kind| kind.keeps_from_serving())));
+        if let Some(me) = me
+            && self.problems.current().keys().any(|kind| kind.keeps_from_serving())
+        {
+            refusing.push(me);
+        }
         refusing
     }
 
@@ -211,17 +218,18 @@ impl Health {
             })
             .unwrap_or_default();
         let own = self.problems.current();
-        let common: Vec<String> =
+        let mut notes: Vec<String> =
             own.iter().filter(|(kind, _)| kind.is_common()).map(|(_, text)| text.clone()).collect();
         if let Some(me) = self.topology.number() {
             problems.insert(me.0, shared_problems(own));
         }
-        let of = |member: &MemberInfo| {
-            let id = member.id.clone();
-            let texts = problems.get(&member.number).cloned().unwrap_or_default();
-            texts.into_iter().map(move |text| format!("{id}: {text}"))
-        };
-        common.into_iter().chain(members.iter().filter(|one| one.state != "down").flat_map(of)).collect()
+        for member in members.iter().filter(|member| member.state != "down") {
+            let Some(texts) = problems.get(&member.number) else { continue };
+            for text in texts {
+                notes.push(format!("{}: {text}", member.id));
+            }
+        }
+        notes
     }
 
     /// Checks whether every key can be read and written through this node.
@@ -240,7 +248,10 @@ impl Health {
         }
         let status = self.status();
         let is_up = |number: NodeNumber| {
-            status.members.iter().any(|one| one.number == number.0 && matches!(&*one.state, "up" | "leaving"))
+            status
+                .members
+                .iter()
+                .any(|member| member.number == number.0 && matches!(&*member.state, "up" | "leaving"))
         };
         let voters = self.topology.current().map(|topology| topology.voters.clone()).unwrap_or_default();
         let reached = voters.iter().filter(|voter| is_up(**voter)).count();
@@ -282,9 +293,10 @@ impl Health {
 
     /// Says why this node is no member.
     fn membership_obstacle(&self) -> String {
-        match self.topology.standing.has_left() {
-            true => "this node has left the cluster: it joins again at its next start".to_owned(),
-            false => self.joining.obstacle(),
+        if self.topology.standing.has_left() {
+            "this node has left the cluster: it joins again at its next start".to_owned()
+        } else {
+            self.joining.obstacle()
         }
     }
 

@@ -12,7 +12,6 @@ use super::founding::first_topology;
 use super::moves::decode_report;
 use super::paxos::{Attempt, Paxos, Voter};
 use crate::lifecycle::{NodeContext, Serving};
-use ringkeep_base::CollectMap;
 use ringkeep_base::env::{Deadline, Env};
 use ringkeep_base::error::{Error, ErrorKind, Result};
 use ringkeep_base::ids::{Epoch, NodeNumber};
@@ -94,9 +93,9 @@ impl Agreement {
                     self.decided(&value).await.map_err(|error| error.maybe_applied_if(true))?;
                 }
                 Ok(Attempt::Behind) => continue,
-                Ok(Attempt::Outbid(ballot, accepted)) => {
+                Ok(Attempt::Outbid { ballot, maybe_accepted }) => {
                     outbid = ballot;
-                    maybe_applied = maybe_applied || accepted;
+                    maybe_applied |= maybe_accepted;
                 }
                 Err(error) => {
                     // A voter that accepted the value may propose it again, whatever happens
@@ -209,17 +208,18 @@ impl Agreement {
         outbid: &mut Ballot,
     ) -> Result<()> {
         let Some(decree) = self.paxos.founding() else { return Ok(()) };
-        let voter = |((at, address), number): ((usize, &String), NodeNumber)| {
-            if at == own { Voter::Me(number) } else { Voter::Address(number, address.clone()) }
-        };
-        let voters: Vec<Voter> = addresses.iter().enumerate().zip((1..).map(NodeNumber)).map(voter).collect();
+        let mut voters = Vec::new();
+        for (number, address) in (1..).map(NodeNumber).zip(addresses) {
+            let is_own = voters.len() == own;
+            voters.push(if is_own { Voter::Me(number) } else { Voter::Address(number, address.clone()) });
+        }
         let value = |members: Vec<Member>| {
             first_topology(&self.env, &self.settings, members, false).map(|first| encode_topology(&first))
         };
         let deadline = self.env.deadline(self.settings.timeout());
         match self.paxos.attempt(decree, ballots, &voters, *outbid, deadline, value).await? {
             Attempt::Decided(value) => self.decided(&value).await?,
-            Attempt::Outbid(ballot, _) => *outbid = ballot,
+            Attempt::Outbid { ballot, .. } => *outbid = ballot,
             Attempt::Behind => {}
         }
         Ok(())
@@ -265,7 +265,9 @@ impl Agreement {
                 self.topology.learn(topology).await?;
             }
             if !self.topology.is_behind(control::epoch(learn.epoch)) {
-                learn.peers.iter().for_each(|peer| self.topology.take_peer(peer));
+                for peer in &learn.peers {
+                    self.topology.take_peer(peer);
+                }
                 self.pass_on(learn);
             }
         }
@@ -278,8 +280,9 @@ impl Agreement {
         // The previous topology may still wait for the disk.
         drop(self.topology.confirming.lock().await);
         let old = self.topology.current().filter(|old| old.epoch < control::epoch(learn.epoch));
-        let new = old.zip(learn.patch.as_ref()).and_then(|(old, patch)| patch.apply(&encode_topology(&old)));
-        new.map(|new| decode_topology(&new)).transpose()
+        let (Some(old), Some(patch)) = (old, &learn.patch) else { return Ok(None) };
+        let Some(new) = patch.apply(&encode_topology(&old)) else { return Ok(None) };
+        decode_topology(&new).map(Some)
     }
 
     /// Divides the recipients of a topology into groups, and sends it to one member of each. That member passes
@@ -362,15 +365,15 @@ impl Agreement {
     async fn until_stored(&self, next: &Topology, deadline: Deadline) -> Result<()> {
         loop {
             let confirmed = self.reach(next.voters.iter().copied(), next.epoch, deadline).await;
-            let has_it =
+            let has_stored =
                 |voter: &&NodeNumber| confirmed.get(voter).is_some_and(|theirs| theirs.epoch >= next.epoch);
-            let there = next.voters.iter().filter(has_it).count();
-            if there >= majority(next.voters.len()) {
+            let stored = next.voters.iter().filter(has_stored).count();
+            if stored >= majority(next.voters.len()) {
                 return Ok(());
             }
             if deadline.passed() {
                 let text = format!(
-                    "only {there} of {} new voters have confirmed the change. Check the members with \
+                    "only {stored} of {} new voters have confirmed the change. Check the members with \
                         `ringkeep status`",
                     next.voters.len()
                 );
@@ -393,8 +396,10 @@ impl Agreement {
         let others: Vec<Voter> = others.map(Voter::Member).collect();
         let ask = Kind::AskMoves(proto::AskMoves { epoch: Some(epoch.into()) });
         let mut replies = self.paxos.ask_voters(&others, &ask, deadline);
-        let own = |me| (me, Report { epoch, ..self.report() });
-        let mut reached: Reports = me.map(own).into_iter().collect_map();
+        let mut reached = Reports::new();
+        if let Some(me) = me {
+            reached.insert(me, Report { epoch, ..self.report() });
+        }
         while let Some((node, reply)) = replies.recv().await {
             if let Ok(Kind::MovesReply(reply)) = reply
                 && let Ok(report) = decode_report(reply)
@@ -418,7 +423,9 @@ impl Agreement {
         let closing = self.topology.standing.is_closing();
         let stored_bytes = self.topology.engine.stats().stored_bytes();
         let mut report = Report { down, missed, closing, stored_bytes, ..Report::default() };
-        serving.engines().iter().for_each(|engine| engine.report(&mut report));
+        for engine in &serving.engines() {
+            engine.report(&mut report);
+        }
         report
     }
 }

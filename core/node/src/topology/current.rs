@@ -98,7 +98,9 @@ impl NodeTopology {
         let damaged = |error: Error| Error::corrupt(format!("the stored topology: {}", error.message()));
         let stored = engine.get(&meta_key(TOPOLOGY))?;
         let stored = stored.map(|bytes| decode_topology(&bytes).map_err(damaged)).transpose()?;
-        stored.iter().try_for_each(|topology| topology.check_capabilities(capabilities))?;
+        if let Some(topology) = &stored {
+            topology.check_capabilities(capabilities)?;
+        }
         Ok(stored)
     }
 
@@ -318,7 +320,9 @@ impl NodeTopology {
         };
         // A node with a broken disk needs the addresses, too: it forwards requests to these members.
         if confirmed.as_ref().err().is_none_or(|error| error.kind() == ErrorKind::Io) {
-            reply.peers.iter().for_each(|peer| self.take_peer(peer));
+            for peer in &reply.peers {
+                self.take_peer(peer);
+            }
         }
         confirmed
     }
@@ -365,7 +369,7 @@ impl NodeTopology {
             let _fetched = topology.refresh(epoch, deadline).await;
             topology.fetching.store(false, Ordering::Release);
             let behind = topology.current().is_none_or(|current| current.epoch < epoch);
-            if let (true, Some(from)) = (behind, from) {
+            if behind && let Some(from) = from {
                 let until = topology.env.deadline(IGNORE_CLAIM_TIME);
                 topology.disbelieved.lock().insert(from, (epoch, until));
                 topology.rejections.report(

@@ -190,7 +190,7 @@ impl Joining {
 
     async fn is_among(&self, address: &str, listed: &[String]) -> bool {
         let found = self.peers.pool().resolve(address, self.env.deadline(LOOKUP_TIMEOUT)).await;
-        found.unwrap_or_default().iter().any(|one| listed.contains(one))
+        found.unwrap_or_default().iter().any(|resolved| listed.contains(resolved))
     }
 
     /// Looks up the seeds. Fails with a text if none of them gets an answer in time.
@@ -206,7 +206,8 @@ impl Joining {
                 seeds.join(", ")
             ));
         }
-        Ok(Lookup(seeds.iter().cloned().zip(found.into_iter().map(Option::unwrap_or_default)).collect()))
+        let addresses = found.into_iter().map(Option::unwrap_or_default);
+        Ok(Lookup(seeds.iter().cloned().zip(addresses).collect()))
     }
 
     /// Like `look_up`, but also fails if the seeds are one name for all replicas, and this process is none of them.
@@ -294,9 +295,9 @@ impl Joining {
             }
             return Ok(());
         }
-        let knows_one =
+        let has_cluster =
             |seed: &String| self.peers.pool().hello(seed).is_some_and(|hello| hello.cluster.is_some());
-        if self.others(lookup).iter().any(knows_one) {
+        if self.others(lookup).iter().any(has_cluster) {
             self.paxos.see_addresses(0);
             return Err("it has found one".to_owned());
         }

@@ -56,13 +56,14 @@ impl Awaited {
         now: Instant,
     ) -> BTreeSet<PartitionId> {
         self.0.retain(|node, _| held_up.contains_key(node));
-        let mut too_long =
-            |node| now.saturating_duration_since(*self.0.entry(node).or_insert(now)) >= RESTART_GRACE;
-        held_up
-            .into_iter()
-            .filter(|(node, _)| too_long(*node))
-            .flat_map(|(_, partitions)| partitions)
-            .collect()
+        let mut overdue = BTreeSet::new();
+        for (node, partitions) in held_up {
+            let since = *self.0.entry(node).or_insert(now);
+            if now.saturating_duration_since(since) >= RESTART_GRACE {
+                overdue.extend(partitions);
+            }
+        }
+        overdue
     }
 }
 
@@ -97,7 +98,8 @@ impl Moves {
     /// Drives the moves while it is this node's turn. Runs until the node closes.
     pub(crate) async fn run(self: Arc<Self>) {
         let mut proposed = self.env.now();
-        let mut seen = (Epoch::default(), self.env.now());
+        let mut seen_epoch = Epoch::default();
+        let mut seen_at = self.env.now();
         let mut awaited = Awaited::default();
         let mut backoff = BACKOFF;
         while !self.gate.is_closed() {
@@ -108,15 +110,16 @@ impl Moves {
             };
             // Starts the clock for members that have just gone missing.
             self.topology.missed();
-            if seen.0 != topology.epoch {
-                seen = (topology.epoch, self.env.now());
+            if seen_epoch != topology.epoch {
+                seen_epoch = topology.epoch;
+                seen_at = self.env.now();
             }
             let turn = self.turn(&topology);
             if turn == Some(0) && topology.with_seats_taken(&|node| self.peers.is_healthy(node)).is_some() {
                 self.fill_seats(&topology).await;
             }
-            let still = self.env.now().saturating_duration_since(seen.1);
-            if !topology.is_moving() || turn.is_none_or(|turn| still < STALL_TIMEOUT * turn) {
+            let stalled_for = self.env.now().saturating_duration_since(seen_at);
+            if !topology.is_moving() || turn.is_none_or(|turn| stalled_for < STALL_TIMEOUT * turn) {
                 self.pause(&topology, IDLE_POLL_INTERVAL).await;
                 continue;
             }
@@ -145,7 +148,7 @@ impl Moves {
                 Ok(next)
                     if step.is_some_and(|step| (step.epoch, &step.moves) == (next.epoch, &next.moves)) =>
                 {
-                    seen.0 = next.epoch;
+                    seen_epoch = next.epoch;
                 }
                 Ok(_) => {}
                 // No majority of the voters is reachable. Moves wait, and data is served as before.
@@ -283,9 +286,9 @@ pub(super) fn decode_report(reply: proto::MovesReply) -> Result<Report> {
         u16::try_from(number).map(PartitionId).map_err(fault)
     };
     let reached = |reached: Vec<proto::Reached>| {
-        let one =
+        let decode =
             |reached: proto::Reached| Ok((partition(reached.partition)?, control::epoch(reached.since)));
-        reached.into_iter().map(one).collect::<Result<_>>()
+        reached.into_iter().map(decode).collect::<Result<_>>()
     };
     Ok(Report {
         epoch: control::epoch(reply.epoch),

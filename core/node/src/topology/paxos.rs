@@ -54,8 +54,11 @@ impl Voter {
 /// The result of an attempt.
 pub(super) enum Attempt {
     Decided(Bytes),
-    /// A voter has promised this higher ballot. True if a voter may have accepted the value before.
-    Outbid(Ballot, bool),
+    /// A voter has promised this higher ballot. Another one may have accepted the value before.
+    Outbid {
+        ballot: Ballot,
+        maybe_accepted: bool,
+    },
     /// A voter had a newer topology, which is now confirmed here.
     Behind,
 }
@@ -194,7 +197,7 @@ impl Paxos {
         for (from, promise) in promises {
             match proposer.take_promise(from, promise) {
                 Step::Wait => {}
-                Step::Outbid(ballot) => return Ok(Attempt::Outbid(ballot, false)),
+                Step::Outbid(ballot) => return Ok(Attempt::Outbid { ballot, maybe_accepted: false }),
                 next => step = next,
             }
         }
@@ -238,7 +241,7 @@ impl Paxos {
             };
             match step {
                 Step::Decided(value) => return Ok(Attempt::Decided(value)),
-                Step::Outbid(ballot) => return Ok(Attempt::Outbid(ballot, true)),
+                Step::Outbid(ballot) => return Ok(Attempt::Outbid { ballot, maybe_accepted: true }),
                 Step::Wait | Step::Accept(_) => {}
             }
         }
@@ -327,7 +330,6 @@ impl Paxos {
             }
             Err(Refusal::Error(error)) => return Err(error),
         }
-        let wire = (Some(wire_decree(decree)), Some(wire_ballot(ballot)));
         let mut chain = acceptor.chain.clone();
         let reply = match value {
             None => {
@@ -338,8 +340,8 @@ impl Paxos {
                     None
                 };
                 Kind::Promise(proto::Promise {
-                    decree: wire.0,
-                    ballot: wire.1,
+                    decree: Some(wire_decree(decree)),
+                    ballot: Some(wire_ballot(ballot)),
                     promised: Some(wire_ballot(promise.promised)),
                     accepted: promise.accepted.map(|vote| proto::Vote {
                         ballot: Some(wire_ballot(vote.ballot)),
@@ -352,8 +354,8 @@ impl Paxos {
                 decode_topology(&value)?;
                 let promised = chain.accept(decree, ballot, value);
                 Kind::Accepted(proto::Accepted {
-                    decree: wire.0,
-                    ballot: wire.1,
+                    decree: Some(wire_decree(decree)),
+                    ballot: Some(wire_ballot(ballot)),
                     promised: Some(wire_ballot(promised)),
                 })
             }

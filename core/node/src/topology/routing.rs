@@ -48,10 +48,10 @@ impl TopologySource for Routing {
             if is_unstored() {
                 return Ok(());
             }
-            self.0
-                .refresh(least, deadline)
-                .await
-                .or_else(|error| if is_unstored() { Ok(()) } else { Err(error) })
+            match self.0.refresh(least, deadline).await {
+                Err(_) if is_unstored() => Ok(()),
+                refreshed => refreshed,
+            }
         })
     }
 }

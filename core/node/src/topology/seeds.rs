@@ -64,7 +64,8 @@ impl Lookup {
     pub(super) fn targets(&self) -> Vec<String> {
         let mut targets = Vec::new();
         for (seed, found) in &self.0 {
-            for target in if found.len() > 1 { found.as_slice() } else { std::slice::from_ref(seed) } {
+            let addresses = if found.len() > 1 { found.as_slice() } else { std::slice::from_ref(seed) };
+            for target in addresses {
                 if !targets.contains(target) {
                     targets.push(target.clone());
                 }
@@ -75,7 +76,8 @@ impl Lookup {
 
     /// Whether the only seed is a name for several nodes, so that it cannot be this node's own address.
     pub(super) fn is_one_name_for_several(&self) -> bool {
-        let has_several = |found: &[String], v6| found.iter().filter(|one| is_ipv6(one) == v6).count() > 1;
+        let has_several =
+            |found: &[String], v6| found.iter().filter(|address| is_ipv6(address) == v6).count() > 1;
         matches!(self.0.as_slice(), [(_, found)] if has_several(found, false) || has_several(found, true))
     }
 
@@ -85,27 +87,32 @@ impl Lookup {
     /// A text that says what is missing. Empty if the seeds contain no name.
     pub(super) fn founders(&self, own: Option<&str>, settings: &Settings) -> Result<Vec<String>, String> {
         // A node with an address of each family must count once.
-        let all = self.0.iter().flat_map(|(_, found)| found);
-        let all: BTreeSet<_> = all.filter(|one| own.is_none_or(|own| is_ipv6(own) == is_ipv6(one))).collect();
+        let found = self.0.iter().flat_map(|(_, found)| found);
+        let is_own_family = |address: &&String| own.is_none_or(|own| is_ipv6(own) == is_ipv6(address));
+        let addresses: BTreeSet<_> = found.filter(is_own_family).collect();
         let hosts = self.0.iter().filter_map(|(seed, _)| Some(parse_address(seed).ok()?.0));
         let names: Vec<_> = hosts.filter(|host| host.parse::<IpAddr>().is_err()).collect();
         let names = names.join(", ");
-        let count = all.len();
+        let count = addresses.len();
         let expect = settings.expect as usize;
-        Err(match own {
-            _ if names.is_empty() => String::new(),
-            _ if count == 0 => format!("{names} has 0 of {expect} addresses: {HINT}"),
-            None => format!("no address of {names} can be reached from listen: set listen or advertise"),
-            Some(own) if !all.iter().any(|one| *one == own) => {
-                format!("the addresses of {names} do not include this node's, {own}: {HINT}")
-            }
-            Some(_) if count < expect => {
-                format!(
-                    "{names} has {count} of {expect} addresses: start more nodes, or lower expect; {HINT}"
-                )
-            }
-            Some(_) => return Ok(all.into_iter().cloned().collect()),
-        })
+        if names.is_empty() {
+            return Err(String::new());
+        }
+        if count == 0 {
+            return Err(format!("{names} has 0 of {expect} addresses: {HINT}"));
+        }
+        let Some(own) = own else {
+            return Err(format!("no address of {names} can be reached from listen: set listen or advertise"));
+        };
+        if !addresses.iter().any(|address| *address == own) {
+            return Err(format!("the addresses of {names} do not include this node's, {own}: {HINT}"));
+        }
+        if count < expect {
+            return Err(format!(
+                "{names} has {count} of {expect} addresses: start more nodes, or lower expect; {HINT}"
+            ));
+        }
+        Ok(addresses.into_iter().cloned().collect())
     }
 }
 

@@ -34,8 +34,15 @@ pub(crate) struct Standing {
     is_leaving: AtomicBool,
     /// Whether it has left, but still forwards the operations of its application as a client.
     has_left: AtomicBool,
-    /// The members that are not up: each since when, and for how long earlier processes have missed it.
-    missed: Mutex<BTreeMap<NodeNumber, (Instant, Duration)>>,
+    /// The members that are not up.
+    missed: Mutex<BTreeMap<NodeNumber, Absence>>,
+}
+
+#[derive(Debug)]
+struct Absence {
+    since: Instant,
+    /// How long earlier processes have missed the member.
+    inherited: Duration,
 }
 
 /// Tells other members that this node is about to leave, until it is dropped.
@@ -53,7 +60,7 @@ impl Standing {
         let mut stored = engine.get(&meta_key(MISSED)).ok().flatten().unwrap_or_default();
         let mut missed = BTreeMap::new();
         while let (Ok(node), Ok(seconds)) = (stored.try_get_u32(), stored.try_get_u64()) {
-            missed.insert(NodeNumber(node), (now, Duration::from_secs(seconds)));
+            missed.insert(NodeNumber(node), Absence { since: now, inherited: Duration::from_secs(seconds) });
         }
         Self { missed: Mutex::new(missed), ..Self::default() }
     }
@@ -114,11 +121,11 @@ impl NodeTopology {
         let mut missed = self.standing.missed.lock();
         let now = self.env.now();
         let is_inherited =
-            |(since, earlier): &(Instant, Duration)| !earlier.is_zero() && now < *since + STARTUP_GRACE;
+            |absence: &Absence| !absence.inherited.is_zero() && now < absence.since + STARTUP_GRACE;
         missed.retain(|node, entry| absent.contains(node) || is_inherited(entry));
         let time = |node| {
-            let (since, earlier) = *missed.entry(node).or_insert((now, Duration::ZERO));
-            (node, earlier.saturating_add(now.saturating_duration_since(since)))
+            let absence = missed.entry(node).or_insert(Absence { since: now, inherited: Duration::ZERO });
+            (node, absence.inherited.saturating_add(now.saturating_duration_since(absence.since)))
         };
         absent.into_iter().map(time).collect_map()
     }

@@ -35,7 +35,8 @@ pub(crate) const SCORE_BYTES: usize = 8;
 /// The names that each insertion checks while some are stale. So about one in this many stays stale under load.
 const SWEPT_NAMES: u64 = 4;
 /// The most members whose names are written anew, and their bytes.
-const REBUILT_MAX: (u64, usize) = (4_096, 1 << 20);
+const REBUILT_MEMBERS_MAX: u64 = 4_096;
+const REBUILT_BYTES_MAX: usize = 1 << 20;
 
 /// An open collection. It changes nothing until `save`.
 #[derive(Debug)]
@@ -87,11 +88,18 @@ fn collect_entries(
 impl Collection {
     /// Creates an empty collection.
     pub(crate) fn new(key: &Bytes, kind: Type) -> Self {
-        let (numbers, sequence, names, pager) = Default::default();
-        let key = key.clone();
-        let expiry = Expiry::Bucket;
-        let [exists, is_changed, has_stale_names] = [false; 3];
-        Self { key, kind, expiry, exists, numbers, is_changed, has_stale_names, sequence, names, pager }
+        Self {
+            key: key.clone(),
+            kind,
+            expiry: Expiry::Bucket,
+            exists: false,
+            numbers: [0; 2],
+            is_changed: false,
+            has_stale_names: false,
+            sequence: Default::default(),
+            names: Page::default(),
+            pager: Pager::default(),
+        }
     }
 
     /// Opens the collection of a key. An absent one is empty. Fails with `WRONGTYPE` if the key has another type.
@@ -226,26 +234,33 @@ impl Collection {
 
     /// Whether a name with this value belongs to no element.
     pub(crate) fn is_stale(&mut self, cx: &mut Context<'_>, name: &[u8], value: &[u8]) -> Result<bool> {
-        Ok(self.has_stale_names && self.find(cx, &[value, name].concat())?.1.is_none())
+        if !self.has_stale_names {
+            return Ok(false);
+        }
+        let (_, found) = self.find(cx, &[value, name].concat())?;
+        Ok(found.is_none())
     }
 
     /// Replaces all names of a sorted set with those of its members, if these are few.
     pub(crate) fn rebuild_names(&mut self, cx: &mut Context<'_>) -> Result<()> {
         let length = self.len();
         let mut bytes = 0;
-        if length > REBUILT_MAX.0 {
+        if length > REBUILT_MEMBERS_MAX {
             return Ok(());
         }
         self.visit(cx.view, &(0..length), &mut |_, slot| {
             bytes += slot.key.len();
             Ok(())
         })?;
-        if bytes > REBUILT_MAX.1 {
+        if bytes > REBUILT_BYTES_MAX {
             return Ok(());
         }
-        let all = 0..self.names.len;
-        self.pager.remove(cx.view, &mut self.names, &all)?;
-        self.members(cx, 0..length)?.iter().try_for_each(|(member, score)| self.set(cx, member, score))
+        let ranks = 0..self.names.len;
+        self.pager.remove(cx.view, &mut self.names, &ranks)?;
+        for (member, score) in self.members(cx, 0..length)? {
+            self.set(cx, &member, &score)?;
+        }
+        Ok(())
     }
 
     /// Checks the next few names, and removes those that are stale.
@@ -255,9 +270,10 @@ impl Collection {
             let mut kept = 0;
             let is_last = start + SWEPT_NAMES >= self.names.len;
             for (name, value) in self.names(cx, start..start + SWEPT_NAMES)? {
-                match self.is_stale(cx, &name, &value)? {
-                    true => drop(self.unset(cx, &name)?),
-                    false => kept += 1,
+                if self.is_stale(cx, &name, &value)? {
+                    self.unset(cx, &name)?;
+                } else {
+                    kept += 1;
                 }
             }
             self.numbers[0] = if is_last { 0 } else { start + kept };
@@ -268,8 +284,9 @@ impl Collection {
     /// The value of a name.
     pub(crate) fn get(&mut self, cx: &mut Context<'_>, name: &[u8]) -> Result<Option<Bytes>> {
         cx.view.work(ENTRY_WORK + name.len())?;
-        let Some(value) = self.pager.find(cx.view, &self.names, &name_key(name))?.1 else { return Ok(None) };
-        Ok((!self.is_stale(cx, name, &value)?).then_some(value))
+        let (_, found) = self.pager.find(cx.view, &self.names, &name_key(name))?;
+        let Some(value) = found else { return Ok(None) };
+        if self.is_stale(cx, name, &value)? { Ok(None) } else { Ok(Some(value)) }
     }
 
     /// Sets the value of a name.
@@ -293,8 +310,11 @@ impl Collection {
     pub(crate) fn names(&mut self, cx: &mut Context<'_>, range: Range<u64>) -> Result<Vec<Entry>> {
         let Self { pager, names, .. } = self;
         let count = range.end.min(names.len).saturating_sub(range.start);
-        let mut entries = collect_entries(cx.view, count, |view, all| pager.visit(view, names, &range, all))?;
-        entries.iter_mut().for_each(|(key, _)| key.advance(key.len().min(HASH_BYTES)));
+        let mut entries =
+            collect_entries(cx.view, count, |view, visitor| pager.visit(view, names, &range, visitor))?;
+        for (key, _) in &mut entries {
+            key.advance(key.len().min(HASH_BYTES));
+        }
         Ok(entries)
     }
 
@@ -304,23 +324,29 @@ impl Collection {
             return self.names(cx, range);
         }
         let mut entries = self.read(cx, range)?;
-        entries.iter_mut().for_each(|(key, score)| *score = key.split_to(key.len().min(SCORE_BYTES)));
+        for (key, score) in &mut entries {
+            *score = key.split_to(key.len().min(SCORE_BYTES));
+        }
         Ok(entries)
     }
 
     /// The number of names whose hash is less.
     pub(crate) fn rank_of_hash(&mut self, cx: &mut Context<'_>, hash: u64) -> Result<u64> {
-        match u32::try_from(hash) {
-            Ok(hash) => Ok(self.pager.find(cx.view, &self.names, &hash.to_be_bytes())?.0),
-            Err(_) => Ok(self.names.len),
-        }
+        let Ok(hash) = u32::try_from(hash) else { return Ok(self.names.len) };
+        let (rank, _) = self.pager.find(cx.view, &self.names, &hash.to_be_bytes())?;
+        Ok(rank)
     }
 
     /// Appends the numbers and all entries.
     pub(crate) fn dump(&mut self, cx: &mut Context<'_>, out: &mut Vec<u8>) -> Result<()> {
-        self.numbers.into_iter().for_each(|number| put_number(out, number));
-        let is_named = matches!(self.kind, Type::Hash | Type::Set);
-        for (key, value) in if is_named { self.names(cx, 0..u64::MAX) } else { self.read(cx, 0..u64::MAX) }? {
+        for number in self.numbers {
+            put_number(out, number);
+        }
+        let entries = match self.kind {
+            Type::Hash | Type::Set => self.names(cx, 0..u64::MAX)?,
+            _ => self.read(cx, 0..u64::MAX)?,
+        };
+        for (key, value) in entries {
             account::hold(key.len() + value.len())?;
             put_bytes(out, &key);
             put_bytes(out, &value);
@@ -358,8 +384,11 @@ impl Collection {
 
     /// Moves the collection to a key without a value. Its pages stay where they are.
     pub(crate) fn rename(mut self, cx: &mut Context<'_>, key: &Bytes) -> Result<()> {
-        cx.view.delete(&std::mem::replace(&mut self.key, key.clone()))?;
-        self.pager.pages.iter().try_for_each(|pages| keep_pages(cx.view, pages, key))?;
+        cx.view.delete(&self.key)?;
+        self.key = key.clone();
+        if let Some(pages) = &self.pager.pages {
+            keep_pages(cx.view, pages, key)?;
+        }
         self.is_changed = true;
         self.save(cx)
     }
@@ -380,20 +409,24 @@ impl Collection {
                 cx.view.delete(&pages.anchor(0)?)?;
             }
         }
+        let used_pages = if is_large { pages.as_ref() } else { None };
         if self.len() == 0 && self.kind != Type::Stream {
             ringkeep_base::planted!(PoppedMembersStay if self.kind == Type::SortedSet => return Ok(()));
             // Stale names may still have pages.
-            if let Some(pages) = pages.filter(|_| is_large) {
+            if let Some(pages) = used_pages {
                 pages.release(cx.view)?;
             }
             return cx.view.delete(&self.key);
         }
         let roots = || self.sequence.iter().chain([&self.names]);
-        let mut head = self.kind.head(pages.as_ref().filter(|_| is_large), roots().map(Page::byte_len).sum());
-        for number in [if is_large { self.pager.last } else { 0 }, self.numbers[0], self.numbers[1]] {
+        let mut head = self.kind.head(used_pages, roots().map(Page::byte_len).sum());
+        let last_page = if is_large { self.pager.last } else { 0 };
+        for number in [last_page, self.numbers[0], self.numbers[1]] {
             put_number(&mut head, number);
         }
-        roots().for_each(|root| root.encode(&mut head));
+        for root in roots() {
+            root.encode(&mut head);
+        }
         cx.view.put(&self.key, head.into(), self.expiry)?;
         self.signal(cx)
     }
@@ -426,7 +459,8 @@ fn new_pages(view: &mut dyn View, key: &Bytes) -> Result<Pages> {
     while !view.range(&pages.anchor(0)?, &pages.anchor(u64::MAX)?, 1)?.is_empty() {
         pages.id += 1;
     }
-    keep_pages(view, &pages, key).map(|()| pages)
+    keep_pages(view, &pages, key)?;
+    Ok(pages)
 }
 
 fn keep_pages(view: &mut dyn View, pages: &Pages, owner: &[u8]) -> Result<()> {
@@ -448,7 +482,9 @@ pub(crate) fn collect(view: &mut dyn View, call: &Call) -> Done {
     } else {
         let found = view.range(&pages.page(0)?, &pages.page(u64::MAX)?, index(most))?;
         ringkeep_base::planted!(PagesLeak => let found = found.iter().skip(1).cloned().collect::<Vec<_>>());
-        found.iter().try_for_each(|(key, _)| view.delete(key))?;
+        for (key, _) in &found {
+            view.delete(key)?;
+        }
         if found.len() == index(most) {
             pages.release(view)?;
             return Ok(Reply::Ok);

@@ -37,9 +37,10 @@ pub(super) struct Budget {
     bytes: Cell<usize>,
     pub(super) bytes_max: usize,
     clock: Deadline,
-    /// The time of the last check, and the longest gap between two checks. This gap does not count towards the
-    /// limit, because the whole machine may have stood still.
-    times: Cell<(Duration, Duration)>,
+    last_check: Cell<Duration>,
+    /// The longest gap between two checks. It does not count towards the limit, because the whole machine may have
+    /// stood still.
+    longest_gap: Cell<Duration>,
     /// The instructions between two checks. 0 before the first.
     interval: Cell<u32>,
     failure: OnceCell<Error>,
@@ -47,16 +48,16 @@ pub(super) struct Budget {
 
 impl Budget {
     pub(super) fn new(env: &Env, bytes_max: usize) -> Self {
-        let (steps, depth_checked, bytes, times, interval, failure) = Default::default();
         Self {
-            steps,
-            depth_checked,
-            bytes,
+            steps: Cell::new(0),
+            depth_checked: Cell::new(0),
+            bytes: Cell::new(0),
             bytes_max,
             clock: env.deadline(TIME_MAX),
-            times,
-            interval,
-            failure,
+            last_check: Cell::new(Duration::ZERO),
+            longest_gap: Cell::new(Duration::ZERO),
+            interval: Cell::new(0),
+            failure: OnceCell::new(),
         }
     }
 
@@ -75,11 +76,16 @@ impl Budget {
         self.exceed(&format!("{} bytes", self.bytes_max))
     }
 
+    /// The longest gap between two checks, including the one that lasts until now.
+    fn longest_gap_until(&self, now: Duration) -> Duration {
+        self.longest_gap.get().max(now.saturating_sub(self.last_check.get()))
+    }
+
     fn check_time(&self) -> mlua::Result<()> {
         let now = self.clock.age();
-        let (last, longest) = self.times.get();
-        let longest = longest.max(now.saturating_sub(last));
-        self.times.set((now, longest));
+        let longest = self.longest_gap_until(now);
+        self.last_check.set(now);
+        self.longest_gap.set(longest);
         if let Some(failure) = self.failure.get() {
             return Err(mlua::Error::runtime(failure.message()));
         } else if now.saturating_sub(longest) > TIME_MAX {
@@ -135,15 +141,16 @@ impl Budget {
     /// Copies a string out of the interpreter.
     pub(super) fn copy(&self, text: &LuaString) -> mlua::Result<Bytes> {
         let bytes = text.as_bytes();
-        self.allocate(bytes.len()).map(|()| Bytes::copy_from_slice(&bytes))
+        self.allocate(bytes.len())?;
+        Ok(Bytes::copy_from_slice(&bytes))
     }
 
     /// The work that counts towards the limit of the transaction.
     pub(super) fn work(&self) -> usize {
         let now = self.clock.age();
-        let (last, longest) = self.times.get();
         // A single pause counts only in part.
-        let time = now.saturating_sub(longest.max(now.saturating_sub(last)).saturating_sub(TIME_MAX / 2));
+        let excused = self.longest_gap_until(now).saturating_sub(TIME_MAX / 2);
+        let time = now.saturating_sub(excused);
         (self.steps.get() / 2).max(usize::try_from(time.as_millis()).unwrap_or(0) * MILLISECOND_WORK)
     }
 

@@ -70,7 +70,10 @@ fn write_table(table: &Table, budget: &Budget, depth: usize, out: &mut Vec<u8>) 
     let mut highest = Some(0);
     table.for_each(|key: Value, _: Value| {
         count += 1;
-        highest = highest.zip(key.as_usize().filter(|key| *key > 0)).map(|(one, other)| other.max(one));
+        highest = match (highest, key.as_usize()) {
+            (Some(highest), Some(key)) if key > 0 => Some(key.max(highest)),
+            _ => None,
+        };
         budget.spend(20)
     })?;
     if let Some(length @ 1..) = highest {
@@ -124,7 +127,9 @@ impl Parser<'_> {
     /// Skips spaces, and then this token if it comes next.
     fn accept(&mut self, token: &str) -> bool {
         self.rest = self.rest.trim_ascii_start();
-        self.rest.strip_prefix(token.as_bytes()).map(|rest| self.rest = rest).is_some()
+        let Some(rest) = self.rest.strip_prefix(token.as_bytes()) else { return false };
+        self.rest = rest;
+        true
     }
 
     fn expect(&mut self, token: &str) -> Result<()> {
@@ -170,7 +175,8 @@ impl Parser<'_> {
             count += 1;
             let mut key = Value::Integer(count);
             if close == "}" {
-                key = self.expect("\"").and_then(|()| self.string())?;
+                self.expect("\"")?;
+                key = self.string()?;
                 self.expect(":")?;
             }
             table.raw_set(key, self.value(depth)?)?;
@@ -195,7 +201,9 @@ impl Parser<'_> {
     fn escape(&mut self, out: &mut Vec<u8>) -> Option<()> {
         let letter = self.rest.split_off_first()?;
         if *letter != b'u' {
-            return ESCAPES.iter().find(|(_, other)| other == letter).map(|(byte, _)| out.push(*byte));
+            let (byte, _) = ESCAPES.iter().find(|(_, other)| other == letter)?;
+            out.push(*byte);
+            return Some(());
         }
         let unit =
             |rest: &mut &[u8]| u16::from_str_radix(std::str::from_utf8(rest.split_off(..4)?).ok()?, 16).ok();
@@ -204,6 +212,8 @@ impl Parser<'_> {
             self.rest = self.rest.strip_prefix(b"\\u")?;
             units.push(unit(&mut self.rest)?);
         }
-        String::from_utf16(&units).ok().map(|text| out.extend(text.bytes()))
+        let text = String::from_utf16(&units).ok()?;
+        out.extend(text.bytes());
+        Some(())
     }
 }

@@ -38,9 +38,18 @@ const PRELUDE: &str = include_str!("prelude.lua");
 /// The name of a script in error messages.
 const CHUNK_NAME: &str = "@user_script";
 
-/// The bytecode of recent scripts by their source, and the size of both.
+/// The bytecode of recent scripts.
 #[derive(Default, Debug)]
-pub(crate) struct Compiled(Mutex<(BTreeMap<Vec<u8>, Bytecode>, usize)>);
+pub(crate) struct Compiled {
+    cache: Mutex<BytecodeCache>,
+}
+
+#[derive(Default, Debug)]
+struct BytecodeCache {
+    by_source: BTreeMap<Vec<u8>, Bytecode>,
+    /// The size of the sources and their bytecode.
+    bytes: usize,
+}
 
 /// Only this module produces bytecode. The interpreter does not check it.
 type Bytecode = Arc<[u8]>;
@@ -66,9 +75,10 @@ fn compile(source: &[u8]) -> Result<Bytecode, Reply> {
     source::check_flags(source).map_err(Reply::error)?;
     let too_long =
         || Reply::error(format!("a script has at most {} names, numbers and strings", source::WORDS_MAX));
-    let (text, name) = match source == PRELUDE.as_bytes() {
-        true => (source.to_vec(), "=library"),
-        false => (source::adapt(source).ok_or_else(too_long)?, CHUNK_NAME),
+    let (text, name) = if source == PRELUDE.as_bytes() {
+        (source.to_vec(), "=library")
+    } else {
+        (source::adapt(source).ok_or_else(too_long)?, CHUNK_NAME)
     };
     let dump = || {
         let lua = Lua::new_with(StdLib::NONE, LuaOptions::new())?;
@@ -81,16 +91,16 @@ fn compile(source: &[u8]) -> Result<Bytecode, Reply> {
 
 impl Compiled {
     fn get(&self, source: &[u8]) -> Result<Bytecode, Reply> {
-        if let Some(known) = self.0.lock().0.get(source) {
+        if let Some(known) = self.cache.lock().by_source.get(source) {
             return Ok(Arc::clone(known));
         }
         let bytecode = compile(source)?;
-        let (all, bytes) = &mut *self.0.lock();
-        if *bytes > COMPILED_BYTES_MAX {
-            (*all, *bytes) = Default::default();
+        let mut cache = self.cache.lock();
+        if cache.bytes > COMPILED_BYTES_MAX {
+            *cache = BytecodeCache::default();
         }
-        *bytes += source.len() + bytecode.len();
-        all.insert(source.to_vec(), Arc::clone(&bytecode));
+        cache.bytes += source.len() + bytecode.len();
+        cache.by_source.insert(source.to_vec(), Arc::clone(&bytecode));
         Ok(bytecode)
     }
 }
@@ -119,12 +129,14 @@ impl Run<'_, '_> {
     fn command(&mut self, words: &[Bytes]) -> Done {
         let name = Args(words).word(0).to_ascii_lowercase();
         let args = Args(Args(words).from(1));
-        let check = |arity, writes| match takes(arity, words.len()) {
-            false => Err(refusal("Wrong number of args calling Redis command from script")),
-            true if writes && !self.may_write => {
-                Err(refusal("Write commands are not allowed from read-only scripts."))
+        let check = |arity, writes| {
+            if !takes(arity, words.len()) {
+                return Err(refusal("Wrong number of args calling Redis command from script"));
             }
-            true => Ok(()),
+            if writes && !self.may_write {
+                return Err(refusal("Write commands are not allowed from read-only scripts."));
+            }
+            Ok(())
         };
         let is_named =
             |basic: &&Basic| basic.spec().name.as_bytes() == name && !basic.spec().group.is_empty();
@@ -195,7 +207,7 @@ impl Run<'_, '_> {
 fn natives(lua: &Lua, budget: &Rc<Budget>) -> mlua::Result<Table> {
     type Native = fn(&Lua, &Budget, MultiValue) -> mlua::Result<MultiValue>;
     let table = lua.create_table_with_capacity(0, 12)?;
-    let all: [(&str, Native); 8] = [
+    let functions: [(&str, Native); 8] = [
         ("check", |_, _, _| Ok(MultiValue::new())),
         ("search", patterns::search),
         ("encode", json::encode),
@@ -209,7 +221,7 @@ fn natives(lua: &Lua, budget: &Rc<Budget>) -> mlua::Result<Table> {
             lua.pack_multi(sha1_hex(&text.as_bytes()))
         }),
     ];
-    for (name, native) in all {
+    for (name, native) in functions {
         let budget = Rc::clone(budget);
         let checked = move |lua: &Lua, arguments| {
             let results = native(lua, &budget, arguments)?;
@@ -217,12 +229,15 @@ fn natives(lua: &Lua, budget: &Rc<Budget>) -> mlua::Result<Table> {
         };
         table.raw_set(name, lua.create_function(checked)?)?;
     }
-    table.raw_set("null", Value::NULL).map(|()| table)
+    table.raw_set("null", Value::NULL)?;
+    Ok(table)
 }
 
 fn current_line(lua: &Lua) -> Option<usize> {
     let line = |frame: &mlua::debug::Debug<'_>| {
-        frame.current_line().filter(|_| frame.source().source.as_deref() == Some(CHUNK_NAME))
+        let line = frame.current_line()?;
+        let is_in_script = frame.source().source.as_deref() == Some(CHUNK_NAME);
+        is_in_script.then_some(line)
     };
     (0..16).find_map(|level| lua.inspect_stack(level, line)?)
 }
@@ -231,8 +246,10 @@ fn current_line(lua: &Lua) -> Option<usize> {
 fn interpret(
     run: &RefCell<Run<'_, '_>>,
     budget: &Rc<Budget>,
-    [prelude, script]: [&[u8]; 2],
-    [keys, arguments]: [&[Bytes]; 2],
+    prelude: &[u8],
+    script: &[u8],
+    keys: &[Bytes],
+    arguments: &[Bytes],
 ) -> mlua::Result<Result<Reply, (String, usize)>> {
     let lua = Lua::new_with(StdLib::STRING | StdLib::TABLE | StdLib::MATH, LuaOptions::new())?;
     lua.set_memory_limit(budget.bytes_max)?;
@@ -285,21 +302,26 @@ pub(crate) fn eval(cx: &mut Context<'_>, args: Args<'_>) -> Done {
     cx.view.work((64 << 10) + args.at(0).len())?;
     let budget = Rc::new(Budget::new(cx.shard.env, cx.shard.script_bytes_max));
     let may_write = cx.name == "eval" && !source::has_no_writes(args.at(0));
-    let compiled = cx.compiled.get(args.at(0)).inspect_err(|_| drop(cx.view.work(budget.work())));
+    let compiled = cx.compiled.get(args.at(0));
+    if compiled.is_err() {
+        let _ = cx.view.work(budget.work());
+    }
     let prelude = cx.compiled.get(PRELUDE.as_bytes())?;
     let script = compiled?;
     cx.is_in_script = true;
     let run = RefCell::new(Run { cx, may_write, messages: Vec::new() });
-    let ended = interpret(&run, &budget, [&prelude, &script], [keys, arguments]);
+    let ended = interpret(&run, &budget, &prelude, &script, keys, arguments);
     let Run { cx, mut messages, .. } = run.into_inner();
-    budget.end().and_then(|()| cx.view.work(budget.work()))?;
-    messages.push(
-        match ended.map_err(|error| Error::invalid(format!("the script has failed: {}", describe(&error))))? {
-            Ok(reply) => reply,
-            Err((text, line)) => {
-                Reply::Error(format!("{text} script: {}, on {CHUNK_NAME}:{line}.", sha1_hex(args.at(0))))
-            }
-        },
-    );
+    budget.end()?;
+    cx.view.work(budget.work())?;
+    let ended =
+        ended.map_err(|error| Error::invalid(format!("the script has failed: {}", describe(&error))))?;
+    let reply = match ended {
+        Ok(reply) => reply,
+        Err((text, line)) => {
+            Reply::Error(format!("{text} script: {}, on {CHUNK_NAME}:{line}.", sha1_hex(args.at(0))))
+        }
+    };
+    messages.push(reply);
     Ok(Reply::Array(messages))
 }

@@ -17,7 +17,9 @@ const VALUES_MAX: usize = 8_000;
 
 pub(super) fn pack(lua: &Lua, budget: &Budget, arguments: MultiValue) -> Result<MultiValue> {
     let mut out = Vec::new();
-    arguments.into_iter().try_for_each(|value| write(&value, budget, 0, &mut out))?;
+    for value in arguments {
+        write(&value, budget, 0, &mut out)?;
+    }
     lua.pack_multi(lua.create_string(out)?)
 }
 
@@ -30,7 +32,7 @@ fn write_sized(number: u64, tags: &[(u8, usize)], out: &mut Vec<u8>) {
 }
 
 /// Writes a length. One below `short` is added to the tag `fixed`.
-fn write_length(length: usize, (fixed, short): (u8, u8), tags: &[(u8, usize)], out: &mut Vec<u8>) {
+fn write_length(length: usize, fixed: u8, short: u8, tags: &[(u8, usize)], out: &mut Vec<u8>) {
     match u8::try_from(length) {
         Ok(length) if length < short => out.push(fixed + length),
         _ => write_sized(length as u64, tags, out),
@@ -59,26 +61,32 @@ fn write(value: &Value, budget: &Budget, depth: usize, out: &mut Vec<u8>) -> Res
         Value::Number(float) => {
             #[expect(clippy::cast_possible_truncation, reason = "it is used only if nothing is lost")]
             let short = *float as f32;
-            match f64::from(short) == *float {
-                true => out.extend([0xCA].into_iter().chain(short.to_be_bytes())),
-                false => out.extend([0xCB].into_iter().chain(float.to_be_bytes())),
+            if f64::from(short) == *float {
+                out.push(0xCA);
+                out.put_f32(short);
+            } else {
+                out.push(0xCB);
+                out.put_f64(*float);
             }
         }
         Value::String(text) => {
             let text = budget.copy(text)?;
-            write_length(text.len(), (0xA0, 32), &[(0xD9, 1), (0xDA, 2), (0xDB, 4)], out);
+            write_length(text.len(), 0xA0, 32, &[(0xD9, 1), (0xDA, 2), (0xDB, 4)], out);
             out.extend_from_slice(&text);
         }
         Value::Table(table) if depth < PACKED_DEPTH_MAX => match array_length(table, budget)? {
             Some(length) => {
-                write_length(length, (0x90, 16), &[(0xDC, 2), (0xDD, 4)], out);
-                table.sequence_values().try_for_each(|value| write(&value?, budget, depth + 1, out))?;
+                write_length(length, 0x90, 16, &[(0xDC, 2), (0xDD, 4)], out);
+                for value in table.sequence_values::<Value>() {
+                    write(&value?, budget, depth + 1, out)?;
+                }
             }
             None => {
-                let pairs = sorted_pairs(table, budget, |pair, out| {
-                    pair.iter().try_for_each(|part| write(part, budget, depth + 1, out))
+                let pairs = sorted_pairs(table, budget, |[key, value], out| {
+                    write(&key, budget, depth + 1, out)?;
+                    write(&value, budget, depth + 1, out)
                 })?;
-                write_length(pairs.len(), (0x80, 16), &[(0xDE, 2), (0xDF, 4)], out);
+                write_length(pairs.len(), 0x80, 16, &[(0xDE, 2), (0xDF, 4)], out);
                 out.extend(pairs.concat());
             }
         },

@@ -17,10 +17,15 @@ enum End {
     Position,
 }
 
+struct Capture {
+    start: usize,
+    end: End,
+}
+
 struct Matcher<'a> {
     text: &'a [u8],
     budget: &'a Budget,
-    captures: Vec<(usize, End)>,
+    captures: Vec<Capture>,
 }
 
 fn malformed(reason: &str) -> Error {
@@ -77,10 +82,11 @@ fn split_item(pattern: &[u8]) -> Result<(&[u8], &[u8])> {
     let length = match pattern {
         [b'%', ..] => 2,
         [b'[', ..] => {
-            let first = 1 + usize::from(pattern.get(1) == Some(&b'^'));
+            let first = if pattern.get(1) == Some(&b'^') { 2 } else { 1 };
             let mut at = first;
             while at == first || pattern.get(at) != Some(&b']') {
-                at += 1 + usize::from(*pattern.get(at).ok_or_else(|| malformed("missing ']'"))? == b'%');
+                let byte = *pattern.get(at).ok_or_else(|| malformed("missing ']'"))?;
+                at += if byte == b'%' { 2 } else { 1 };
             }
             at + 1
         }
@@ -95,7 +101,8 @@ impl Matcher<'_> {
     }
 
     fn fits_at(&self, item: &[u8], at: usize) -> Result<bool> {
-        self.budget.spend(item.len()).map(|()| self.text.get(at).is_some_and(|byte| fits(item, *byte)))
+        self.budget.spend(item.len())?;
+        Ok(self.text.get(at).is_some_and(|byte| fits(item, *byte)))
     }
 
     /// Matches a pattern at a position. Returns the end of the match.
@@ -111,7 +118,7 @@ impl Matcher<'_> {
                 [b'(', b')', rest @ ..] => return self.open(End::Position, rest, at, depth),
                 [b'(', rest @ ..] => return self.open(End::Open, rest, at, depth),
                 [b')', rest @ ..] => return self.close(rest, at, depth),
-                [b'%', b'b', open, close, rest @ ..] => (self.balanced([*open, *close], at)?, rest),
+                [b'%', b'b', open, close, rest @ ..] => (self.balanced(*open, *close, at)?, rest),
                 [b'%', b'f', rest @ ..] => {
                     let (set, rest) = split_item(rest)?;
                     let [before, next] =
@@ -129,12 +136,12 @@ impl Matcher<'_> {
             };
             let Some(length) = length else { return Ok(None) };
             pattern = rest;
-            at = at + length;
+            at += length;
         }
     }
 
     fn open(&mut self, end: End, rest: &[u8], at: usize, depth: usize) -> Result<Option<usize>> {
-        self.captures.push((at, end));
+        self.captures.push(Capture { start: at, end });
         let found = self.run(rest, at, depth + 1)?;
         if found.is_none() {
             self.captures.pop();
@@ -144,36 +151,41 @@ impl Matcher<'_> {
 
     #[expect(clippy::indexing_slicing, reason = "a failed match removes only the captures that it has added")]
     fn close(&mut self, rest: &[u8], at: usize, depth: usize) -> Result<Option<usize>> {
-        let open = self.captures.iter().rposition(|(_, end)| *end == End::Open);
+        let open = self.captures.iter().rposition(|capture| capture.end == End::Open);
         let open = open.ok_or_else(|| Error::runtime("invalid pattern capture"))?;
-        self.captures[open].1 = End::At(at);
+        self.captures[open].end = End::At(at);
         let found = self.run(rest, at, depth + 1)?;
         if found.is_none() {
-            self.captures[open].1 = End::Open;
+            self.captures[open].end = End::Open;
         }
         Ok(found)
     }
 
     /// The length of the text from an opening byte to its closing one.
-    fn balanced(&self, [open, close]: [u8; 2], at: usize) -> Result<Option<usize>> {
+    fn balanced(&self, open: u8, close: u8, at: usize) -> Result<Option<usize>> {
         let Some(inside) = self.rest(at).strip_prefix(&[open]) else { return Ok(None) };
         let mut level = 1_usize;
         let end = inside.iter().position(|byte| {
-            level = if *byte == close { level - 1 } else { level + usize::from(*byte == open) };
+            if *byte == close {
+                level -= 1;
+            } else if *byte == open {
+                level += 1;
+            }
             level == 0
         });
-        self.budget.spend(end.unwrap_or(inside.len())).map(|()| end.map(|end| end + 2))
+        self.budget.spend(end.unwrap_or(inside.len()))?;
+        Ok(end.map(|end| end + 2))
     }
 
     /// The length of an earlier capture, if its text comes again.
     fn repeated(&self, digit: u8, at: usize) -> Result<Option<usize>> {
-        let Some((start, End::At(end))) = self.captures.get(usize::from(digit.wrapping_sub(b'1'))) else {
+        let index = usize::from(digit.wrapping_sub(b'1'));
+        let Some(Capture { start, end: End::At(end) }) = self.captures.get(index) else {
             return Err(Error::runtime("invalid capture index"));
         };
         let earlier = self.text.get(*start..*end).unwrap_or_default();
-        self.budget
-            .spend(earlier.len() / 8)
-            .map(|()| self.rest(at).starts_with(earlier).then_some(earlier.len()))
+        self.budget.spend(earlier.len() / 8)?;
+        Ok(self.rest(at).starts_with(earlier).then_some(earlier.len()))
     }
 
     /// Matches an item with a quantifier, and the rest of the pattern.
@@ -198,10 +210,13 @@ impl Matcher<'_> {
         while (kind != b'?' || end == at) && self.fits_at(item, end)? {
             end += 1;
         }
-        (at + usize::from(kind == b'+')..=end)
-            .rev()
-            .find_map(|end| self.run(rest, end, depth + 1).transpose())
-            .transpose()
+        let shortest = if kind == b'+' { at + 1 } else { at };
+        for end in (shortest..=end).rev() {
+            if let Some(found) = self.run(rest, end, depth + 1)? {
+                return Ok(Some(found));
+            }
+        }
+        Ok(None)
     }
 }
 
@@ -218,17 +233,18 @@ pub(super) fn search(lua: &Lua, budget: &Budget, arguments: MultiValue) -> Resul
     } else {
         distance.saturating_sub(1).min(text.len())
     };
-    let anchored = pattern.strip_prefix(b"^").filter(|_| !is_plain);
+    let anchored = if is_plain { None } else { pattern.strip_prefix(b"^") };
+    let last = if anchored.is_some() { first } else { text.len() };
     let mut matcher = Matcher { text: &text, budget, captures: Vec::new() };
-    for start in first..=if anchored.is_some() { first } else { text.len() } {
-        let end = match is_plain {
-            true => budget
-                .spend(1 + pattern.len() / 32)
-                .map(|()| matcher.rest(start).starts_with(&pattern).then_some(start + pattern.len()))?,
-            false => matcher.run(anchored.unwrap_or(&pattern), start, 0)?,
+    for start in first..=last {
+        let end = if is_plain {
+            budget.spend(1 + pattern.len() / 32)?;
+            matcher.rest(start).starts_with(&pattern).then_some(start + pattern.len())
+        } else {
+            matcher.run(anchored.unwrap_or(&pattern), start, 0)?
         };
         let Some(end) = end else { continue };
-        let capture = |(start, end): &(usize, End)| match end {
+        let capture = |Capture { start, end }: &Capture| match end {
             End::At(end) => lua.create_string(text.get(*start..*end).unwrap_or_default()).map(Value::String),
             End::Position => lua.pack(start + 1),
             End::Open => Err(Error::runtime("unfinished capture")),

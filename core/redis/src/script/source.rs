@@ -48,7 +48,8 @@ pub(super) fn check_flags(source: &[u8]) -> Result<(), String> {
 
 /// Whether a script declares that it only reads.
 pub(super) fn has_no_writes(source: &[u8]) -> bool {
-    split_flags(source).0.split(|byte| b" \t=,".contains(byte)).any(|flag| flag == b"no-writes")
+    let (line, _) = split_flags(source);
+    line.split(|byte| b" \t=,".contains(byte)).any(|flag| flag == b"no-writes")
 }
 
 fn line_length(text: &[u8]) -> usize {
@@ -68,11 +69,8 @@ fn long_length(text: &[u8]) -> Option<usize> {
     let closes = |rest: &[u8]| {
         rest.first() == Some(&b']') && level(rest) == wanted && rest.get(wanted + 1) == Some(&b']')
     };
-    Some(
-        (0..text.len())
-            .find(|at| text.get(*at..).is_some_and(closes))
-            .map_or(text.len(), |at| at + wanted + 2),
-    )
+    let close = (0..text.len()).find(|at| text.get(*at..).is_some_and(closes));
+    Some(close.map_or(text.len(), |at| at + wanted + 2))
 }
 
 /// Copies the quoted string at the start of a text. Returns the rest.
@@ -108,7 +106,7 @@ fn word_length(text: &[u8]) -> usize {
 
 /// Rewrites a script. `None` if it has too many words.
 pub(super) fn adapt(source: &[u8]) -> Option<Vec<u8>> {
-    let mut rest = split_flags(source).1;
+    let (_, mut rest) = split_flags(source);
     let mut out = Vec::with_capacity(source.len() + 256);
     let mut words = 0;
     while words <= WORDS_MAX {
@@ -119,7 +117,9 @@ pub(super) fn adapt(source: &[u8]) -> Option<Vec<u8>> {
                 let is_whole =
                     word.iter().all(u8::is_ascii_digit) || matches!(word, [b'0', b'x' | b'X', _, ..]);
                 out.extend_from_slice(word);
-                out.extend_from_slice(if is_whole { b".0 " } else { b"" });
+                if is_whole {
+                    out.extend_from_slice(b".0 ");
+                }
                 words += 1;
                 continue;
             }
@@ -135,7 +135,13 @@ pub(super) fn adapt(source: &[u8]) -> Option<Vec<u8>> {
                 continue;
             }
             [b'-', b'-', after @ ..] => 2 + long_length(after).unwrap_or_else(|| line_length(after)),
-            _ => long_length(rest).inspect(|_| words += 1).unwrap_or(1),
+            _ => match long_length(rest) {
+                Some(length) => {
+                    words += 1;
+                    length
+                }
+                None => 1,
+            },
         };
         out.extend_from_slice(rest.split_off(..length).unwrap_or_default());
     }

@@ -20,9 +20,8 @@ pub(super) fn number(number: f64) -> Value {
 
 /// The text of an error.
 pub(super) fn text_of(value: &Value) -> String {
-    let text = value.as_string().map(mlua::LuaString::as_bytes);
-    text.map(|text| String::from_utf8_lossy(text.get(..64 << 10).unwrap_or(&text)).into_owned())
-        .unwrap_or_default()
+    let Some(text) = value.as_string().map(mlua::LuaString::as_bytes) else { return String::new() };
+    String::from_utf8_lossy(text.get(..64 << 10).unwrap_or(&text)).into_owned()
 }
 
 /// The number of elements of a table, if its keys are 1 up to that number.
@@ -31,7 +30,10 @@ pub(super) fn array_length(table: &Table, budget: &Budget) -> mlua::Result<Optio
     let mut highest = Some(0);
     table.for_each(|key: Value, _: Value| {
         count += 1;
-        highest = highest.zip(key.as_usize().filter(|key| *key > 0)).map(|(one, other)| other.max(one));
+        highest = match (highest, key.as_usize()) {
+            (Some(highest), Some(key)) if key > 0 => Some(key.max(highest)),
+            _ => None,
+        };
         budget.spend(20)
     })?;
     Ok(highest.filter(|highest| *highest == count))

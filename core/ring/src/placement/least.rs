@@ -3,7 +3,7 @@
 
 use std::collections::{BTreeMap, VecDeque};
 
-use super::tree::Tree;
+use super::tree::{ShareRange, Tree};
 use crate::Member;
 use ringkeep_base::NodeNumber;
 
@@ -85,7 +85,7 @@ pub(super) fn by_flow(before: &[Vec<NodeNumber>], members: &[Member], n: usize) 
     let nodes: Vec<usize> = members.iter().map(|_| flow.vertex()).collect();
     let mut bound = 0;
     for (index, vertex) in nodes.iter().enumerate() {
-        let (least, most) = bounds[tree.leaf(u32::try_from(index).unwrap())];
+        let ShareRange { least, most } = bounds[tree.leaf(u32::try_from(index).unwrap())];
         bound += least;
         flow.edge(*vertex, sink, least, -BOUND);
         flow.edge(*vertex, sink, most - least, 0);

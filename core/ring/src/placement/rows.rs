@@ -4,7 +4,7 @@
 use super::leading;
 use super::queue::Queue;
 use super::trade::{Market, Scope};
-use super::tree::{LEVELS, Tree};
+use super::tree::{LEVELS, ShareRange, Tree};
 
 /// The rows of all partitions, with nodes as dense indexes.
 #[derive(Debug)]
@@ -65,12 +65,12 @@ impl<'a> Rows<'a> {
     }
 
     /// Returns how many of the first `width` places each node holds, and its fair minimum and maximum.
-    fn shares(&self, width: usize) -> (Vec<i64>, Vec<(i64, i64)>) {
+    fn shares(&self, width: usize) -> (Vec<i64>, Vec<ShareRange<i64>>) {
         let held = held(self.tree, &self.rows, width);
         let fair = self.tree.fair_bounds(width, self.rows.len());
         let leaves = || (0..).take(self.tree.nodes()).map(|node| self.tree.leaf(node));
         let held = leaves().map(|leaf| held.get(leaf).copied().unwrap_or(0)).collect();
-        (held, leaves().map(|leaf| fair.get(leaf).copied().unwrap_or((0, 0))).collect())
+        (held, leaves().map(|leaf| fair.get(leaf).copied().unwrap_or_default()).collect())
     }
 
     /// Keeps the previous nodes that the spread allows, and returns the gaps.

@@ -3,7 +3,7 @@
 
 use std::collections::{BTreeSet, VecDeque};
 
-use super::tree::{Tree, mix};
+use super::tree::{ShareRange, Tree, mix};
 
 /// Limits of one search: nodes visited and places tested. Chains longer than two are rare.
 const SEARCH_NODES_MAX: usize = 64;
@@ -40,7 +40,7 @@ pub(super) struct Market<'a> {
     before: &'a [Vec<u32>],
     /// Places per node, and the fair minimum and maximum.
     held: Vec<i64>,
-    fair: Vec<(i64, i64)>,
+    fair: Vec<ShareRange<i64>>,
 }
 
 impl<'a> Market<'a> {
@@ -51,7 +51,7 @@ impl<'a> Market<'a> {
         scope: Scope<'a>,
         before: &'a [Vec<u32>],
         held: Vec<i64>,
-        fair: Vec<(i64, i64)>,
+        fair: Vec<ShareRange<i64>>,
     ) -> Self {
         let mut places = vec![Vec::new(); tree.nodes()];
         for (partition, row) in rows.iter().enumerate() {
@@ -105,7 +105,9 @@ impl<'a> Market<'a> {
         if let Some(chain) = self.chain(&[link.outward], &giver, true)
             && chain.iter().all(|step| step.partition != link.partition)
         {
-            chain.iter().for_each(|step| self.apply(step));
+            for step in &chain {
+                self.apply(step);
+            }
             return;
         }
         self.apply(&Link { inward: link.outward, outward: link.inward, ..*link });
@@ -121,7 +123,9 @@ impl<'a> Market<'a> {
                     *fruitless += 1;
                     break;
                 };
-                chain.iter().for_each(|link| self.apply(link));
+                for link in &chain {
+                    self.apply(link);
+                }
                 progress = true;
             }
         }
@@ -136,30 +140,36 @@ impl<'a> Market<'a> {
         self.held.get(node as usize).copied().unwrap_or(0)
     }
 
-    fn fair(&self, node: u32) -> (i64, i64) {
-        self.fair.get(node as usize).copied().unwrap_or((0, 0))
+    fn fair(&self, node: u32) -> ShareRange<i64> {
+        self.fair.get(node as usize).copied().unwrap_or_default()
     }
 
     /// Returns by how much a node exceeds (positive) or misses (negative) its fair range.
     fn off(&self, node: u32) -> i64 {
         let held = self.held(node);
-        let (least, most) = self.fair(node);
+        let ShareRange { least, most } = self.fair(node);
         (held - most).max(0) + (held - least).min(0)
     }
 
     /// Finds trades that give a node one more place: free ones, else from nodes above their maximum.
     fn chain_into(&self, node: u32) -> Option<Vec<Link>> {
         let above = |other: u32| other != node && self.off(other) > 0;
-        let spare = |other: u32| other != node && self.held(other) > self.fair(other).0;
-        let any = self.nodes().any(above);
-        let free = || self.chain(&[node], &spare, true);
-        let common = || any.then(|| self.chain(&[node], &above, false)).flatten();
-        free().or_else(common).or_else(|| self.chain(&[node], &spare, false))
+        let spare = |other: u32| other != node && self.held(other) > self.fair(other).least;
+        if let Some(chain) = self.chain(&[node], &spare, true) {
+            return Some(chain);
+        }
+        if self.nodes().any(above)
+            && let Some(chain) = self.chain(&[node], &above, false)
+        {
+            return Some(chain);
+        }
+        self.chain(&[node], &spare, false)
     }
 
     /// Finds trades that take one place from a node and give it to a node below its maximum.
     fn chain_out_of(&self, node: u32) -> Option<Vec<Link>> {
-        let room: Vec<u32> = self.nodes().filter(|other| self.held(*other) < self.fair(*other).1).collect();
+        let room: Vec<u32> =
+            self.nodes().filter(|other| self.held(*other) < self.fair(*other).most).collect();
         let wanted = |other| other == node;
         self.chain(&room, &wanted, true).or_else(|| self.chain(&room, &wanted, false))
     }
@@ -229,8 +239,10 @@ impl<'a> Market<'a> {
                 let places = self.places.get(inward as usize).map_or(&[][..], Vec::as_slice);
                 let at = |partition: &usize| {
                     let outward = self.row(*partition).get(position).copied()?;
-                    let new = outward != inward && wanted(outward) && !seen.contains(&outward);
-                    let link = new.then(|| link(*partition, outward)).flatten()?;
+                    if outward == inward || !wanted(outward) || seen.contains(&outward) {
+                        return None;
+                    }
+                    let link = link(*partition, outward)?;
                     seen.insert(outward);
                     Some(link)
                 };

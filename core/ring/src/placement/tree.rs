@@ -17,6 +17,13 @@ pub(super) const DATA_CENTRE_LEVEL: usize = 1;
 /// Tolerance for rounding errors when fractional shares are compared with whole numbers.
 const WHOLE: f64 = 1e-6;
 
+/// An inclusive range for a number of replicas.
+#[derive(Clone, Copy, Default, Debug)]
+pub(super) struct ShareRange<T> {
+    pub(super) least: T,
+    pub(super) most: T,
+}
+
 /// A group of nodes, or a single node.
 #[derive(Debug)]
 pub(super) struct Group {
@@ -197,8 +204,8 @@ impl Tree {
             .zip(low.iter().zip(&high))
             .map(|(child, (low, high))| Part {
                 capacity: self.groups.get(*child).map_or(0.0, |child| child.capacity),
-                least: low.0 * (1.0 - rest) + high.0 * rest,
-                most: low.1 * (1.0 - rest) + high.1 * rest,
+                least: low.least * (1.0 - rest) + high.least * rest,
+                most: low.most * (1.0 - rest) + high.most * rest,
                 share: None,
             })
             .collect();
@@ -207,20 +214,25 @@ impl Tree {
     }
 
     /// Returns the minimum and maximum replicas of each child if the parent holds `in_parent`.
-    fn bounds(&self, children: &[usize], in_parent: usize) -> Vec<(f64, f64)> {
+    fn bounds(&self, children: &[usize], in_parent: usize) -> Vec<ShareRange<f64>> {
         let most: Vec<usize> = children.iter().map(|child| self.most(*child, in_parent)).collect();
-        let all: usize = most.iter().sum();
+        let room: usize = most.iter().sum();
         let before = most.iter().copied().max().unwrap_or(0).saturating_sub(1);
-        let least = |child: &usize, most: usize| {
-            let even = if all >= in_parent { self.size(*child).min(before) } else { most };
-            even.max(in_parent.saturating_sub(all - most)).min(most)
-        };
-        children.iter().zip(&most).map(|(child, most)| (f64_of(least(child, *most)), f64_of(*most))).collect()
+        let mut bounds = Vec::with_capacity(children.len());
+        for (child, most) in children.iter().zip(most) {
+            let even = if room >= in_parent { self.size(*child).min(before) } else { most };
+            let least = even.max(in_parent.saturating_sub(room - most)).min(most);
+            bounds.push(ShareRange { least: f64_of(least), most: f64_of(most) });
+        }
+        bounds
     }
 
     /// Returns the fair number of replicas per group, rounded down and up.
-    pub(super) fn fair_bounds(&self, replicas: usize, partitions: usize) -> Vec<(i64, i64)> {
-        let bounds = |fair: &f64| (whole((fair + WHOLE).floor()), whole((fair - WHOLE).ceil()));
+    pub(super) fn fair_bounds(&self, replicas: usize, partitions: usize) -> Vec<ShareRange<i64>> {
+        let bounds = |fair: &f64| ShareRange {
+            least: whole((fair + WHOLE).floor()),
+            most: whole((fair - WHOLE).ceil()),
+        };
         self.fair(replicas, f64_of(partitions)).iter().map(bounds).collect()
     }
 
@@ -248,10 +260,13 @@ impl Tree {
             let mut extra = total - children.iter().map(|child| child.down).sum::<i64>();
             children.sort_by(Rounding::first_up);
             for child in children {
-                let up = i64::from(extra > 0 && child.fraction > WHOLE);
-                extra -= up;
+                let mut rounded = child.down;
+                if extra > 0 && child.fraction > WHOLE {
+                    rounded += 1;
+                    extra -= 1;
+                }
                 if let Some(target) = targets.get_mut(child.child) {
-                    *target = child.down + up;
+                    *target = rounded;
                 }
             }
         }
@@ -281,7 +296,7 @@ struct Rounding {
 
 impl Rounding {
     fn first_up(&self, other: &Self) -> std::cmp::Ordering {
-        let key = |it: &Self| (it.fraction > WHOLE, it.surplus > 0);
+        let key = |rounding: &Self| (rounding.fraction > WHOLE, rounding.surplus > 0);
         key(other)
             .cmp(&key(self))
             .then(other.fraction.total_cmp(&self.fraction))

@@ -70,21 +70,21 @@ fn wait_for_merges(shared: &Shared) -> bool {
     let began = Instant::now();
     loop {
         let runs = shared.tables.view().runs;
-        let left = flush_delay(runs).saturating_sub(began.elapsed());
+        let delay = flush_delay(runs).saturating_sub(began.elapsed());
         let progress = shared.progress();
         if progress.stop {
             return false;
         }
         let has_failed = progress.merge_failed;
         drop(progress);
-        if runs < RUNS_MAX && (left.is_zero() || has_failed) {
+        if runs < RUNS_MAX && (delay.is_zero() || has_failed) {
             return true;
         }
         // A failed compaction repeats itself after a pause.
         if !has_failed {
             shared.request_merge();
         }
-        shared.rest(if runs < RUNS_MAX { left.min(RETRY_PAUSE) } else { RETRY_PAUSE });
+        shared.rest(if runs < RUNS_MAX { delay.min(RETRY_PAUSE) } else { RETRY_PAUSE });
     }
 }
 
@@ -118,8 +118,11 @@ fn refuse_writes_if_stuck(shared: &Shared, cause: Option<Error>) {
     let runs = shared.tables.view().runs;
     if runs >= RUNS_MAX {
         let message = format!("compaction fails: {runs} runs of tables are waiting for it");
-        shared
-            .record_failure(cause.filter(Error::is_exhaustion).or(Some(Error::new(ErrorKind::Io, message))));
+        let error = match cause {
+            Some(cause) if cause.is_exhaustion() => cause,
+            _ => Error::new(ErrorKind::Io, message),
+        };
+        shared.record_failure(Some(error));
     }
 }
 
@@ -161,16 +164,19 @@ pub(super) fn merge(shared: &Shared, tick: &mut dyn FnMut() -> Result<()>) -> Re
         if lacks_space.is_ok() {
             match compact_level(shared) {
                 Ok(true) => continue,
+                Ok(false) => {}
                 // Freeing space needs less of it.
                 Err(error) if error.kind() == ErrorKind::StorageFull => lacks_space = Err(error),
-                compacted => drop(compacted?),
+                Err(error) => return Err(error),
             }
             shared.log.reserve.relieve(&lacks_space);
         }
         // These steps can wait, so they give way once level 0 fills up.
         let gives_way = || lacks_space.is_ok() && shared.tables.view().runs >= RUNS_URGENT;
         let mut go_on = paced(shared, &gives_way);
-        if !(shared.clear_dropped()? || shared.count_garbage(&mut go_on)? || rewrite(shared, &mut go_on)?) {
+        let has_worked =
+            shared.clear_dropped()? || shared.count_garbage(&mut go_on)? || rewrite(shared, &mut go_on)?;
+        if !has_worked {
             break;
         }
     }
@@ -180,19 +186,19 @@ pub(super) fn merge(shared: &Shared, tick: &mut dyn FnMut() -> Result<()>) -> Re
 fn compact_level(shared: &Shared) -> Result<bool> {
     let view = shared.tables.view();
     let table_bytes = shared.tables.table_bytes;
-    let step = match shared.take_reclaim(&view) {
-        true => Compaction::of_level_0(&view, table_bytes),
-        false => None,
-    };
+    let step = if shared.take_reclaim(&view) { Compaction::of_level_0(&view, table_bytes) } else { None };
     let step = step.or_else(|| Compaction::of_full_level(&view, view.seeks.runs_max(), table_bytes));
     let Some(step) = step else { return Ok(false) };
-    shared.tables.compact(&view, &step, &mut paced(shared, &|| false)).map(|()| true)
+    let never_gives_way = || false;
+    shared.tables.compact(&view, &step, &mut paced(shared, &never_gives_way))?;
+    Ok(true)
 }
 
 fn rewrite(shared: &Shared, go_on: &mut dyn FnMut() -> bool) -> Result<bool> {
     let view = shared.tables.view();
     let Some(step) = Compaction::of_garbage(&view) else { return Ok(false) };
-    shared.tables.compact(&view, &step, go_on).map(|()| true)
+    shared.tables.compact(&view, &step, go_on)?;
+    Ok(true)
 }
 
 /// Returns a function that a step calls for each entry. It rests, and returns false if the step should end.
@@ -202,7 +208,8 @@ fn paced<'a>(shared: &'a Shared, gives_way: &'a dyn Fn() -> bool) -> impl FnMut(
     move || {
         rest();
         entries = (entries + 1) % CHECKED_ENTRIES;
-        entries != 0 || !(gives_way() || shared.progress().stop)
+        let should_end = entries == 0 && (gives_way() || shared.progress().stop);
+        !should_end
     }
 }
 

@@ -17,11 +17,15 @@ const CHUNK_BYTES: usize = 64 << 10;
 pub(super) fn split(key: Bytes, mut value: Bytes) -> impl Iterator<Item = InternalValue> {
     let mut is_first = true;
     std::iter::from_fn(move || {
-        let length = match is_first {
-            true if value.len() <= WHOLE_BYTES_MAX => value.len(),
-            true => FIRST_BYTES,
-            false if value.is_empty() => return None,
-            false => CHUNK_BYTES.min(value.len()),
+        if !is_first && value.is_empty() {
+            return None;
+        }
+        let length = if !is_first {
+            CHUNK_BYTES.min(value.len())
+        } else if value.len() <= WHOLE_BYTES_MAX {
+            value.len()
+        } else {
+            FIRST_BYTES
         };
         let chunk = value.split_to(length);
         let number = 2 * value.len() as u64 + u64::from(!is_first);

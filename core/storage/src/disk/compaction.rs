@@ -71,12 +71,15 @@ impl Compaction {
     pub(super) fn of_full_level(view: &View, runs: usize, table_bytes: u64) -> Option<Self> {
         let limits = limits(view, table_bytes);
         let base = base(view, table_bytes);
-        let oldest = view.all.get(LEVELS).filter(|run| bytes_of(run) >= table_bytes / 4);
-        let moved = oldest.map(|run| Self::down(view, vec![Arc::clone(run)], base));
-        if let Some(moved) = moved.filter(|step| step.kind == Kind::Move) {
-            return Some(moved);
+        if let Some(oldest) = view.all.get(LEVELS)
+            && bytes_of(oldest) >= table_bytes / 4
+        {
+            let step = Self::down(view, vec![Arc::clone(oldest)], base);
+            if step.kind == Kind::Move {
+                return Some(step);
+            }
         }
-        let score = |level: usize| {
+        let score_of = |level: usize| {
             let bytes = bytes_of(view.run(level)).saturating_mul(FULL);
             match limits.get(level) {
                 // A merge of level 0 rewrites the base level, which must therefore not grow without end.
@@ -85,22 +88,29 @@ impl Compaction {
                 limit => (bytes / limit.unwrap_or(&1)).min(3 * FULL),
             }
         };
-        let (score, level) = (1..LEVELS).map(|level| (score(level), level)).max()?;
+        let (score, level) = (1..LEVELS).map(|level| (score_of(level), level)).max()?;
         if view.runs >= runs && view.runs as u64 * FULL / runs as u64 >= score {
             return Self::of_level_0(view, table_bytes);
+        }
+        if score < FULL {
+            return None;
         }
         let cost = |table: &&Arc<Sstable>| {
             let below = overlapping(view.run(level - 1), table.first(), table.last());
             bytes_of(below).saturating_mul(FULL) / table.bytes().max(1)
         };
-        let table = view.run(level).iter().filter(|_| score >= FULL).min_by_key(cost)?;
+        let table = view.run(level).iter().min_by_key(cost)?;
         Some(Self::down(view, vec![Arc::new([Arc::clone(table)])], level - 1))
     }
 
     /// The step that merges the oldest runs of level 0, unless it is empty.
     pub(super) fn of_level_0(view: &View, table_bytes: u64) -> Option<Self> {
-        let flushes = view.all.iter().skip(LEVELS).take(MERGED_RUNS_MAX).rev().cloned().collect();
-        (view.runs > 0).then(|| Self::down(view, flushes, base(view, table_bytes)))
+        if view.runs == 0 {
+            return None;
+        }
+        let oldest_runs = view.all.iter().skip(LEVELS).take(MERGED_RUNS_MAX);
+        let inputs = oldest_runs.rev().cloned().collect();
+        Some(Self::down(view, inputs, base(view, table_bytes)))
     }
 
     /// Merges runs with the tables of the target that they overlap.
@@ -118,10 +128,15 @@ impl Compaction {
     /// are gone, the newer ones need no tombstones.
     pub(super) fn of_garbage(view: &View) -> Option<Self> {
         let share = |table: &&Arc<Sstable>| table.garbage().saturating_mul(FULL) / table.bytes().max(1);
-        view.all.iter().enumerate().find_map(|(target, run)| {
-            let table = run.iter().max_by_key(share).filter(|table| share(table) >= FULL / GARBAGE_PART)?;
-            Some(Self { inputs: vec![Arc::new([Arc::clone(table)])], target, kind: Kind::Rewrite })
-        })
+        for (target, run) in view.all.iter().enumerate() {
+            if let Some(table) = run.iter().max_by_key(share)
+                && share(&table) >= FULL / GARBAGE_PART
+            {
+                let input: Run = Arc::new([Arc::clone(table)]);
+                return Some(Self { inputs: vec![input], target, kind: Kind::Rewrite });
+            }
+        }
+        None
     }
 
     fn tables(&self) -> impl Iterator<Item = &Arc<Sstable>> {
@@ -153,7 +168,7 @@ impl Compaction {
         let mut entries = Runs::new(self.inputs.iter().map(scan), END)?;
         // The new tables know nothing of the garbage in the old ones, so it must be removed now.
         let has_garbage = self.tables().any(|table| table.garbage() > 0);
-        let above = if has_garbage { view.all.split_at(self.target + 1).1 } else { &[] };
+        let above = if has_garbage { view.above(self.target) } else { &[] };
         let mut newer = Newer { runs: without(above, &self.ids()), entries: None };
         let mut writer = files.writer(depth(self.target, base(view, table_bytes)), table_bytes);
         while let Some(entry) = entries.next_start()? {
@@ -161,11 +176,15 @@ impl Compaction {
                 return Ok(None);
             }
             let key = &entry.key.user_key;
-            if !newer.contains(key)? && (!entry.is_tombstone() || self.needs_tombstone(view, key)?) {
-                writer.write_entry(entry)?;
-                while let Some(chunk) = entries.next_chunk()? {
-                    writer.write_entry(chunk)?;
-                }
+            if newer.contains(key)? {
+                continue;
+            }
+            if entry.is_tombstone() && !self.needs_tombstone(view, key)? {
+                continue;
+            }
+            writer.write_entry(entry)?;
+            while let Some(chunk) = entries.next_chunk()? {
+                writer.write_entry(chunk)?;
             }
         }
         let tables = writer.finish()?;
@@ -208,6 +227,7 @@ impl Newer {
                 }
             }
         }
-        Ok(self.entries.insert(range(&self.runs, key, END)?).peek()? == Some(key))
+        let entries = self.entries.insert(range(&self.runs, key, END)?);
+        Ok(entries.peek()? == Some(key))
     }
 }

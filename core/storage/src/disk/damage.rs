@@ -22,7 +22,9 @@ const SUSPECTED: &str = "suspected";
 
 /// State of damage detection and repair.
 #[derive(Debug, Default)]
-pub(super) struct Damage(Watched<State>);
+pub(super) struct Damage {
+    state: Watched<State>,
+}
 
 #[derive(Debug, Default)]
 struct State {
@@ -44,23 +46,23 @@ struct State {
 impl Damage {
     /// Starts with the number of damaged places that opening found.
     pub(super) fn after_opening(count: usize) -> Self {
-        Self(Watched::new(State { count: count as u64, ..State::default() }))
+        Self { state: Watched::new(State { count: count as u64, ..State::default() }) }
     }
 
     /// Number of damaged places found so far.
     pub(super) fn count(&self) -> u64 {
-        self.0.look(|state| state.count)
+        self.state.look(|state| state.count)
     }
 
     /// Whether damage waits for its check or its repair.
     pub(super) fn is_pending(&self) -> bool {
-        self.0.look(|state| state.suspected || state.suspect.is_some() || !state.found.is_empty())
+        self.state.look(|state| state.suspected || state.suspect.is_some() || !state.found.is_empty())
     }
 
     /// Waits for damage and returns what was lost. Each loss is reported once.
     pub(super) async fn lost(&self) -> Vec<Lost> {
-        self.0.wait(|state| (!state.found.is_empty() && !state.reported).then_some(())).await;
-        self.0.change(|state| {
+        self.state.wait(|state| (!state.found.is_empty() && !state.reported).then_some(())).await;
+        self.state.change(|state| {
             state.reported = true;
             state.found.iter().map(|salvaged| salvaged.lost.clone()).collect()
         })
@@ -68,7 +70,7 @@ impl Damage {
 
     /// Fails all waiters, because the engine stops.
     pub(super) fn end(&self, error: Error) {
-        self.0.change(|state| state.failure = Some(error));
+        self.state.change(|state| state.failure = Some(error));
     }
 }
 
@@ -86,8 +88,8 @@ impl Shared {
         let number = self.tables.view().number;
         let known =
             |state: &State| state.suspected || !state.found.is_empty() || state.in_vain == Some(number);
-        if !self.damage.0.look(known) {
-            self.damage.0.change(|state| state.suspected = true);
+        if !self.damage.state.look(known) {
+            self.damage.state.change(|state| state.suspected = true);
             self.store_suspicion();
             self.request_merge();
         }
@@ -113,14 +115,14 @@ impl Shared {
 
     /// Starts a check of one table.
     pub(super) fn suspect_table(&self, id: u64) {
-        self.damage.0.change(|state| state.suspect = Some(id));
+        self.damage.state.change(|state| state.suspect = Some(id));
         self.store_suspicion();
         self.request_merge();
     }
 
     /// Accepts the reported loss and waits until the damaged tables are replaced.
     pub(super) async fn accept_damage(&self, older: Older) -> Result<()> {
-        let accepted = self.damage.0.change(|state| {
+        let accepted = self.damage.state.change(|state| {
             state.accepted = (state.reported && !state.found.is_empty()).then_some(older);
             state.accepted.is_some()
         });
@@ -132,21 +134,22 @@ impl Shared {
             Some(error) => Some(Err(error.clone())),
             None => state.found.is_empty().then_some(Ok(())),
         };
-        self.damage.0.wait(ended).await
+        self.damage.state.wait(ended).await
     }
 
     /// Checks the tables if damage is suspected, and replaces damaged ones once the loss is accepted. Returns
     /// false while a loss is not accepted yet: compactions would fail on it.
     pub(super) fn salvage(&self) -> Result<bool> {
         let _alone = self.merging.lock();
-        let (all, one) = self.damage.0.look(|state| (state.suspected, state.suspect));
-        if (all || one.is_some()) && self.damage.0.look(|state| state.found.is_empty()) {
+        let (suspects_all, suspect) = self.damage.state.look(|state| (state.suspected, state.suspect));
+        if (suspects_all || suspect.is_some()) && self.damage.state.look(|state| state.found.is_empty()) {
             let number = self.tables.view().number;
-            let found = self.tables.find_damage(&|id| (all || one == Some(id)) && !self.progress().stop)?;
-            self.damage.0.change(|state| {
-                state.suspected = state.suspected && !all;
+            let should_check = |id: u64| (suspects_all || suspect == Some(id)) && !self.progress().stop;
+            let found = self.tables.find_damage(&should_check)?;
+            self.damage.state.change(|state| {
+                state.suspected = state.suspected && !suspects_all;
                 state.suspect = None;
-                state.in_vain = (all && found.is_empty()).then_some(number);
+                state.in_vain = (suspects_all && found.is_empty()).then_some(number);
                 state.count += found.len() as u64;
                 state.found = Arc::new(found);
                 state.reported = false;
@@ -154,13 +157,13 @@ impl Shared {
             });
             self.store_suspicion();
         }
-        if self.damage.0.look(|state| state.found.is_empty()) {
+        if self.damage.state.look(|state| state.found.is_empty()) {
             return Ok(true);
         }
-        let Some(older) = self.damage.0.look(|state| state.accepted.clone()) else { return Ok(false) };
-        let found = self.damage.0.look(|state| Arc::clone(&state.found));
-        if let Older::Removed(but) = &older {
-            self.remove_older(&found, but)?;
+        let Some(older) = self.damage.state.look(|state| state.accepted.clone()) else { return Ok(false) };
+        let found = self.damage.state.look(|state| Arc::clone(&state.found));
+        if let Older::Removed(exempt) = &older {
+            self.remove_older(&found, exempt)?;
         }
         // After an error here, the open tables are still the ones to use, so a later attempt may succeed.
         self.settings.faults.of_open().map_err(|error| Error::io("tables", error))?;
@@ -174,7 +177,7 @@ impl Shared {
             self.damage.end(error.clone());
             return Err(error);
         }
-        self.damage.0.change(|state| state.found = Arc::default());
+        self.damage.state.change(|state| state.found = Arc::default());
         self.store_suspicion();
         Ok(true)
     }
@@ -194,9 +197,9 @@ impl Shared {
         }
     }
 
-    /// Deletes older versions of lost keys, except in the ranges `but`. Only keys that cannot be read count
+    /// Deletes older versions of lost keys, except in the ranges `exempt`. Only keys that cannot be read count
     /// as lost. No concurrent write is deleted: a writer reads the key first, which fails until the repair.
-    fn remove_older(&self, found: &[SalvagedTable], but: &[Bounds]) -> Result<()> {
+    fn remove_older(&self, found: &[SalvagedTable], exempt: &[Bounds]) -> Result<()> {
         let damaged: Vec<u64> = found.iter().map(|salvaged| salvaged.id).collect();
         let others = without(&self.tables.view().all, &damaged);
         for range in found.iter().flat_map(|salvaged| &salvaged.lost.ranges) {
@@ -207,7 +210,7 @@ impl Shared {
             let mut below = entries_of(&others, &range.from, &to)?;
             let mut batch = Batch::new();
             while let Some((key, _)) = below.next()? {
-                let stays = but.iter().any(|range| range.from <= key && key < range.to);
+                let stays = exempt.iter().any(|range| range.from <= key && key < range.to);
                 if !stays && self.get(&key).is_err_and(|error| error.kind() == ErrorKind::Corruption) {
                     batch.delete(key);
                 }

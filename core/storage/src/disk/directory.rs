@@ -101,10 +101,11 @@ impl Directory {
         // An empty file needs no space on a full disk.
         File::create(&marker).map_err(|error| Error::io(marker.display(), error))?;
         sync_directory(&self.path)?;
-        for folder in
-            [LOG, TABLES, OWN].map(|folder| self.path.join(folder)).iter().filter(|folder| folder.exists())
-        {
-            fs::remove_dir_all(folder).map_err(|error| Error::io(folder.display(), error))?;
+        for name in [LOG, TABLES, OWN] {
+            let folder = self.path.join(name);
+            if folder.exists() {
+                fs::remove_dir_all(&folder).map_err(|error| Error::io(folder.display(), error))?;
+            }
         }
         self.mark_unknown()?;
         fs::remove_file(&marker).map_err(|error| Error::io(marker.display(), error))?;
@@ -267,7 +268,12 @@ impl LastRun {
     /// Whether the run ended without a shutdown, and the machine has not rebooted since.
     pub(super) fn ran_in(&self, boot: &str) -> bool {
         let boot = boot.replace(char::is_whitespace, "");
-        matches!(self, Self::Open(then) | Self::Synced(then) | Self::Doubt(then) if !boot.is_empty() && *then == boot)
+        match self {
+            Self::Open(last_boot) | Self::Synced(last_boot) | Self::Doubt(last_boot) => {
+                !boot.is_empty() && *last_boot == boot
+            }
+            Self::New | Self::Clean(_) => false,
+        }
     }
 }
 

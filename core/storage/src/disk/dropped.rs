@@ -82,7 +82,9 @@ impl Dropped {
             && let Some(joined) = union.take(&bounds.from)
         {
             let others = drops.range((joined.from, Bytes::new())..(joined.to, Bytes::new()));
-            others.for_each(|(_, other)| union.add(other.bounds.clone()));
+            for (_, other) in others {
+                union.add(other.bounds.clone());
+            }
         }
         self.any.store(!drops.is_empty(), Ordering::Release);
     }
@@ -108,8 +110,13 @@ impl Dropped {
     /// Records how far a range is deleted. Returns false if it was dropped again meanwhile.
     fn advance(&self, drop: &Drop, next: Bytes) -> bool {
         let mut state = self.state.write();
-        let same = state.drops.get_mut(&name(&drop.bounds)).filter(|known| known.lsn == drop.lsn);
-        same.map(|known| known.next = next).is_some()
+        match state.drops.get_mut(&name(&drop.bounds)) {
+            Some(known) if known.lsn == drop.lsn => {
+                known.next = next;
+                true
+            }
+            _ => false,
+        }
     }
 }
 
@@ -153,12 +160,14 @@ impl Shared {
         let view = self.tables.view();
         let tables = view.all.iter().flat_map(|run| overlapping(run, from, to));
         let within = tables.filter(|table| from <= table.first() && table.last() < to);
-        let ids: Vec<u64> = within.filter(|_| drop.next == from).map(|table| table.id()).collect();
+        let is_at_start = drop.next == from;
+        let ids: Vec<u64> = if is_at_start { within.map(|table| table.id()).collect() } else { Vec::new() };
         if !ids.is_empty() {
             // Neither a crash nor a checkpoint may keep the range without these tables.
             let Some(_no_checkpoint) = self.checkpointing.try_write() else { return Ok(false) };
             self.sync_log()?;
-            return self.tables.remove(&ids).map(|()| true);
+            self.tables.remove(&ids)?;
+            return Ok(true);
         }
         if self.is_behind() && !self.log.reserve.is_spent() {
             // The next flush may be waiting for this thread.
@@ -168,7 +177,7 @@ impl Shared {
         let mut batch = Batch::new();
         let mut last = None;
         for read in 0..STEP_ENTRIES {
-            last = entries.next_start((read, STEP_ENTRIES - read))?;
+            last = entries.next_start(read, STEP_ENTRIES - read)?;
             match &last {
                 // A slice would keep its block in memory.
                 Some((key, Some(_))) => batch.delete(Bytes::copy_from_slice(key)),
@@ -180,7 +189,9 @@ impl Shared {
             self.apply(&batch)?;
         }
         match last {
-            Some((key, _)) if after(&key) < to => _ = self.dropped.advance(&drop, after(&key)),
+            Some((key, _)) if after(&key) < to => {
+                self.dropped.advance(&drop, after(&key));
+            }
             _ => self.forget_dropped(&drop)?,
         }
         Ok(true)

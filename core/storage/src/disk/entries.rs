@@ -39,7 +39,8 @@ impl Iterator for Entries<'_> {
                     let hash = hash(&key);
                     self.newer.iter().any(|newer| newer.get(hash, &key).is_some())
                 };
-                if value.is_some() && self.dropped.covers(&key) || !self.newer.is_empty() && is_replaced() {
+                let is_dropped = value.is_some() && self.dropped.covers(&key);
+                if is_dropped || (!self.newer.is_empty() && is_replaced()) {
                     continue;
                 }
                 return Some((key, value));

@@ -26,7 +26,10 @@ impl LogFile {
     }
 
     pub(super) fn sync_data(&self) -> io::Result<()> {
-        self.faults.of_sync().map_or_else(|| self.file.sync_data(), Err)
+        if let Some(error) = self.faults.of_sync() {
+            return Err(error);
+        }
+        self.file.sync_data()
     }
 
     pub(super) fn set_len(&self, bytes: u64) -> io::Result<()> {

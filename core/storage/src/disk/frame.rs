@@ -160,7 +160,9 @@ impl Framing {
 
 /// Removes the filler from the end of a segment.
 pub(super) fn without_filler(bytes: &[u8]) -> &[u8] {
-    bytes.split_at(bytes.iter().rposition(|byte| *byte != FILLER).map_or(0, |last| last + 1)).0
+    let end = bytes.iter().rposition(|byte| *byte != FILLER).map_or(0, |last| last + 1);
+    let (content, _filler) = bytes.split_at(end);
+    content
 }
 
 /// Decodes the keys of a damaged frame. Returns `None` if its length is wrong, or if an operation cannot be
@@ -168,9 +170,16 @@ pub(super) fn without_filler(bytes: &[u8]) -> &[u8] {
 pub(super) fn keys_in(frame: &[u8]) -> Option<Vec<&[u8]>> {
     let length = usize::try_from(read_u32(frame, 4)?).ok()?;
     let payload = frame.get(FRAME_BYTES..).filter(|payload| payload.len() == length)?;
-    let keys = Operations::new(payload).map(|operation| operation.map(|(key, _)| key));
-    // Zeros decode as operations with empty keys, which no batch contains.
-    keys.map(|key| key.filter(|key| !key.is_empty())).collect()
+    let mut keys = Vec::new();
+    for operation in Operations::new(payload) {
+        let (key, _) = operation?;
+        // Zeros decode as operations with empty keys, which no batch contains.
+        if key.is_empty() {
+            return None;
+        }
+        keys.push(key);
+    }
+    Some(keys)
 }
 
 fn encode(buffer: &mut Vec<u8>, batch: &Batch) {

@@ -34,7 +34,10 @@ struct State {
 }
 
 /// A range in which a scan looks for a gap.
-pub(super) struct Watch<'a>(&'a Gaps, u64);
+pub(super) struct Watch<'a> {
+    gaps: &'a Gaps,
+    id: u64,
+}
 
 impl Gaps {
     fn change<T>(&self, change: impl FnOnce(&mut State) -> T) -> T {
@@ -52,12 +55,18 @@ impl Gaps {
 
     /// The end of the gap that contains a key.
     pub(super) fn end_of(&self, key: &[u8]) -> Option<Bytes> {
-        self.any.load(Ordering::Acquire).then(|| self.state.read().gaps.end_of(key).cloned())?
+        if !self.any.load(Ordering::Acquire) {
+            return None;
+        }
+        self.state.read().gaps.end_of(key).cloned()
     }
 
     /// Like `end_of`, but also passes the gap's tail.
     pub(super) fn skip(&self, key: &[u8]) -> Option<Bytes> {
-        let state = self.any.load(Ordering::Acquire).then(|| self.state.read())?;
+        if !self.any.load(Ordering::Acquire) {
+            return None;
+        }
+        let state = self.state.read();
         let end = state.gaps.end_of(key)?;
         Some(state.tails.end_of(end).unwrap_or(end).clone())
     }
@@ -67,10 +76,11 @@ impl Gaps {
         if !self.any.load(Ordering::Acquire) {
             return;
         }
-        let keys = || operations.iter().filter(|one| one.value.is_some()).map(|one| &one.key);
+        let keys = || operations.iter().filter(|operation| operation.value.is_some()).map(|put| &put.key);
         let is_affected = |state: &State| {
             keys().any(|key| {
-                state.gaps.end_of(key).or_else(|| state.tails.end_of(key)).is_some()
+                state.gaps.end_of(key).is_some()
+                    || state.tails.end_of(key).is_some()
                     || state.watched.values().any(|range| range.contains(key))
             })
         };
@@ -99,7 +109,7 @@ impl Gaps {
         self.change(|state| {
             let id = state.watched.last_key_value().map_or(0, |(id, _)| id + 1);
             state.watched.insert(id, range);
-            Watch(self, id)
+            Watch { gaps: self, id }
         })
     }
 
@@ -107,7 +117,9 @@ impl Gaps {
     pub(super) fn clear(&self) {
         self.change(|state| {
             state.gaps = Ranges::default();
-            state.watched.values_mut().for_each(|range| range.to = range.from.clone());
+            for range in state.watched.values_mut() {
+                range.to = range.from.clone();
+            }
         });
     }
 }
@@ -115,8 +127,8 @@ impl Gaps {
 impl Watch<'_> {
     /// Records that the range had only tombstones before `end`, and no entry from there to `next`.
     pub(super) fn found_gap(self, end: Bytes, next: &[u8]) {
-        self.0.change(|state| {
-            if let Some(Bounds { from, to }) = state.watched.get(&self.1).cloned() {
+        self.gaps.change(|state| {
+            if let Some(Bounds { from, to }) = state.watched.get(&self.id).cloned() {
                 state.gaps.add(Bounds { from, to: to.clone().min(end.clone()) });
                 state.tails.add(Bounds { from: end, to: to.min(Bytes::copy_from_slice(next)) });
             }
@@ -126,6 +138,6 @@ impl Watch<'_> {
 
 impl Drop for Watch<'_> {
     fn drop(&mut self) {
-        self.0.change(|state| state.watched.remove(&self.1));
+        self.gaps.change(|state| state.watched.remove(&self.id));
     }
 }

@@ -34,14 +34,14 @@ impl SortedBatch {
     fn new(puts: &[Operation]) -> Self {
         let size = |put: &Operation| put.key.len() + put.value.as_ref().map_or(0, Bytes::len);
         let mut bytes = buffer::with_capacity(puts.iter().map(size).sum());
-        let append = |put: &Operation| {
+        let mut spans = Vec::with_capacity(puts.len());
+        for put in puts {
             let key = bytes.len();
             bytes.extend_from_slice(&put.key);
             bytes.extend_from_slice(put.value.as_deref().unwrap_or_default());
-            Span { key, value: key + put.key.len(), end: bytes.len() }
-        };
-        let spans = puts.iter().map(append).collect();
-        Self { bytes: bytes.into(), spans }
+            spans.push(Span { key, value: key + put.key.len(), end: bytes.len() });
+        }
+        Self { bytes: bytes.into(), spans: spans.into_boxed_slice() }
     }
 
     fn key(&self, span: &Span) -> &[u8] {
@@ -100,7 +100,8 @@ impl Ingested {
         }
         let batches = self.batches.read();
         let (_, batch) = batches.range::<[u8], _>((Bound::Included(key), Bound::Unbounded)).next()?;
-        let span = batch.spans.get(batch.spans.binary_search_by(|span| batch.key(span).cmp(key)).ok()?)?;
+        let index = batch.spans.binary_search_by(|span| batch.key(span).cmp(key)).ok()?;
+        let span = batch.spans.get(index)?;
         batch.bytes.get(span.value..span.end).map(buffer::copy)
     }
 
@@ -127,7 +128,9 @@ impl Ingested {
         let mut removed = 0;
         self.batches.write().retain(|last, batch| {
             let is_within = from <= batch.first_key() && **last < *to;
-            removed += if is_within { batch.size() } else { 0 };
+            if is_within {
+                removed += batch.size();
+            }
             !is_within
         });
         removed

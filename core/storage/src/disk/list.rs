@@ -64,11 +64,13 @@ impl List {
         let archive = sfa::Reader::from_reader(&mut Cursor::new(content)).map_err(|_| damaged())?;
         let section = |name: &[u8]| {
             let section = archive.toc().iter().find(|section| section.name() == name)?;
-            content.get(usize::try_from(section.pos()).ok()?..)?.get(..usize::try_from(section.len()).ok()?)
+            let start = usize::try_from(section.pos()).ok()?;
+            let length = usize::try_from(section.len()).ok()?;
+            content.get(start..)?.get(..length)
         };
         let mut levels = section(TABLES).and_then(decode).ok_or_else(damaged)?;
-        let mut state =
-            section(STATE).ok_or_else(damaged)?.as_chunks().0.iter().copied().map(u64::from_le_bytes);
+        let (words, _) = section(STATE).ok_or_else(damaged)?.as_chunks::<8>();
+        let mut state = words.iter().copied().map(u64::from_le_bytes);
         let mut next = || state.next().unwrap_or(0);
         let flushed = Lsn(next());
         let mut next_table = next();
@@ -131,9 +133,9 @@ pub(super) fn read_raw(folder: &Path) -> Result<Option<Vec<u8>>> {
         Err(error) if error.kind() == IoErrorKind::NotFound => return Ok(None),
         Err(error) => return Err(Error::io(path.display(), error)),
     };
-    let number = raw.first_chunk().map(|bytes| u64::from_le_bytes(*bytes));
-    let Some(number) = number.filter(|_| raw.len() == CURRENT_BYTES) else {
-        return Err(Error::corrupt(format!("{} is damaged", path.display())));
+    let number = match raw.first_chunk::<8>() {
+        Some(bytes) if raw.len() == CURRENT_BYTES => u64::from_le_bytes(*bytes),
+        _ => return Err(Error::corrupt(format!("{} is damaged", path.display()))),
     };
     let list = folder.join(format!("v{number}"));
     let content = read_damaged(&list).map_err(|error| match error.kind() {

@@ -285,12 +285,17 @@ impl Log {
         self.writer.lock().current.as_ref().map_or(0, |current| current.segment.bytes)
     }
 
-    /// Total size in bytes and number of segments.
-    pub(super) fn size(&self) -> (u64, usize) {
+    /// Total size of all segments in bytes.
+    pub(super) fn bytes(&self) -> u64 {
         let writer = self.writer.lock();
         let current = writer.current.as_ref().map(|current| &current.segment);
-        let bytes = writer.sealed.iter().chain(current).map(|segment| segment.bytes).sum();
-        (bytes, writer.sealed.len() + usize::from(current.is_some()))
+        writer.sealed.iter().chain(current).map(|segment| segment.bytes).sum()
+    }
+
+    pub(super) fn segment_count(&self) -> usize {
+        let writer = self.writer.lock();
+        let sealed = writer.sealed.len();
+        if writer.current.is_some() { sealed + 1 } else { sealed }
     }
 
     /// The error of a failed fdatasync, if any.
@@ -369,13 +374,22 @@ impl Log {
                 files.push(Arc::clone(&current.file));
             }
             files.extend(writer.metadata.take_unsynced());
-            let directory = writer.directory.clone().filter(|_| std::mem::take(&mut writer.unnamed));
+            let mut directory = None;
+            if writer.unnamed && writer.directory.is_some() {
+                writer.unnamed = false;
+                directory = writer.directory.clone();
+            }
             (target, files, directory)
         };
         if self.synced() < target || directory.is_some() {
             let synced = self.sync_timer.timed(|| {
-                files.iter().try_for_each(|file| file.sync_data())?;
-                directory.map_or(Ok(()), |directory| directory.sync_all())
+                for file in &files {
+                    file.sync_data()?;
+                }
+                match directory {
+                    Some(directory) => directory.sync_all(),
+                    None => Ok(()),
+                }
             });
             let synced = synced.map_err(|error| {
                 Error::new(ErrorKind::Io, format!("fdatasync of the log failed, no write is safe: {error}. Check the disk, then restart \

@@ -51,11 +51,14 @@ pub(super) fn check(folder: &Path) -> Result<()> {
 
 /// Saves the second copy of the current list. If that fails, removes the old one, which may name deleted tables.
 pub(super) fn keep_spare(folder: &Path) {
-    let is_kept = |raw: Vec<u8>| {
-        fs::read(folder.join(SPARE)).is_ok_and(|spare| spare == raw)
-            || write_whole(folder, SPARE, &raw).is_ok()
+    let is_kept = match list::read_raw(folder) {
+        Ok(Some(raw)) => {
+            let is_current = fs::read(folder.join(SPARE)).is_ok_and(|spare| spare == raw);
+            is_current || write_whole(folder, SPARE, &raw).is_ok()
+        }
+        Ok(None) | Err(_) => false,
     };
-    if !list::read_raw(folder).ok().flatten().is_some_and(is_kept) {
+    if !is_kept {
         let _none = fs::remove_file(folder.join(SPARE));
     }
 }
@@ -63,7 +66,7 @@ pub(super) fn keep_spare(folder: &Path) {
 /// Removes all lists but the one with this number.
 pub(super) fn remove_old_lists(folder: &Path, number: u64) {
     remove_files(folder, |name| {
-        name.strip_prefix('v').is_some_and(|rest| rest.parse().is_ok_and(|one: u64| one != number))
+        name.strip_prefix('v').is_some_and(|rest| rest.parse().is_ok_and(|found: u64| found != number))
     });
 }
 
@@ -73,7 +76,8 @@ pub(super) fn remove_unlisted(folder: &Path, listed: &BTreeSet<u64>) {
 }
 
 fn remove_files(folder: &Path, is_obsolete: impl Fn(&str) -> bool) {
-    for entry in fs::read_dir(folder).into_iter().flatten().flatten() {
+    let Ok(entries) = fs::read_dir(folder) else { return };
+    for entry in entries.flatten() {
         if entry.file_name().to_str().is_some_and(&is_obsolete) {
             // The next start tries again.
             let _stays = fs::remove_file(entry.path());

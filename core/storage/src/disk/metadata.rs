@@ -101,7 +101,10 @@ impl Recalled {
     fn of_file(number: u64, bytes: &[u8]) -> Self {
         let framing = Framing::new(number);
         let mut read = Self::default();
-        let mut rest = framing.read_header(bytes).and_then(|_| bytes.get(HEADER_BYTES..)).unwrap_or_default();
+        if framing.read_header(bytes).is_none() {
+            return read;
+        }
+        let mut rest = bytes.get(HEADER_BYTES..).unwrap_or_default();
         while let Some(frame) = framing.read(rest) {
             if read.last.is_none() {
                 read.floor = frame.lsn;
@@ -270,7 +273,9 @@ impl MetadataFiles {
         }
         open.write(lsn, &everything)?;
         open.began = open.bytes;
-        open.files.iter().try_for_each(|(file, _)| file.sync_data())?;
+        for (file, _) in &open.files {
+            file.sync_data()?;
+        }
         sync_directory(folder).map_err(io::Error::other)?;
         Ok(open)
     }

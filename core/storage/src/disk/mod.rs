@@ -222,7 +222,9 @@ impl Engine for DiskEngine {
         let (page, unread) = account::read_disk(|| self.shared.scan(from, to, limits))?;
         account::work(page.byte_len());
         let mut page = page.without_values_above(bytes_max);
-        page.items.extend(unread.map(|key| (Bytes::copy_from_slice(&key), None)));
+        if let Some(key) = unread {
+            page.items.push((Bytes::copy_from_slice(&key), None));
+        }
         Ok(page)
     }
 
@@ -327,10 +329,10 @@ impl Engine for DiskEngine {
 /// `Corruption` if the table list is damaged, `Io`.
 pub(super) fn tables_in(directory: &Path) -> Result<Vec<(PathBuf, u128)>> {
     let folder = Path::new(directory::TABLES);
-    let list = list::List::read(&directory.join(folder))?;
+    let Some(list) = list::List::read(&directory.join(folder))? else { return Ok(Vec::new()) };
     let files = folder.join(manifest::FILES);
     let table = |table: &list::Listed| (files.join(table.id.to_string()), table.checksum);
-    Ok(list.iter().flat_map(list::List::tables).map(table).collect())
+    Ok(list.tables().map(table).collect())
 }
 
 impl Drop for DiskEngine {

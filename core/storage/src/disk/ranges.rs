@@ -54,7 +54,8 @@ impl Ranges {
 
     /// Removes the range that contains a key.
     pub(super) fn take(&mut self, key: &[u8]) -> Option<Bounds> {
-        let from = self.last_up_to(key).filter(|(_, to)| key < *to)?.0.clone();
+        let (from, _) = self.last_up_to(key).filter(|(_, to)| key < *to)?;
+        let from = from.clone();
         let to = self.ends.remove(&from)?;
         self.bytes -= RANGE_BYTES + from.len() + to.len();
         Some(Bounds { from, to })

@@ -21,27 +21,31 @@ impl Shared {
     pub(super) fn count_garbage(&self, go_on: &mut dyn FnMut() -> bool) -> Result<bool> {
         let view = self.tables.view();
         let mut tables =
-            view.all.iter().enumerate().flat_map(|(at, run)| run.iter().map(move |one| (at, one)));
+            view.all.iter().enumerate().flat_map(|(at, run)| run.iter().map(move |table| (at, table)));
         let Some((index, table)) = tables.find(|(_, table)| !table.is_counted()) else { return Ok(false) };
         let weight = table.table.tombstone_count().div_ceil(LOOKUPS_MAX);
-        let mut tombstones = 0;
+        let mut tombstones = 0_u64;
         let mut found = Vec::new();
         for item in table.scan() {
             let item = item.map_err(table_error)?;
             if !go_on() {
                 return Ok(true);
             }
-            tombstones += u64::from(item.is_tombstone());
-            if !item.is_tombstone() || tombstones % weight != 0 {
+            if !item.is_tombstone() {
                 continue;
             }
-            let key = Hashed::new(&item.key.user_key);
-            for older in view.below(index).iter().rev().filter_map(|run| table_for(run, key.0)) {
-                match older.first_entry(key)? {
+            tombstones += 1;
+            if !tombstones.is_multiple_of(weight) {
+                continue;
+            }
+            let key: &[u8] = &item.key.user_key;
+            let hashed = Hashed::new(key);
+            for older in view.below(index).iter().rev().filter_map(|run| table_for(run, key)) {
+                match older.first_entry(hashed)? {
                     // That tombstone has counted the versions below it.
                     Some(item) if item.is_tombstone() => break,
                     Some(item) => {
-                        let bytes = key.0.len() + item.value.len() + chunks::bytes_after(&item);
+                        let bytes = key.len() + item.value.len() + chunks::bytes_after(&item);
                         found.push((older, bytes as u64));
                     }
                     None => {}
@@ -68,14 +72,19 @@ impl Shared {
         let view = self.tables.view();
         let most = self.settings.memtable_bytes;
         let least = if active.has_dropped.load(Ordering::Relaxed) { 1 } else { most / FLUSH_PART };
-        let enough = ((view.bytes + self.log.size().0) / 4).clamp(least, most);
+        let enough = ((view.bytes + self.log.bytes()) / 4).clamp(least, most);
         let mut garbage = active.freed_bytes();
         for (key, weight) in active.sample_tombstones() {
             if garbage >= enough {
                 break;
             }
-            let value = active.ingested.get(&key).map_or_else(|| view.get(&key), |value| Ok(Some(value)))?;
-            garbage += weight * value.map_or(0, |value| key.len() + value.len()) as u64;
+            let value = match active.ingested.get(&key) {
+                Some(value) => Some(value),
+                None => view.get(&key)?,
+            };
+            if let Some(value) = value {
+                garbage += weight * (key.len() + value.len()) as u64;
+            }
         }
         if garbage >= enough {
             self.seal_now(&mut self.stack.write())?;
@@ -89,7 +98,10 @@ impl Shared {
     /// Requests that all tables are rewritten.
     pub(super) fn reclaim(&self) -> Result<()> {
         self.check_open()?;
-        self.notify(|progress| (progress.reclaim_requested, progress.merge_requested) = (true, true));
+        self.notify(|progress| {
+            progress.reclaim_requested = true;
+            progress.merge_requested = true;
+        });
         Ok(())
     }
 
@@ -106,7 +118,9 @@ impl Shared {
         }
         let is_due = self.progress().reclaim_after.take_if(|after| *after <= view.flushed).is_some();
         if is_due {
-            view.iter().for_each(|table| table.garbage.store(table.bytes(), Ordering::Release));
+            for table in view.iter() {
+                table.garbage.store(table.bytes(), Ordering::Release);
+            }
         }
         is_due
     }

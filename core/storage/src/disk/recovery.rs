@@ -114,7 +114,9 @@ fn replay_frame(frame: &Frame<'_>, stack: &Stack, dropped: &Dropped, metadata: &
         if let Some(bounds) = Dropped::of_key(key) {
             if value.is_some() {
                 // The run that wrote the log may have had all of these keys in its active memtable.
-                stack.newest_first().for_each(|table| table.remove_range(&bounds.from, &bounds.to));
+                for table in stack.newest_first() {
+                    table.remove_range(&bounds.from, &bounds.to);
+                }
                 dropped.add(bounds, frame.lsn);
             } else {
                 dropped.forget(&bounds);

@@ -46,7 +46,8 @@ impl ExpectedLog {
     fn end(&self) -> Lsn {
         match self.last_run {
             LastRun::Clean(last) => last,
-            _ => self.seen.filter(|_| self.same_boot).unwrap_or_default(),
+            _ if self.same_boot => self.seen.unwrap_or_default(),
+            _ => Lsn(0),
         }
     }
 }
@@ -123,7 +124,10 @@ fn load(directory: &Path, persisted: Lsn) -> Result<Vec<Loaded>> {
     let fault = |error| Error::io(format_args!("log {}", directory.display()), error);
     let mut numbers = Vec::new();
     for entry in fs::read_dir(directory).map_err(fault)? {
-        numbers.extend(entry.map_err(fault)?.file_name().to_str().and_then(Segment::number_of));
+        let name = entry.map_err(fault)?.file_name();
+        if let Some(number) = name.to_str().and_then(Segment::number_of) {
+            numbers.push(number);
+        }
     }
     numbers.sort_unstable();
     let mut loaded: Vec<Loaded> = Vec::new();

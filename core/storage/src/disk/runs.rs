@@ -68,7 +68,11 @@ impl Runs {
     /// Returns the next key with its newest value.
     pub(super) fn next(&mut self) -> Result<Option<Entry>> {
         let Some((key, start)) = self.next_start()?.map(into_entry) else { return Ok(None) };
-        Ok(Some((key, start.map(|start| self.complete(start)).transpose()?)))
+        let value = match start {
+            Some(start) => Some(self.complete(start)?),
+            None => None,
+        };
+        Ok(Some((key, value)))
     }
 
     /// The bytes of the last value that were not returned yet.
@@ -91,9 +95,13 @@ impl Runs {
 
     /// Returns the next chunk of the last value.
     pub(super) fn next_chunk(&mut self) -> Result<Option<InternalValue>> {
-        let Some(number) = self.returned.filter(|_| self.unread_bytes() > 0) else { return Ok(None) };
+        if self.unread_bytes() == 0 {
+            return Ok(None);
+        }
+        let Some(number) = self.returned else { return Ok(None) };
         let Some(Run { head: Some(head), rest }) = self.runs.get_mut(number) else { return Ok(None) };
-        *head = chunks::expect_next(head, rest.next().transpose().map_err(table_error)?)?;
+        let next = rest.next().transpose().map_err(table_error)?;
+        *head = chunks::expect_next(head, next)?;
         Ok(Some(head.clone()))
     }
 
@@ -106,12 +114,18 @@ impl Runs {
     /// Returns the newest entry of the next key. Of a large value, that is the first chunk.
     pub(super) fn next_start(&mut self) -> Result<Option<InternalValue>> {
         self.pass_returned()?;
-        let Some(mut newest) = self.runs.first().map(|_| 0) else { return Ok(None) };
+        if self.runs.is_empty() {
+            return Ok(None);
+        }
+        let mut newest = 0;
         let mut shared = false;
         for number in 1..self.runs.len() {
             let least = self.runs.get(newest).and_then(Run::key);
             match self.runs.get(number).and_then(Run::key).cmp(&least) {
-                std::cmp::Ordering::Less => (newest, shared) = (number, false),
+                std::cmp::Ordering::Less => {
+                    newest = number;
+                    shared = false;
+                }
                 std::cmp::Ordering::Equal => shared = true,
                 std::cmp::Ordering::Greater => {}
             }
@@ -124,10 +138,10 @@ impl Runs {
         let item = run.advance(&self.to)?;
         let ended = run.head.is_none();
         if shared && let Some(item) = &item {
-            for run in
-                self.runs.iter_mut().skip(newest + 1).filter(|run| run.key() == Some(&item.key.user_key))
-            {
-                run.advance(&self.to)?;
+            for older in self.runs.iter_mut().skip(newest + 1) {
+                if older.key() == Some(&item.key.user_key) {
+                    older.advance(&self.to)?;
+                }
             }
         }
         if ended || shared {

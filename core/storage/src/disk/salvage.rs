@@ -118,7 +118,7 @@ pub(super) fn mend_closed(folder: &Path) -> Result<Vec<Lost>> {
     for salvaged in &salvaged {
         list.replace(salvaged.id, salvaged.enter(folder)?);
     }
-    list.number = list.number + 1;
+    list.number += 1;
     list.next_table = next;
     list.write(folder)?;
     Ok(salvaged.into_iter().map(|salvaged| salvaged.lost).collect())
@@ -157,10 +157,12 @@ fn sound_blocks(path: &Path) -> Result<(usize, bool)> {
         }
         let length = usize::try_from(header.data_length).unwrap_or(usize::MAX);
         let block = rest.get(Header::serialized_len()..).and_then(|rest| rest.split_at_checked(length));
-        let sound = |(data, _): &(&[u8], &[u8])| xxh3_128(data) == header.checksum.into_u128();
-        let Some((_, behind)) = block.filter(sound) else { break };
+        let Some((data, behind)) = block else { break };
+        if xxh3_128(data) != header.checksum.into_u128() {
+            break;
+        }
         rest = behind;
-        count = count + 1;
+        count += 1;
     }
     Ok((count, false))
 }
@@ -200,7 +202,9 @@ fn write(
                 }
                 from = after(key);
                 passed = 0;
-                value.drain(..).try_for_each(|chunk| writer.write(chunk)).map_err(write_error)?;
+                for chunk in value.drain(..) {
+                    writer.write(chunk).map_err(write_error)?;
+                }
             }
             Err(error) if error.kind() == ErrorKind::Corruption && passed < PASSED_MAX => passed += 1,
             Err(error) if error.kind() == ErrorKind::Corruption => break,

@@ -14,11 +14,15 @@ use crate::key::after;
 use crate::merge::refill;
 use ringkeep_base::error::Result;
 
-/// Entries read from a memtable at first, and at most at a time. Most entries of a short scan come from
-/// tables, so it needs few from memtables.
-const CHUNK: (usize, usize) = (8, 256);
-/// Tombstones in a row that make a gap: before the first item of a page, and after it. A gap costs two seeks.
-const GAP: (usize, usize) = (16, 256);
+/// Entries read from a memtable at first. Most entries of a short scan come from tables, so it needs few from
+/// memtables.
+const FIRST_CHUNK_ENTRIES: usize = 8;
+/// The most entries read from a memtable at a time.
+const CHUNK_ENTRIES_MAX: usize = 256;
+/// Tombstones in a row that make a gap before the first item of a page.
+const LEADING_GAP_TOMBSTONES: usize = 16;
+/// Tombstones in a row that make a gap after the first item. A gap costs two seeks.
+const INNER_GAP_TOMBSTONES: usize = 256;
 
 /// The limits at which a page ends.
 #[derive(Clone, Copy)]
@@ -39,8 +43,8 @@ struct Source {
 }
 
 impl Source {
-    /// The next entry. The page has `merged` items, and room for `left` more.
-    fn peek(&mut self, to: &[u8], (merged, left): (usize, usize)) -> Option<&Entry> {
+    /// The next entry. The page has `merged` items, and `room` for more.
+    fn peek(&mut self, to: &[u8], merged: usize, room: usize) -> Option<&Entry> {
         while self.chunk.is_empty() && !self.done {
             let from = match &self.from {
                 Bound::Included(key) => Bound::Included(&**key),
@@ -48,9 +52,9 @@ impl Source {
                 Bound::Unbounded => Bound::Unbounded,
             };
             let wanted = match self.read {
-                0 => CHUNK.0.min(left.saturating_add(1)),
+                0 => FIRST_CHUNK_ENTRIES.min(room.saturating_add(1)),
                 // Deleted keys add nothing to the page. After many of them, read larger chunks.
-                read => refill(read, merged, left).max(read.saturating_sub(merged)).min(CHUNK.1),
+                read => refill(read, merged, room).max(read.saturating_sub(merged)).min(CHUNK_ENTRIES_MAX),
             };
             let page = self.table.page(from, Bound::Excluded(to), wanted);
             self.read += wanted;
@@ -76,16 +80,19 @@ pub(super) struct Merge<'a> {
 impl Merge<'_> {
     /// The next entry with its whole value.
     fn next(&mut self) -> Result<Option<Entry>> {
-        let Some((key, start)) = self.next_start((0, 1))? else { return Ok(None) };
-        Ok(Some((key, start.map(|start| self.tables.complete(start)).transpose()?)))
+        let Some((key, start)) = self.next_start(0, 1)? else { return Ok(None) };
+        let value = match start {
+            Some(start) => Some(self.tables.complete(start)?),
+            None => None,
+        };
+        Ok(Some((key, value)))
     }
 
-    /// The next entry, perhaps with only the start of its value. `filled` has the number of items in the page, and
-    /// the room for more.
-    pub(super) fn next_start(&mut self, filled: (usize, usize)) -> Result<Option<Entry>> {
+    /// The next entry, perhaps with only the start of its value. The page has `merged` items, and `room` for more.
+    pub(super) fn next_start(&mut self, merged: usize, room: usize) -> Result<Option<Entry>> {
         let mut least: Option<&Bytes> = None;
         for source in &mut self.memory {
-            if let Some((key, _)) = source.peek(self.to, filled)
+            if let Some((key, _)) = source.peek(self.to, merged, room)
                 && least.is_none_or(|least| key < least)
             {
                 least = Some(key);
@@ -127,18 +134,18 @@ impl Shared {
         if view.seeks.count(view.runs) {
             self.request_merge();
         }
-        memory.retain_mut(|source| source.peek(to, (0, items_max)).is_some());
+        memory.retain_mut(|source| source.peek(to, 0, items_max).is_some());
         Ok(Merge { to, memory, tables: view.range(from, to)? })
     }
 
     /// See `Engine::snapshot`. Tables never change, so only the entries of the memtables are copied.
     pub(super) fn snapshot(self: &Arc<Self>, from: &[u8], to: &[u8]) -> Result<Snapshot> {
         let dropped = self.dropped.within(from, to);
-        let Merge { mut memory, tables, .. } = self.noting(self.entries(from, to, CHUNK.1))?;
+        let Merge { mut memory, tables, .. } = self.noting(self.entries(from, to, CHUNK_ENTRIES_MAX))?;
         let empty = Arc::new(MemoryTable::new());
         for source in &mut memory {
             let mut copy = VecDeque::new();
-            while source.peek(to, (0, CHUNK.1)).is_some() {
+            while source.peek(to, 0, CHUNK_ENTRIES_MAX).is_some() {
                 copy.append(&mut source.chunk);
             }
             // A flush can free the memtable.
@@ -154,9 +161,12 @@ impl Shared {
                 None => entry.transpose(),
             }
         };
-        Ok(Box::new(std::iter::from_fn(next).filter_map(move |entry| {
-            entry.map(|(key, value)| dropped.end_of(&key).is_none().then_some(key).zip(value)).transpose()
-        })))
+        let values = std::iter::from_fn(next).filter_map(move |entry| match entry {
+            Ok((key, Some(value))) if dropped.end_of(&key).is_none() => Some(Ok((key, value))),
+            Ok(_) => None,
+            Err(error) => Some(Err(error)),
+        });
+        Ok(Box::new(values))
     }
 
     /// Returns a page of a scan. If it ends before a value above `value_bytes_max`, returns that key, too.
@@ -167,7 +177,7 @@ impl Shared {
         limits: PageLimits,
     ) -> Result<(ScanPage, Option<Bytes>)> {
         let PageLimits { items_max, bytes_max, value_bytes_max } = limits;
-        let mut page = ScanPage { items: Vec::with_capacity(items_max.min(CHUNK.1)), more: false };
+        let mut page = ScanPage { items: Vec::with_capacity(items_max.min(CHUNK_ENTRIES_MAX)), more: false };
         let mut bytes = 0;
         let mut jumped = None::<Bytes>;
         'seek: loop {
@@ -183,7 +193,7 @@ impl Shared {
             let mut entries = self.entries(from, to, items_max - page.items.len())?;
             let mut tombstones = 0;
             while let Some((key, value)) =
-                entries.next_start((page.items.len(), items_max - page.items.len()))?
+                entries.next_start(page.items.len(), items_max - page.items.len())?
             {
                 if let Some(end) = dropped.end_of(&key) {
                     jumped = Some(end.clone());
@@ -191,7 +201,9 @@ impl Shared {
                 }
                 let Some(value) = value else {
                     tombstones += 1;
-                    if tombstones < if page.items.is_empty() { GAP.0 } else { GAP.1 } {
+                    let gap_tombstones =
+                        if page.items.is_empty() { LEADING_GAP_TOMBSTONES } else { INNER_GAP_TOMBSTONES };
+                    if tombstones < gap_tombstones {
                         continue;
                     }
                     let behind = page.items.last().map(|(last, _)| after(last)).unwrap_or_default();
@@ -207,7 +219,7 @@ impl Shared {
                     return Ok((page, Some(key)));
                 }
                 let value = entries.tables.complete(value)?;
-                bytes = bytes + key.len() + value.len();
+                bytes += key.len() + value.len();
                 tombstones = 0;
                 page.items.push((key, value));
             }
@@ -224,8 +236,8 @@ impl Shared {
         let mut last = None;
         let mut found = None;
         'seek: while end < to {
-            let mut entries = self.entries(&end, to, GAP.0)?;
-            while let Some((key, value)) = entries.next_start((0, 1))? {
+            let mut entries = self.entries(&end, to, LEADING_GAP_TOMBSTONES)?;
+            while let Some((key, value)) = entries.next_start(0, 1)? {
                 if value.is_some() {
                     found = Some(key);
                     break;

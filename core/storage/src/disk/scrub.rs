@@ -23,8 +23,14 @@ const POSITION: &str = "scrub";
 pub(super) struct Scrub {
     /// The tables with this number and above are checked.
     checked: u64,
-    /// The table that is partly read: its number, and the count and the hash of the bytes so far.
-    begun: Option<(u64, u64, Xxh3)>,
+    begun: Option<PartlyRead>,
+}
+
+/// A table whose bytes before `offset` are in `hash`.
+struct PartlyRead {
+    id: u64,
+    offset: u64,
+    hash: Xxh3,
 }
 
 impl Scrub {
@@ -38,24 +44,27 @@ impl Scrub {
     pub(super) fn step(&mut self, tables: &Tables) -> Option<u64> {
         let view = tables.view();
         let before = self.checked;
-        let mut left = (view.bytes / (PASS_TIME_MAX.as_secs() / TICK.as_secs())).max(STEP_BYTES_MIN);
+        let mut budget = (view.bytes / (PASS_TIME_MAX.as_secs() / TICK.as_secs())).max(STEP_BYTES_MIN);
         let mut damaged = None;
-        while left > 0 && damaged.is_none() {
-            let begun = self.begun.as_ref().and_then(|(id, ..)| view.iter().find(|table| table.id() == *id));
+        while budget > 0 && damaged.is_none() {
+            let begun =
+                self.begun.as_ref().and_then(|begun| view.iter().find(|table| table.id() == begun.id));
             let next =
                 || view.iter().filter(|table| table.id() < self.checked).max_by_key(|table| table.id());
             let Some(table) = begun.or_else(next) else {
                 self.checked = u64::MAX;
                 break;
             };
-            let is_whole = match self.read(table, &mut left) {
+            let is_whole = match self.read(table, &mut budget) {
                 Ok(None) => break,
                 Ok(Some(checksum)) => checksum == table.table.checksum().into_u128(),
                 // Other errors, such as a lack of file descriptors, say nothing about the table.
                 Err(error) => error.kind() != IoErrorKind::NotFound && !is_unreadable(&error),
             };
             self.checked = table.id();
-            damaged = (!is_whole).then_some(table.id());
+            if !is_whole {
+                damaged = Some(table.id());
+            }
         }
         if self.checked != before && damaged.is_none() {
             // Without the file, the next run starts a new pass.
@@ -64,23 +73,26 @@ impl Scrub {
         damaged
     }
 
-    /// Reads on in a table, at most `left` bytes. Returns its checksum at the end of the file.
-    fn read(&mut self, table: &Sstable, left: &mut u64) -> io::Result<Option<u128>> {
-        let begun = self.begun.take().filter(|(id, ..)| *id == table.id());
-        let (id, mut offset, mut hash) = begun.unwrap_or_else(|| (table.id(), 0, Xxh3::new()));
+    /// Reads on in a table, at most `budget` bytes. Returns its checksum at the end of the file.
+    fn read(&mut self, table: &Sstable, budget: &mut u64) -> io::Result<Option<u128>> {
+        let mut begun = match self.begun.take() {
+            Some(begun) if begun.id == table.id() => begun,
+            _ => PartlyRead { id: table.id(), offset: 0, hash: Xxh3::new() },
+        };
         let mut file = File::open(&*table.table.path)?;
         let mut chunk = vec![0; 64 << 10];
-        file.seek(SeekFrom::Start(offset))?;
-        while *left > 0 {
+        file.seek(SeekFrom::Start(begun.offset))?;
+        while *budget > 0 {
             let count = file.read(&mut chunk)?;
             if count == 0 {
-                return Ok(Some(hash.digest128()));
+                return Ok(Some(begun.hash.digest128()));
             }
-            hash.update(chunk.split_at(count).0);
-            offset = offset + count as u64;
-            *left = left.saturating_sub(count as u64);
+            let (filled, _) = chunk.split_at(count);
+            begun.hash.update(filled);
+            begun.offset += count as u64;
+            *budget = budget.saturating_sub(count as u64);
         }
-        self.begun = Some((id, offset, hash));
+        self.begun = Some(begun);
         Ok(None)
     }
 }

@@ -15,7 +15,11 @@ pub(super) struct Seeks(AtomicUsize);
 impl Seeks {
     /// Counts the seeks of a scan. Returns true once, when a compaction becomes due.
     pub(super) fn count(&self, runs: usize) -> bool {
-        runs > 1 && (SEEKS_MAX - runs..SEEKS_MAX).contains(&self.0.fetch_add(runs, Ordering::AcqRel))
+        if runs <= 1 {
+            return false;
+        }
+        let before = self.0.fetch_add(runs, Ordering::AcqRel);
+        before < SEEKS_MAX && before + runs >= SEEKS_MAX
     }
 
     /// The number of runs at which level 0 is compacted.

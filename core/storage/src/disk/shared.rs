@@ -123,7 +123,7 @@ impl Shared {
 
     /// Seals the replayed memtable if many log files would slow the next start, or if the log was damaged.
     pub(super) fn flush_old_segments(&self) {
-        if self.log.size().1 > SEGMENTS_MAX || !self.found.lost.is_empty() {
+        if self.log.segment_count() > SEGMENTS_MAX || !self.found.lost.is_empty() {
             // Nothing is buffered yet, so this cannot fail.
             let _sealed = self.seal_now(&mut self.stack.write());
         }
@@ -394,8 +394,10 @@ impl Shared {
     pub(super) fn set_merge_failed(&self, failed: bool) {
         self.notify(|progress| {
             progress.merge_failed = failed;
-            progress.failures += u64::from(failed);
-            progress.merge_requested |= failed;
+            if failed {
+                progress.failures += 1;
+                progress.merge_requested = true;
+            }
         });
     }
 
@@ -474,7 +476,9 @@ impl Shared {
         self.log.release_files();
         *self.stack.write() = Stack::new();
         let mut directory = self.directory.lock();
-        directory.as_ref().map(Directory::erase).transpose()?;
+        if let Some(directory) = directory.as_ref() {
+            directory.erase()?;
+        }
         directory.take().ok_or_else(|| Error::new(ErrorKind::Closed, "the engine is closed"))
     }
 
@@ -499,7 +503,7 @@ impl Shared {
             applied: self.log.applied(),
             synced: self.log.synced(),
             memory_bytes,
-            log_bytes: self.log.size().0,
+            log_bytes: self.log.bytes(),
             table_bytes: view.bytes,
             tables: view.tables as u64,
             runs: view.runs as u64,

@@ -56,11 +56,14 @@ impl Drop for Sstable {
 
 /// A key with its hash for Bloom filters.
 #[derive(Clone, Copy)]
-pub(super) struct Hashed<'a>(pub(super) &'a [u8], u64);
+pub(super) struct Hashed<'a> {
+    key: &'a [u8],
+    hash: u64,
+}
 
 impl<'a> Hashed<'a> {
     pub(super) fn new(key: &'a [u8]) -> Self {
-        Self(key, standard_bloom::Builder::get_hash(key))
+        Self { key, hash: standard_bloom::Builder::get_hash(key) }
     }
 }
 
@@ -107,8 +110,8 @@ impl Sstable {
     }
 
     /// Returns the tombstone of a key, or the start of its value.
-    pub(super) fn first_entry(&self, Hashed(key, hash): Hashed<'_>) -> Result<Option<InternalValue>> {
-        self.table.get(key, u64::MAX, hash).map_err(table_error)
+    pub(super) fn first_entry(&self, hashed: Hashed<'_>) -> Result<Option<InternalValue>> {
+        self.table.get(hashed.key, u64::MAX, hashed.hash).map_err(table_error)
     }
 
     /// Reads all entries, past the block cache.
@@ -307,7 +310,9 @@ impl RunWriter<'_> {
 
 impl Drop for RunWriter<'_> {
     fn drop(&mut self) {
-        self.tables.iter().for_each(|table| table.delete());
+        for table in &self.tables {
+            table.delete();
+        }
         if let Some(path) = &self.unfinished {
             // If the removal fails, the next start deletes the file.
             let _stays = fs::remove_file(path);

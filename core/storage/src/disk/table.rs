@@ -72,11 +72,17 @@ impl Slot {
     }
 
     fn has_key(&self, hash: u64, key: &[u8]) -> bool {
-        self.hash == hash && self.bytes.split_at(self.key_bytes).0 == key
+        self.hash == hash && self.key() == key
+    }
+
+    fn key(&self) -> &[u8] {
+        let (key, _) = self.bytes.split_at(self.key_bytes);
+        key
     }
 
     fn inline(&self) -> &[u8] {
-        self.bytes.split_at(self.key_bytes).1
+        let (_, inline) = self.bytes.split_at(self.key_bytes);
+        inline
     }
 
     fn value(&self) -> Option<Bytes> {
@@ -89,7 +95,7 @@ impl Slot {
 
     /// Replaces the value, in place if its size stays the same.
     fn replace(&mut self, key: &[u8], value: Option<&[u8]>) {
-        let inline = self.bytes.split_at_mut(self.key_bytes).1;
+        let (_, inline) = self.bytes.split_at_mut(self.key_bytes);
         match (&self.value, value) {
             (Value::Inline, Some(value)) if value.len() == inline.len() => inline.copy_from_slice(value),
             _ => *self = Self::new(self.hash, key, value),
@@ -212,7 +218,9 @@ impl MemoryTable {
 
     /// Returns once the writers that have locked their shards have inserted their batches.
     pub(super) fn wait_for_writers(&self) {
-        self.shards.iter().for_each(|shard| drop(shard.lock()));
+        for shard in &self.shards {
+            drop(shard.lock());
+        }
     }
 
     /// The last batch in this table.
@@ -301,8 +309,11 @@ impl MemoryTable {
         entries.sort_by(|(a, _), (b, _)| a.cmp(b));
         entries.dedup_by(|(a, _), (b, _)| a == b);
         entries.truncate(max);
-        let last = entries.last().filter(|_| entries.len() == max).map(|(key, _)| key.clone());
-        Page { entries, after: last.or(slots.after) }
+        let after = match entries.last() {
+            Some((key, _)) if entries.len() == max => Some(key.clone()),
+            _ => slots.after,
+        };
+        Page { entries, after }
     }
 
     fn page_of_slots(&self, from: Bound<&[u8]>, to: Bound<&[u8]>, max: usize) -> Page {
@@ -318,23 +329,28 @@ impl MemoryTable {
             }
         }
         let keys = Bytes::from(keys);
-        let keys = ends.iter().scan(0, |start, end| Some(keys.slice(std::mem::replace(start, *end)..*end)));
         let mut page = Page { entries: Vec::with_capacity(ends.len()), after: None };
         // Small values share allocations, too.
         let mut space = BytesMut::new();
-        for (key, left) in keys.zip((1..=ends.len()).rev()) {
-            if left == 1 && ends.len() == max {
+        let mut start = 0;
+        for (index, &end) in ends.iter().enumerate() {
+            let key = keys.slice(start..end);
+            start = end;
+            let remaining = ends.len() - index;
+            if remaining == 1 && ends.len() == max {
                 page.after = Some(key.clone());
             }
             let value = self.look(hash(&key), &key, |slot| {
                 let Value::Inline = slot.value else { return slot.value() };
                 if space.capacity() < slot.inline().len() {
-                    space = BytesMut::with_capacity(slot.inline().len() * left);
+                    space = BytesMut::with_capacity(slot.inline().len() * remaining);
                 }
                 space.extend_from_slice(slot.inline());
                 Some(space.split().freeze())
             });
-            page.entries.extend(value.map(|value| (key, value)));
+            if let Some(value) = value {
+                page.entries.push((key, value));
+            }
         }
         page
     }
@@ -357,7 +373,8 @@ impl MemoryTable {
             let hash = hash(key.bytes());
             let Some(shard) = self.shards.get(shard_of(hash)) else { continue };
             if let Ok(found) = shard.lock().find_entry(hash, |slot| slot.has_key(hash, key.bytes())) {
-                removed += found.remove().0.size();
+                let (slot, _) = found.remove();
+                removed += slot.size();
             }
         }
         self.bytes.fetch_sub(removed, Ordering::Relaxed);
@@ -370,7 +387,7 @@ impl MemoryTable {
 impl Locked<'_> {
     /// Inserts a batch that the log has accepted as `lsn`, which makes it visible.
     pub(super) fn insert(mut self, lsn: Lsn, operations: &[Operation]) {
-        let mut crowded = false;
+        let mut should_sort = false;
         let mut hashes = self.hashes.iter();
         for part in sorted_parts(operations) {
             let ingested = self.table.ingested.add(part);
@@ -383,11 +400,11 @@ impl Locked<'_> {
                     unreachable!("lock took the shard of every operation");
                 };
                 if ingested.is_none() || shard.find(*hash, |slot| slot.has_key(*hash, key)).is_some() {
-                    crowded |= self.table.insert(shard, *hash, key, value.as_deref());
+                    should_sort |= self.table.insert(shard, *hash, key, value.as_deref());
                 }
             }
         }
-        if crowded {
+        if should_sort {
             // Sort twice as many keys as were added, to reduce the backlog from recovery.
             self.table.order_some(2 * UNORDERED_MAX);
         }

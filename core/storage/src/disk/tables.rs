@@ -93,7 +93,11 @@ impl Tables {
         manifest::keep_spare(&self.folder);
         manifest::remove_old_lists(&self.folder, new.number);
         let kept: BTreeSet<u64> = new.iter().map(|table| table.id()).collect();
-        old.iter().filter(|table| !kept.contains(&table.id())).for_each(|table| table.delete());
+        for table in old.iter() {
+            if !kept.contains(&table.id()) {
+                table.delete();
+            }
+        }
         *self.view.write() = new;
         // The last user of a view deletes obsolete files, which takes a while.
         drop(number);
@@ -136,9 +140,9 @@ impl Tables {
         let changed = self.change(Lsn(0), |runs| {
             let mut runs = without(runs, &ids);
             if let Some(run) = runs.get_mut(step.target) {
-                let mut all = [run, &tables[..]].concat();
-                all.sort_by(|one, other| one.first().cmp(other.first()));
-                *run = all.into();
+                let mut joined = [run, &tables[..]].concat();
+                joined.sort_by(|a, b| a.first().cmp(b.first()));
+                *run = joined.into();
             }
             runs
         });
@@ -165,13 +169,16 @@ impl Tables {
     /// Replaces damaged tables by their salvaged versions. Can be repeated after an error.
     pub(super) fn replace(&self, salvaged: &[SalvagedTable]) -> Result<()> {
         let mut replacements = Vec::new();
-        for one in salvaged {
-            let by = one.enter(&self.folder)?.map(|listed| self.files.open(&listed, 2)).transpose()?;
-            replacements.push((one.id, by));
+        for table in salvaged {
+            let replacement = match table.enter(&self.folder)? {
+                Some(listed) => Some(self.files.open(&listed, 2)?),
+                None => None,
+            };
+            replacements.push((table.id, replacement));
         }
         sync_directory(&self.folder.join(FILES))?;
         let replaced = |table: &Arc<Sstable>| match replacements.iter().find(|(id, _)| *id == table.id()) {
-            Some((_, by)) => by.clone(),
+            Some((_, replacement)) => replacement.clone(),
             None => Some(Arc::clone(table)),
         };
         self.change(Lsn(0), |runs| runs.iter().map(|run| run.iter().filter_map(replaced).collect()).collect())
@@ -187,7 +194,7 @@ impl Tables {
     ) -> Result<()> {
         let fault = |error| Error::io(format_args!("checkpoint {}", to.display()), error);
         let list = self.list_of(&view);
-        let all = view.bytes;
+        let total = view.bytes;
         let mut done = 0;
         // Each table is released once it is copied. The newest come first, as compactions replace them soonest.
         let tables: Vec<_> = view.iter().cloned().collect();
@@ -195,7 +202,7 @@ impl Tables {
         let folder = to.join(FILES);
         fs::create_dir_all(&folder).map_err(fault)?;
         for table in tables.into_iter().rev() {
-            if !go_on(done, all) {
+            if !go_on(done, total) {
                 return Err(Error::new(ErrorKind::Canceled, "the checkpoint was canceled"));
             }
             let source = &*table.table.path;
@@ -214,7 +221,9 @@ impl Tables {
 /// the list on disk may already contain them.
 fn discard<'a>(error: &Error, tables: impl Iterator<Item = &'a Arc<Sstable>>) {
     if error.kind() == ErrorKind::StorageFull {
-        tables.for_each(|table| table.delete());
+        for table in tables {
+            table.delete();
+        }
     }
 }
 
@@ -224,22 +233,23 @@ fn load(folder: &Path, files: &TableFiles) -> Result<View> {
         let path = folder.join(FILES);
         fs::create_dir_all(&path).map_err(|error| Error::io(path.display(), error))?;
         let view = View::new(vec![Run::default(); LEVELS], 0, Lsn(0));
-        return view.list(0).write(folder).map(|()| view);
+        view.list(0).write(folder)?;
+        return Ok(view);
     };
-    let Some((flushes, levels)) = list
-        .levels
-        .split_first()
-        .filter(|(_, levels)| levels.len() == LEVELS && levels.iter().all(|runs| runs.len() <= 1))
-    else {
-        return Err(Error::corrupt(format!("the list of tables in {} has other levels", folder.display())));
-    };
+    let other_levels =
+        || Error::corrupt(format!("the list of tables in {} has other levels", folder.display()));
+    let (flushes, levels) = list.levels.split_first().ok_or_else(other_levels)?;
+    if levels.len() != LEVELS || levels.iter().any(|runs| runs.len() > 1) {
+        return Err(other_levels());
+    }
     let base = levels.iter().rev().rposition(|runs| !runs.is_empty()).unwrap_or(0);
     let levels = levels.iter().rev().map(|runs| runs.first().map_or(&[][..], Vec::as_slice));
-    let mut all = Vec::new();
-    for (index, run) in levels.chain(flushes.iter().rev().map(Vec::as_slice)).enumerate() {
+    let flushes = flushes.iter().rev().map(Vec::as_slice);
+    let mut runs = Vec::new();
+    for (index, run) in levels.chain(flushes).enumerate() {
         let run: Result<Run> = run.iter().map(|listed| files.open(listed, depth(index, base))).collect();
-        all.push(run.map_err(|error| in_folder(error, folder))?);
+        runs.push(run.map_err(|error| in_folder(error, folder))?);
     }
     files.next.store(list.next_table, Ordering::Release);
-    Ok(View::new(all, list.number, list.flushed))
+    Ok(View::new(runs, list.number, list.flushed))
 }

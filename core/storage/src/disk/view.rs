@@ -22,8 +22,9 @@ pub(super) type Run = Arc<[Arc<Sstable>]>;
 
 /// The tables of a run that overlap the keys from `first` to `last`, both included.
 pub(super) fn overlapping<'a>(run: &'a [Arc<Sstable>], first: &[u8], last: &[u8]) -> &'a [Arc<Sstable>] {
-    let rest = run.split_at(run.partition_point(|table| table.last() < first)).1;
-    rest.split_at(rest.partition_point(|table| table.first() <= last)).0
+    let (_before, rest) = run.split_at(run.partition_point(|table| table.last() < first));
+    let (overlap, _after) = rest.split_at(rest.partition_point(|table| table.first() <= last));
+    overlap
 }
 
 /// The table of a run that may contain a key.
@@ -63,7 +64,7 @@ impl View {
         flushes.retain(|run| !run.is_empty());
         let runs = flushes.len();
         all.append(&mut flushes);
-        debug_assert!(all.iter().all(|run| run.is_sorted_by(|one, next| one.last() < next.first())));
+        debug_assert!(all.iter().all(|run| run.is_sorted_by(|table, next| table.last() < next.first())));
         let tables = all.iter().map(|run| run.len()).sum();
         let bytes = all.iter().map(|run| bytes_of(run)).sum();
         Self { all, number, flushed, tables, runs, bytes, seeks: Seeks::default() }
@@ -76,7 +77,14 @@ impl View {
 
     /// The runs that are older than the one with this index.
     pub(super) fn below(&self, index: usize) -> &[Run] {
-        self.all.split_at(index).0
+        let (older, _) = self.all.split_at(index);
+        older
+    }
+
+    /// The runs that are newer than the one with this index.
+    pub(super) fn above(&self, index: usize) -> &[Run] {
+        let (_, newer) = self.all.split_at(index + 1);
+        newer
     }
 
     /// All tables, oldest run first.
@@ -87,9 +95,12 @@ impl View {
     /// The table list that describes this view.
     pub(super) fn list(&self, next_table: u64) -> List {
         let listed = |run: &Run| run.iter().map(|table| table.listed()).collect::<Vec<_>>();
-        let (levels, flushes) = self.all.split_at(LEVELS);
-        let levels = levels.iter().rev().map(|run| Vec::from_iter((!run.is_empty()).then(|| listed(run))));
-        let levels = std::iter::once(flushes.iter().rev().map(listed).collect()).chain(levels).collect();
+        let (lower_levels, flushes) = self.all.split_at(LEVELS);
+        let level_0: Vec<_> = flushes.iter().rev().map(listed).collect();
+        let mut levels = vec![level_0];
+        for run in lower_levels.iter().rev() {
+            levels.push(if run.is_empty() { Vec::new() } else { vec![listed(run)] });
+        }
         List { number: self.number, flushed: self.flushed, next_table, levels }
     }
 
@@ -98,7 +109,10 @@ impl View {
         let hashed = Hashed::new(key);
         for table in self.all.iter().rev().filter_map(|run| table_for(run, key)) {
             if let Some(entry) = table.first_entry(hashed)? {
-                return (!entry.is_tombstone()).then(|| table.value_of(entry)).transpose();
+                if entry.is_tombstone() {
+                    return Ok(None);
+                }
+                return table.value_of(entry).map(Some);
             }
         }
         Ok(None)
@@ -142,7 +156,9 @@ pub(super) fn range(runs: &[Run], from: &[u8], to: &[u8]) -> Result<Runs> {
         let mut from = Bound::Included(UserKey::from(from));
         // `Runs` checks the end of the range. An index lookup for it would cost as much as a short scan.
         let entries = (first..run.len()).filter_map(move |at| {
-            Some(run.get(at)?.table.range((std::mem::replace(&mut from, Bound::Unbounded), Bound::Unbounded)))
+            let sstable = run.get(at)?;
+            let start = std::mem::replace(&mut from, Bound::Unbounded);
+            Some(sstable.table.range((start, Bound::Unbounded)))
         });
         Some(Box::new(entries.flatten()) as Box<dyn Iterator<Item = Item> + Send>)
     });

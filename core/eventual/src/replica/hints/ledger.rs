@@ -118,7 +118,9 @@ impl Ledger {
             let partition = hint.partition;
             self.note_whole(owner, partition, true);
             let dropped = self.of_partition(owner, partition);
-            dropped.iter().for_each(|hint| self.strike(hint));
+            for hint in &dropped {
+                self.strike(hint);
+            }
             return Outcome::Collapsed(dropped);
         }
         self.bytes += bytes;
@@ -187,7 +189,9 @@ impl Ledger {
     /// Removes and returns all keys of these buckets.
     pub(super) fn forget(&mut self, buckets: impl Fn(BucketId) -> bool) -> Vec<Hint> {
         let forgotten: Vec<Hint> = self.keys.keys().filter(|hint| buckets(hint.bucket)).cloned().collect();
-        forgotten.iter().for_each(|hint| self.strike(hint));
+        for hint in &forgotten {
+            self.strike(hint);
+        }
         forgotten
     }
 

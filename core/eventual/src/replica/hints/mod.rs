@@ -139,7 +139,9 @@ impl Hints {
         self.begin(&mut state, owner);
         match state.ledger.note(hint.clone()) {
             Outcome::Known => {}
-            Outcome::Added => drop(state.dirty.insert(key_of(&hint))),
+            Outcome::Added => {
+                state.dirty.insert(key_of(&hint));
+            }
             Outcome::Collapsed(dropped) => {
                 self.collapsed.fetch_add(1, Ordering::Relaxed);
                 state.dirty.extend(dropped.iter().map(key_of));
