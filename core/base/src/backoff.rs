@@ -27,7 +27,13 @@ impl Backoff {
 
     /// Returns between half of the next pause and all of it, so that callers do not retry at the same time.
     pub fn jittered(&mut self, env: &Env) -> Duration {
-        let half = self.pause() / 2;
+        Self::jitter(self.pause(), env)
+    }
+
+    /// Returns between half of a pause and all of it.
+    #[must_use]
+    pub fn jitter(pause: Duration, env: &Env) -> Duration {
+        let half = pause / 2;
         half + Duration::from_micros(
             env.random_below(u64::try_from(half.as_micros()).unwrap_or(u64::MAX).max(1)),
         )

@@ -167,6 +167,12 @@ pub enum Detail {
         /// Its value and version, or `None` if it has no value.
         found: Option<(Bytes, u64)>,
     },
+    /// `InvalidArgument`: the replies to a transaction exceed the room that its sender has for them.
+    RepliesTooLarge,
+    /// `Locked`: the node has left its cluster, or was removed.
+    FormerMember,
+    /// `InvalidArgument`: the two nodes belong to different clusters.
+    ForeignCluster,
     /// `Partial`: the keys that failed.
     Partial {
         /// Each failed key with its error.

@@ -140,7 +140,7 @@ impl Backend for NodeCore {
             for (index, Transaction { calls, .. }) in request.transactions.iter().enumerate() {
                 let done = ended.as_mut().ok().and_then(|results| results.0.get_mut(index)?.as_mut().ok());
                 // Commands that only share a transaction count one by one. An empty one only finds the leader.
-                for calls in calls.chunks(if request.has_independent_calls() { 1 } else { usize::MAX }) {
+                for calls in calls.chunks(if request.has_independent_calls { 1 } else { usize::MAX }) {
                     self.latencies.note(super::requests::operation(calls.iter()), took, done.is_some());
                 }
                 if let Some(done) = done {

@@ -6,7 +6,7 @@ use ringkeep_base::error::{Detail, Error, ErrorKind, reasons};
 use ringkeep_base::ids::{Epoch, NodeNumber};
 
 /// Errors of the members that were tried.
-#[derive(Debug, Default)]
+#[derive(Clone, Debug, Default)]
 pub(super) struct Failures {
     /// Error of a member that coordinated the request. It lists the replicas that failed.
     coordinated: Option<Error>,

@@ -11,7 +11,6 @@ use super::peers::Peers;
 use super::request::{KeyRequest, KeyTarget};
 use super::session::Session;
 use super::source::{TopologySource, current};
-use super::transactions::goes_elsewhere;
 use ringkeep_base::Backoff;
 use ringkeep_base::account;
 use ringkeep_base::env::Deadline;
@@ -349,3 +348,10 @@ pub(super) fn unreachable_member(node: NodeNumber, error: &Error) -> Error {
     };
     Error::new(kind, format!("n{node}: {}", error.message())).with_detail(error.detail().clone())
 }
+
+/// Whether another owner may succeed after this error.
+pub(super) fn goes_elsewhere(error: &Error) -> bool {
+    use ErrorKind::{ClockSkew, Closed, Corruption, Io, StorageFull};
+    error.retryable() || [Closed, ClockSkew, StorageFull, Io, Corruption].contains(&error.kind())
+}
+

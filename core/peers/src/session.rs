@@ -24,7 +24,7 @@ pub(super) struct Session {
     /// The clock of the last answer, and its arrival. Each answer replaces it, so that a wrong clock is not kept.
     clock: Mutex<Option<(Time, Instant)>>,
     /// The last known leader of each shard.
-    pub(super) leaders: RwLock<BTreeMap<ShardId, NodeNumber>>,
+    leaders: RwLock<BTreeMap<ShardId, NodeNumber>>,
     /// The times that leaders have demanded, mostly because a wrong clock has left their versions ahead.
     pub(super) floors: RwLock<BTreeMap<ShardId, Time>>,
 }
@@ -61,6 +61,16 @@ impl Session {
         // Numbers must increase, so retire a slot that has used them all.
         if id.number < u32::MAX {
             self.slots.lock().free.push(id.slot);
+        }
+    }
+
+    pub(super) fn leader(&self, shard: ShardId) -> Option<NodeNumber> {
+        self.leaders.read().get(&shard).copied()
+    }
+
+    pub(super) fn note_leader(&self, shard: ShardId, leader: NodeNumber) {
+        if self.leader(shard) != Some(leader) {
+            self.leaders.write().insert(shard, leader);
         }
     }
 

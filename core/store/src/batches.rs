@@ -176,7 +176,7 @@ impl Bucket {
         let sending = async {
             let deadline = self.deadline(limit.left()?)?;
             let new = TransactRequest::of(resolved.id, transactions, deadline, trace);
-            let request = TransactRequest { caller, stale, reply_bytes_max: REPLY_BYTES_MAX, ..new };
+            let request = TransactRequest { caller, stale, reply_bytes_max: REPLY_BYTES_MAX, has_independent_calls: true, ..new };
             timed(self, "transact", (trace, deadline), Arc::clone(&self.store.backend).transact(request))
                 .await
         };

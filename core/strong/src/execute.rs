@@ -9,7 +9,7 @@ use smallvec::SmallVec;
 use super::backlog::RECORD_BYTES;
 use super::record::{Expiry, ExpiryPolicy, Record};
 use ringkeep_base::account;
-use ringkeep_base::error::{Error, Result};
+use ringkeep_base::error::{Detail, Error, Result};
 use ringkeep_base::ids::Time;
 use ringkeep_base::inner::is_inner;
 use ringkeep_commands::collections::{Pages, anchor_value};
@@ -177,7 +177,7 @@ pub(crate) fn reserve(room: &mut usize, reply: &Reply, has_others: bool) -> Resu
 }
 
 pub(crate) fn too_many_replies() -> Error {
-    Error::invalid(commands::REPLIES_TOO_LARGE)
+    Error::invalid(commands::REPLIES_TOO_LARGE).with_detail(Detail::RepliesTooLarge)
 }
 
 impl ShardView<'_> {

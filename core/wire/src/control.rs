@@ -86,6 +86,7 @@ impl From<&Error> for proto::Failure {
             code: error.kind().code().to_owned(),
             message: error.to_string(),
             maybe_applied: error.maybe_applied(),
+ detail: crate::failure::plain_tag(error.detail()).into(),
         }
     }
 }
@@ -94,7 +95,8 @@ impl From<proto::Failure> for Error {
     fn from(failure: proto::Failure) -> Self {
         let kind = ErrorKind::from_code(&failure.code).unwrap_or(ErrorKind::Internal);
         let message: String = failure.message.chars().take(1_024).collect();
-        Error::new(kind, message).maybe_applied_if(failure.maybe_applied)
+        let detail = u8::try_from(failure.detail).ok().and_then(crate::failure::plain_detail);
+Error::new(kind, message).maybe_applied_if(failure.maybe_applied).with_detail(detail.unwrap_or_default())
     }
 }
 

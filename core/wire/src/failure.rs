@@ -18,6 +18,29 @@ const REPLICAS_MAX: usize = 64;
 const DETAIL_NONE: u8 = 0;
 const DETAIL_QUORUM: u8 = 1;
 const DETAIL_TOO_MANY_SIBLINGS: u8 = 2;
+const DETAIL_REPLIES_TOO_LARGE: u8 = 3;
+const DETAIL_FORMER_MEMBER: u8 = 4;
+const DETAIL_FOREIGN_CLUSTER: u8 = 5;
+
+/// The tag of a detail without data.
+pub(super) fn plain_tag(detail: &Detail) -> u8 {
+    match detail {
+        Detail::RepliesTooLarge => DETAIL_REPLIES_TOO_LARGE,
+        Detail::FormerMember => DETAIL_FORMER_MEMBER,
+        Detail::ForeignCluster => DETAIL_FOREIGN_CLUSTER,
+        _ => DETAIL_NONE,
+    }
+}
+
+pub(super) fn plain_detail(tag: u8) -> Option<Detail> {
+    match tag {
+        DETAIL_NONE => Some(Detail::None),
+        DETAIL_REPLIES_TOO_LARGE => Some(Detail::RepliesTooLarge),
+        DETAIL_FORMER_MEMBER => Some(Detail::FormerMember),
+        DETAIL_FOREIGN_CLUSTER => Some(Detail::ForeignCluster),
+        _ => None,
+    }
+}
 
 /// The wire code of a kind is its index in `ErrorKind::ALL`. New kinds are only ever appended.
 fn kind_code(kind: ErrorKind) -> u8 {
@@ -43,7 +66,7 @@ pub(super) fn encode(head: &mut Vec<u8>, error: &Error) {
             head.put_u8(DETAIL_TOO_MANY_SIBLINGS);
             head.put_u32_le(*limit);
         }
-        _ => head.put_u8(DETAIL_NONE),
+        plain => head.put_u8(plain_tag(plain)),
     }
 }
 
@@ -53,7 +76,6 @@ pub(super) fn decode(reader: &mut Reader) -> Result<Error> {
     let maybe_applied = reader.bool()?;
     let error = Error::new(kind, reader.text(TEXT_BYTES_MAX)?).maybe_applied_if(maybe_applied);
     Ok(match reader.u8()? {
-        DETAIL_NONE => error,
         DETAIL_QUORUM => {
             let (needed, received, count) = (reader.u32()?, reader.u32()?, reader.u8()?);
             let mut replicas = BTreeMap::new();
@@ -63,6 +85,9 @@ pub(super) fn decode(reader: &mut Reader) -> Result<Error> {
             error.with_detail(Detail::Quorum { needed, received, replicas })
         }
         DETAIL_TOO_MANY_SIBLINGS => error.with_detail(Detail::TooManySiblings { limit: reader.u32()? }),
-        tag => return Err(Error::corrupt(format!("failure has the unknown detail {tag}"))),
+        tag => {
+            let unknown = || Error::corrupt(format!("failure has the unknown detail {tag}"));
+            error.with_detail(plain_detail(tag).ok_or_else(unknown)?)
+        }
     })
 }

@@ -15,13 +15,13 @@ use crate::ephemeral::{Arrival, Departures, Incarnation, Incarnations};
 use crate::health::{Health, Latencies, NodeClock, ProblemMonitor};
 use crate::requests::Service;
 use crate::topology::{
-    AcceptorState, Activate, Agreement, DEPARTED, FOREIGN, Gossip, Handshakes, Joining, Moves, NodeTopology,
+    AcceptorState, Activate, Agreement, Gossip, Handshakes, Joining, Moves, NodeTopology,
     Paxos, Routing, first_topology, founders, is_ephemeral, member,
 };
 use crate::{Node, NodeCore, NodeParts};
 use ringkeep_base::AccessLevel;
 use ringkeep_base::env::Env;
-use ringkeep_base::error::{Error, ErrorKind, Result};
+use ringkeep_base::error::{Detail, Error, ErrorKind, Result};
 use ringkeep_base::events::Events;
 use ringkeep_base::hlc::Hlc;
 use ringkeep_base::ids::Epoch;
@@ -300,13 +300,13 @@ fn reach(weak: &Weak<NodeCore>, settings: &Settings, env: &Env, transport: Arc<d
             // A member rejected this node: it is no longer a member, or another process has its identity.
             match error {
                 Some(error) if error.kind() == ErrorKind::Locked => {
-                    match error.message().contains(DEPARTED) {
-                        true => core.gate.depart(error),
-                        false => core.gate.fence(error),
+                    match error.detail() {
+                        Detail::FormerMember => core.gate.depart(error),
+                        _ => core.gate.fence(error),
                     }
                 }
                 // A node of another cluster answered at this member's address.
-                Some(error) if error.message().starts_with(FOREIGN) => {
+                Some(error) if matches!(error.detail(), Detail::ForeignCluster) => {
                     let address = core.peers.address(node).map(|address| address.to_string());
                     core.problems.meet_foreign(address.unwrap_or_default());
                 }

@@ -186,7 +186,7 @@ impl NodeCore {
 
     /// This node's clock, or 0 if that is wrong.
     fn trusted_time(&self) -> Time {
-        self.serving().map_or(Time(0), |serving| self.clock.trusted(serving.eventual.replica.clock.now()))
+        self.clock.trusted(self.hlc.read(self.env.reading()))
     }
 
     /// Runs a batch as an owner of its keys.
@@ -306,7 +306,9 @@ impl NodeCore {
             check_kind(known, Kind::Strong)?;
         }
         let new = TransactRequest::of(bucket, transactions, deadline, trace);
-        let request = TransactRequest { is_forwarded: true, stale, reply_bytes_max, ..new };
+        // A sender that has limited the replies decides itself how to go on if they are larger.
+        let has_independent_calls = reply_bytes_max < ringkeep_peers::ROOM_MAX;
+        let request = TransactRequest { is_forwarded: true, stale, reply_bytes_max, has_independent_calls, ..new };
         let mut ended = account::attempt(deadline, || self.route(&request)).await;
         // An empty transaction only finds the leader, and a member measures its own requests.
         if !is_empty && !is_poll && !from_member {

@@ -11,11 +11,11 @@ use bytes::Bytes;
 use futures_util::future::join_all;
 use tokio::sync::Notify;
 
-use super::{DEPARTED, FOREIGN, Handshakes, NodeTopology};
+use super::{Handshakes, NodeTopology};
 use crate::health::{NodeClock, ProblemMonitor, shared_problems};
 use crate::lifecycle::{NodeContext, Serving, ShutdownGate};
 use ringkeep_base::env::Env;
-use ringkeep_base::error::{Error, ErrorKind, Result};
+use ringkeep_base::error::{Detail, Error, ErrorKind, Result};
 use ringkeep_base::events::{EventKind, Events};
 use ringkeep_base::ids::{NodeNumber, Time};
 use ringkeep_base::settings::Settings;
@@ -257,9 +257,9 @@ impl Gossip {
         match reply {
             Ok(Kind::GossipReply(reply)) => self.take_reply(None, reply, sent),
             // When this node started, the seed could not be reached, or had no cluster yet.
-            Err(error) if error.message().starts_with(FOREIGN) => self.problems.meet_foreign(address),
+            Err(error) if matches!(error.detail(), Detail::ForeignCluster) => self.problems.meet_foreign(address),
             // All members that this node knew may be gone.
-            Err(error) if error.kind() == ErrorKind::Locked && error.message().contains(DEPARTED) => {
+            Err(error) if matches!(error.detail(), Detail::FormerMember) => {
                 self.gate.depart(&error);
             }
             _ => {}
@@ -284,7 +284,7 @@ impl Gossip {
     pub(crate) fn answer(self: &Arc<Self>, gossip: proto::Gossip, hello: &Hello) -> Result<Kind> {
         self.check_cluster(&gossip.cluster).inspect_err(|error| {
             // The handshake cannot detect this if one side joined its cluster later.
-            if error.message().starts_with(FOREIGN) {
+            if matches!(error.detail(), Detail::ForeignCluster) {
                 self.problems.meet_foreign(hello.address.clone());
             }
         })?;
@@ -295,7 +295,8 @@ impl Gossip {
             && hello.number.is_none()
             && topology.is_former(NodeNumber(state.number))
         {
-            return Err(Error::new(ErrorKind::Locked, format!("n{} {DEPARTED}", state.number)));
+            let text = format!("n{} has left the cluster or was removed", state.number);
+return Err(Error::new(ErrorKind::Locked, text).with_detail(Detail::FormerMember));
         }
         let own = self.own_state(gossip.self_, hello)?;
         self.take_own_state(&own, None);
@@ -436,9 +437,9 @@ impl Gossip {
     fn check_cluster(&self, cluster: &[u8]) -> Result<()> {
         let topology = self.topology.current().ok_or_else(ringkeep_peers::no_cluster)?;
         if cluster != topology.cluster.0 {
-            let reason = format!("{FOREIGN} {}", topology.cluster);
+            let reason = format!("this node belongs to cluster {}", topology.cluster);
             self.rejections.report("gossip_foreign_cluster", None, &reason);
-            return Err(Error::invalid(reason));
+            return Err(Error::invalid(reason).with_detail(Detail::ForeignCluster));
         }
         Ok(())
     }

@@ -9,7 +9,7 @@ use bytes::{BufMut, Bytes, BytesMut};
 use super::NodeTopology;
 use crate::health::ProblemMonitor;
 use crate::lifecycle::{Identity, NodeContext};
-use ringkeep_base::error::{Error, ErrorKind, Result};
+use ringkeep_base::error::{Detail, Error, ErrorKind, Result};
 use ringkeep_base::ids::NodeNumber;
 use ringkeep_base::sync::Mutex;
 use ringkeep_engines::Rejections;
@@ -42,12 +42,6 @@ struct KnownMembers {
     /// `restarts` plus `Peers::address_changes` at the last store. While the sum stays the same, nothing is new.
     changes_stored: u64,
 }
-
-/// Start of the error for members of another cluster. Peers recognize it by this text.
-pub(crate) const FOREIGN: &str = "this node belongs to cluster";
-
-/// Part of the error for former members. They recognize it by this text.
-pub(crate) const DEPARTED: &str = "has left the cluster or was removed";
 
 /// The checks of handshakes and senders.
 #[derive(Debug)]
@@ -156,13 +150,13 @@ impl Handshakes {
         if let (Some(ours), Some(other)) = (ours, theirs.cluster)
             && ours != other
         {
-            let reason = format!("{FOREIGN} {ours}, the other side to cluster {other}");
+            let reason = format!("this node belongs to cluster {ours}, the other side to cluster {other}");
             self.rejections.report("hello_foreign_cluster", None, &reason);
             if theirs.role == Role::Member {
                 // Not for clients: they may simply have a wrong address.
                 self.problems.meet_foreign(theirs.address.clone());
             }
-            return Err(Error::new(ErrorKind::InvalidArgument, reason));
+            return Err(Error::invalid(reason).with_detail(Detail::ForeignCluster));
         }
         self.note_twin(theirs);
         let Some(number) = theirs.number else { return Ok(()) };
@@ -185,8 +179,12 @@ impl Handshakes {
         // `Locked` stops the peer for good. But a later start of this node's own number
         // may be the legitimate one.
         let later = self.topology.number() == Some(number) && theirs.start > self.identity.start;
-        let kind = if later { ErrorKind::InvalidArgument } else { ErrorKind::Locked };
-        Err(Error::new(kind, reason))
+        if later {
+            return Err(Error::invalid(reason));
+        }
+        let is_former = self.judge_membership(number).is_err();
+        let detail = if is_former { Detail::FormerMember } else { Detail::None };
+        Err(Error::new(ErrorKind::Locked, reason).with_detail(detail))
     }
 
     /// Reports a copy of this node, if each is a cluster of one. No third member could reject one of them.
@@ -213,7 +211,7 @@ impl Handshakes {
         if !is_former {
             return Ok(());
         }
-        let reason = format!("{} {DEPARTED}, but connects as a member", theirs.id);
+        let reason = format!("{} has left the cluster or was removed, but connects as a member", theirs.id);
         self.rejections.report("unknown_member", None, &reason);
         Err(Error::new(ErrorKind::Unauthorized, reason))
     }
@@ -282,7 +280,7 @@ impl Handshakes {
     fn judge_membership(&self, number: NodeNumber) -> Result<(), (&'static str, String)> {
         let Some(topology) = self.topology.current() else { return Ok(()) };
         if topology.is_removed(number) || topology.is_former(number) {
-            let reason = format!("n{number} {DEPARTED}; start it on an empty directory, as a new node");
+            let reason = format!("n{number} has left the cluster or was removed; start it on an empty directory, as a new node");
             return Err(("hello_departed", reason));
         }
         Ok(())

@@ -25,7 +25,7 @@ pub(crate) use agreement::Agreement;
 pub(crate) use current::{Activate, NodeTopology};
 pub(crate) use founding::{first_topology, founders, is_ephemeral, member};
 pub(crate) use gossip::Gossip;
-pub(crate) use handshakes::{DEPARTED, FOREIGN, Handshakes};
+pub(crate) use handshakes::Handshakes;
 pub(crate) use joining::Joining;
 pub(crate) use moves::Moves;
 pub(crate) use paxos::{AcceptorState, Paxos};

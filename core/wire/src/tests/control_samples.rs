@@ -159,6 +159,7 @@ fn failure() -> proto::Failure {
         code: "QUORUM_UNAVAILABLE".to_owned(),
         message: "1 of 2 replicas answered".to_owned(),
         maybe_applied: true,
+        detail: 0,
     }
 }
 

@@ -72,4 +72,7 @@ pub struct Failure {
     pub message: String,
     #[prost(bool, tag = "3")]
     pub maybe_applied: bool,
+    /// The tag of a detail without data, as in the message `failed`.
+    #[prost(uint32, tag = "4")]
+    pub detail: u32,
 }

@@ -1,0 +1,140 @@
+//! Lets the first attempts of transactions for the same node share a frame. One that does not end there goes on by
+//! itself, so that no batch waits for the retries of another.
+
+use std::collections::BTreeMap;
+
+use futures_util::future::join_all;
+use tokio::sync::Semaphore;
+
+use super::request::TransactResults;
+use super::routing::{Origin, Step, Target, View, Wait};
+use super::{Sending, reserve};
+use ringkeep_base::error::{ErrorKind, Result};
+use ringkeep_base::ids::NodeNumber;
+use ringkeep_commands::Call;
+use ringkeep_wire::strong::{Answers, Transacted, Transaction, Transactions};
+
+/// The most commands in a batch. A larger transaction has its own.
+const CALLS_MAX: usize = 512;
+/// The same for the bytes of their arguments.
+const BYTES_MAX: usize = 512 << 10;
+/// The bytes of the replies to a batch, if its client's account has room.
+const ROOM: u32 = 1 << 20;
+/// The most batches of a request that are in flight to one node.
+const IN_FLIGHT_MAX: usize = 8;
+
+#[derive(Default)]
+struct Batch {
+    /// `None` if the shards have no owner.
+    node: Option<NodeNumber>,
+    /// The places of its transactions in the request.
+    indexes: Vec<usize>,
+    calls: usize,
+    bytes: usize,
+}
+
+impl Sending<'_> {
+    pub(super) async fn transact_all(&self, transactions: &[Transaction]) -> TransactResults {
+        let batches = self.batches(transactions);
+        let mut slots = BTreeMap::new();
+        for batch in &batches {
+            slots.insert(batch.node, Semaphore::new(IN_FLIGHT_MAX));
+        }
+        let mut running = Vec::new();
+        for batch in &batches {
+            running.push(self.run_batch(batch, transactions, &slots[&batch.node]));
+        }
+        let mut results = vec![None; transactions.len()];
+        for (index, result) in join_all(running).await.into_iter().flatten() {
+            results[index] = Some(result);
+        }
+        TransactResults(results.into_iter().flatten().collect())
+    }
+
+    /// Groups transactions by the node to ask first. This node comes last, so that the others work meanwhile.
+    fn batches(&self, transactions: &[Transaction]) -> Vec<Batch> {
+        let mut batches = Vec::new();
+        let mut open = BTreeMap::<_, Batch>::new();
+        for (index, transaction) in transactions.iter().enumerate() {
+            let owners = self.owners(transaction.partition);
+            let node = self.known_leader(transaction.partition, &owners).or_else(|| self.nearest(&owners));
+            let calls = transaction.calls.len().max(1);
+            let bytes: usize = transaction.calls.iter().map(Call::byte_len).sum();
+            let batch = open.entry(node).or_default();
+            let fits = batch.calls + calls <= CALLS_MAX && batch.bytes + bytes <= BYTES_MAX;
+            if !fits && !batch.indexes.is_empty() {
+                batches.push(std::mem::take(batch));
+            }
+            batch.node = node;
+            batch.indexes.push(index);
+            batch.calls += calls;
+            batch.bytes += bytes;
+        }
+        batches.extend(open.into_values());
+        batches.sort_by_key(|batch| batch.node.map(Origin::Member) == Some(self.origin()));
+        batches
+    }
+
+    /// Returns the result of each transaction, with its place in the request.
+    async fn run_batch(
+        &self,
+        batch: &Batch,
+        transactions: &[Transaction],
+        slots: &Semaphore,
+    ) -> Vec<(usize, Result<Transacted>)> {
+        let asked = self.send_batch(batch, transactions, slots).await;
+        let mut answers = asked.map(|(node, answers)| (node, answers.map(Answers::into_iter)));
+        let mut results = Vec::with_capacity(batch.indexes.len());
+        let mut retries = Vec::new();
+        for &index in &batch.indexes {
+            let mut routing = self.routing(transactions[index].clone());
+            let mut step = match &mut answers {
+                Some((node, Ok(answers))) => {
+                    let answer = answers.next().expect("`ask` returns an answer for each transaction");
+                    routing.receive(*node, Ok(answer), self)
+                }
+                Some((node, Err(error))) => routing.receive(*node, Err(error.clone()), self),
+                None => routing.next(self),
+            };
+            if let Step::Wait(Wait::Probes(_)) = step {
+                // The batch has probed for all its transactions.
+                step = routing.next(self);
+            }
+            match step {
+                Step::Done(result) => results.push((index, result)),
+                step => retries.push(Box::pin(async move { (index, self.clone().drive(routing, step).await) })),
+            }
+        }
+        if let Some((_, Ok(done))) = results.last() {
+            self.note_time(done);
+        }
+        results.extend(join_all(retries).await);
+        results
+    }
+
+    /// Returns the node and its answers. `None` if the batch was not sent, because an earlier one has failed.
+    async fn send_batch(
+        &self,
+        batch: &Batch,
+        transactions: &[Transaction],
+        slots: &Semaphore,
+    ) -> Option<(NodeNumber, Result<Answers>)> {
+        let node = batch.node?;
+        let slot = slots.acquire().await;
+        if !self.router.peers.reaches(node) {
+            return None;
+        }
+        let wanted = self.request.reply_bytes_max.min(ROOM);
+        let charge = if wanted > self.room { reserve(wanted) } else { None };
+        let room = if charge.is_some() { wanted } else { self.room };
+        let own: Transactions = batch.indexes.iter().map(|index| transactions[*index].clone()).collect();
+        let partition = own[0].partition;
+        let answers = self.ask(Target::of(node, self.origin()), own, room).await;
+        drop(slot);
+        drop(charge);
+        if answers.as_ref().is_err_and(|error| error.kind() == ErrorKind::Timeout) {
+            Box::pin(self.probe(self.owners(partition))).await;
+        }
+        Some((node, answers))
+    }
+}

@@ -1,0 +1,349 @@
+//! Brings transactions on strong buckets to the leaders of their shards. `routing` decides on each step. This driver
+//! carries it out: it calls the local leader, sends a frame, or waits.
+
+mod batches;
+mod request;
+mod routing;
+#[cfg(test)]
+mod tests;
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use smallvec::{SmallVec, smallvec};
+
+use super::retry;
+use super::router::{Router, gone, timeout_ms, unexpected};
+use super::source::current;
+pub use request::{TransactRequest, TransactResults};
+use ringkeep_base::Backoff;
+use ringkeep_base::account::{self, Charge, Scope};
+use ringkeep_base::env::{BoxFuture, Deadline};
+use ringkeep_base::error::{Error, ErrorKind, Result};
+use ringkeep_base::ids::{BucketId, Epoch, NodeNumber, PartitionId, Time};
+use ringkeep_base::planted;
+use ringkeep_commands::{Call, Outcome};
+use ringkeep_ring::preference::Nodes;
+use ringkeep_ring::shard::{Position, ShardId, Term};
+use ringkeep_ring::{BucketSettings, Topology};
+use ringkeep_wire::strong::{Answer, Answers, Sender, Transact, Transacted, Transaction, Transactions};
+use ringkeep_wire::{Request, Response};
+pub use routing::ROOM_MAX;
+use routing::{Origin, ROOM_MIN, Routing, Step, Target, View, Wait};
+
+/// How often a transaction looks whether its client's account has room.
+const POLL_INTERVAL: Duration = Duration::from_millis(2);
+
+/// The calling node, which may be an owner of the keys.
+pub trait LocalReplica: Sync {
+    /// Its number.
+    fn number(&self) -> NodeNumber;
+    /// Its clock, or 0 if that is wrong.
+    fn now(&self) -> Time;
+    /// Whether it leads a shard, as far as it knows.
+    fn leads(&self, shard: ShardId) -> bool;
+    /// This node as the sender of a transaction, if its replica counts.
+    fn sender(&self, shard: ShardId) -> Option<Sender>;
+    /// Waits until this node has stored the batch of an early answer.
+    fn await_batch(
+        &self,
+        shard: ShardId,
+        position: Position,
+        deadline: Deadline,
+    ) -> BoxFuture<'_, Result<()>>;
+    /// Runs a batch on this node.
+    fn answer(&self, batch: Transact) -> BoxFuture<'_, Result<Answers>>;
+}
+
+
+impl Router {
+    /// Runs transactions at the leaders of their shards.
+    ///
+    /// # Errors
+    /// Those of a transaction are `QuorumUnavailable` and `Timeout` with the reason of each owner, or come from the
+    /// leader. They have `maybe_applied` and the name of the request if it may have been executed. The whole request
+    /// fails with `InvalidArgument` if it is too large or `retry` names another one, and as `lift` says.
+    pub async fn transact(
+        &self,
+        request: &TransactRequest,
+        local: Option<&dyn LocalReplica>,
+    ) -> Result<TransactResults> {
+        request.check_size()?;
+        let is_charged = request.calls().any(Call::writes) && Scope::current().is_some();
+        let room = request.reply_bytes_max.min(if is_charged { ROOM_MIN } else { ROOM_MAX });
+        // A client may have sent its transaction to another node before.
+        let is_repeated = request.transactions.iter().any(|transaction| transaction.again && transaction.writes());
+        let topology = self.topology_with(request.bucket).map_err(|error| error.maybe_applied_if(is_repeated))?;
+        let sending = Sending { router: self, request, local, topology, room };
+        let mut transactions = request.transactions.clone();
+        if let [transaction] = &mut *transactions
+            && let Some(name) = &request.retry
+        {
+            retry::restore(name, request, transaction)?;
+        } else if !request.is_forwarded {
+            sending.identify(&mut transactions).await?;
+        }
+        if transactions.len() > 1 {
+            // Boxed, so that the future of a single transaction stays small.
+            return Box::pin(sending.transact_all(&transactions)).await.lift();
+        }
+        let transaction = transactions.pop().ok_or_else(|| Error::invalid("the request has no transaction"))?;
+        if request.is_forwarded && transaction.again {
+            // An owner has just failed the sender, and may fail this node, too.
+            Box::pin(sending.probe(sending.owners(transaction.partition))).await;
+        }
+        let mut routing = sending.routing(transaction);
+        let first = routing.next(&sending);
+        let done = sending.drive(routing, first).await?;
+        Ok(TransactResults(smallvec![Ok(done)]))
+    }
+
+    fn topology_with(&self, bucket: BucketId) -> Result<Arc<Topology>> {
+        let topology = current(self.source.as_ref())?;
+        if !topology.buckets.contains_key(&bucket) {
+            return Err(gone(bucket));
+        }
+        Ok(topology)
+    }
+}
+
+/// A request on its way.
+#[derive(Clone)]
+struct Sending<'a> {
+    router: &'a Router,
+    request: &'a TransactRequest,
+    local: Option<&'a dyn LocalReplica>,
+    /// It has the request's bucket, and is fetched again between rounds.
+    topology: Arc<Topology>,
+    /// The most bytes of replies to a first attempt. The answer to a write cannot be refused once it arrives, so a
+    /// client's account must have room for it before.
+    room: u32,
+}
+
+impl<'a> Sending<'a> {
+    fn bucket(&self) -> &BucketSettings {
+        &self.topology.buckets[&self.request.bucket]
+    }
+
+    fn routing(&self, transaction: Transaction) -> Routing<'a> {
+        Routing::new(self.request, &self.router.session, transaction, self.room)
+    }
+
+    /// Carries out the steps of a transaction until it has ended.
+    async fn drive(mut self, mut routing: Routing<'_>, mut step: Step) -> Result<Transacted> {
+        let mut charge = None;
+        loop {
+            step = match step {
+                Step::Ask(target) => {
+                    let answers = self.ask(target, smallvec![routing.transaction.clone()], routing.room).await;
+                    let answer = answers.map(|mut answers| answers.swap_remove(0));
+                    routing.receive(target.node(), answer, &self)
+                }
+                // Boxed, because it is rare and would make the future of each request larger.
+                Step::Wait(wait) => match Box::pin(self.wait(wait, &mut charge)).await {
+                    Ok(()) => routing.next(&self),
+                    Err(error) => routing.fail(error),
+                },
+                Step::Done(result) => return result.inspect(|done| self.note_time(done)),
+            };
+        }
+    }
+
+    /// Makes one attempt, and returns an answer for each transaction. The error is that of the connection.
+    async fn ask(&self, target: Target, mut transactions: Transactions, room: u32) -> Result<Answers> {
+        let request = self.request;
+        let mut senders = SmallVec::<[_; 1]>::new();
+        let mut changed = Epoch::default();
+        for transaction in &mut transactions {
+            // This also removes what a client claims.
+            transaction.sender = self.sender(target, transaction);
+            senders.push((transaction.partition, transaction.sender));
+            changed = changed.max(self.topology.changed_for(transaction.partition, self.bucket()));
+        }
+        let count = transactions.len();
+        let deadline = self.router.attempt(request.deadline, !request.is_long_poll());
+        // A node answers a batch as a whole. It must give up on slow shards while the other answers still count.
+        let timeout_ms = timeout_ms(deadline).div_ceil(if count > 1 { 2 } else { 1 });
+        let mut batch = request.batch(transactions, self.topology.required_epoch(changed), timeout_ms);
+        if let (Target::Here(_), Some(local)) = (target, self.local) {
+            // This node charges its own replies before it changes anything.
+            batch.reply_bytes_max = room.max(request.reply_bytes_max);
+            let answers = local.answer(batch).await;
+            return Ok(answers.unwrap_or_else(|error| vec![Answer::Failed(error); count]));
+        }
+        batch.reply_bytes_max = room;
+        batch.forward = matches!(target, Target::Forward(_));
+        let response = self.router.peers.call(target.node(), Request::Transact(batch), deadline).await?;
+        let mut answers = match response {
+            Response::Transacted(answers) if answers.len() == count => answers,
+            Response::Failed(error) => vec![Answer::Failed(error); count],
+            other => vec![Answer::Failed(unexpected(&other).maybe_applied_if(true)); count],
+        };
+        for (answer, (partition, sender)) in answers.iter_mut().zip(senders) {
+            if let Some(sender) = sender {
+                self.commit_early(answer, partition, sender.term, deadline).await;
+            }
+        }
+        Ok(answers)
+    }
+
+    /// This node as the sender of a transaction, if its replica counts. An empty one has to reach all followers.
+    fn sender(&self, target: Target, transaction: &Transaction) -> Option<Sender> {
+        if !matches!(target, Target::Send(_)) || self.request.stale || transaction.calls.is_empty() {
+            return None;
+        }
+        self.local?.sender(self.request.shard(transaction.partition))
+    }
+
+    /// Makes an early answer final, once this node has stored its batch.
+    async fn commit_early(&self, answer: &mut Answer, partition: PartitionId, term: Term, deadline: Deadline) {
+        let (Answer::Early(done, version), Some(local)) = (&*answer, self.local) else { return };
+        let position = Position { term, version: *version };
+        *answer = match local.await_batch(self.request.shard(partition), position, deadline).await {
+            Ok(()) => Answer::Transacted(Transacted::clone(done)),
+            Err(error) => {
+                let text = format!("this node has not stored the write: {}", error.message());
+                Answer::Failed(Error::new(ErrorKind::QuorumUnavailable, text).maybe_applied_if(true))
+            }
+        };
+    }
+
+    /// `charge` keeps the room for larger replies.
+    async fn wait(&mut self, wait: Wait, charge: &mut Option<Charge>) -> Result<()> {
+        let Router { env, source, .. } = self.router;
+        let deadline = self.request.deadline;
+        match wait {
+            Wait::Probes(owners) => {
+                self.probe(owners).await;
+                return Ok(());
+            }
+            Wait::Topology(epoch) => source.refresh(epoch, deadline).await?,
+            Wait::Election(pause) => self.router.pause(Backoff::jitter(pause, env), deadline).await,
+            Wait::Overload(pause) => {
+                // If the account of a client lacks room, the operation waits in its queue instead.
+                account::check_room()?;
+                env.sleep(Backoff::jitter(pause, env).min(deadline.remaining())).await;
+            }
+            Wait::Room(bytes) => {
+                *charge = None;
+                *charge = self.await_room(bytes).await?;
+            }
+        }
+        self.topology = self.router.topology_with(self.request.bucket)?;
+        Ok(())
+    }
+
+    async fn await_room(&self, bytes: u32) -> Result<Option<Charge>> {
+        let Some(scope) = Scope::current() else { return Ok(None) };
+        loop {
+            if let Some(charge) = reserve(bytes) {
+                return Ok(Some(charge));
+            }
+            if self.is_late() {
+                return Err(scope.account().refusal());
+            }
+            self.router.env.sleep(POLL_INTERVAL).await;
+        }
+    }
+
+    /// Finds out which of these owners answer. One that has failed already is not worth the wait.
+    async fn probe(&self, mut owners: Nodes) {
+        if !self.is_late() {
+            let peers = &self.router.peers;
+            owners.retain(|owner| self.origin() != Origin::Member(*owner) && peers.reaches(*owner));
+            peers.check(owners.into_iter(), self.request.deadline).await;
+        }
+    }
+
+    /// Gives an id and a time to each transaction that writes.
+    async fn identify(&self, transactions: &mut [Transaction]) -> Result<()> {
+        let Router { env, session, .. } = self.router;
+        let Some(first) = transactions.iter().find(|transaction| transaction.writes()) else { return Ok(()) };
+        let known = session.time(env.now()).or_else(|| self.local.map(LocalReplica::now));
+        planted!(FirstWriteHasNoTime => let known = known.or(Some(Time(0))));
+        let time = match known {
+            Some(time) => time,
+            None => Box::pin(self.ask_time(first.partition)).await?,
+        };
+        let floors = session.floors.read();
+        for transaction in transactions.iter_mut().filter(|transaction| transaction.writes()) {
+            let floor = floors.get(&self.request.shard(transaction.partition));
+            transaction.id = session.begin();
+            transaction.seen = time.max(floor.copied().unwrap_or_default());
+        }
+        Ok(())
+    }
+
+    /// Asks any owner of a partition for the time.
+    async fn ask_time(&self, partition: PartitionId) -> Result<Time> {
+        let shard = self.request.shard(partition);
+        let mut request = TransactRequest::new(shard, [], self.request.deadline, self.request.trace);
+        request.stale = true;
+        let sending = Sending { request: &request, room: 0, ..self.clone() };
+        let mut routing = sending.routing(Transaction::new(partition, []));
+        let first = routing.next(&sending);
+        Ok(sending.drive(routing, first).await?.now)
+    }
+
+    fn note_time(&self, done: &Transacted) {
+        if done.outcome != Outcome::Unknown {
+            self.router.session.heard(done.now, self.router.env.now());
+        }
+    }
+}
+
+impl View for Sending<'_> {
+    fn origin(&self) -> Origin {
+        match self.local {
+            Some(local) => Origin::Member(local.number()),
+            None if self.router.peers.relay().is_some() => Origin::Attached,
+            None => Origin::Client,
+        }
+    }
+
+    fn epoch(&self) -> Epoch {
+        self.topology.epoch
+    }
+
+    fn owners(&self, partition: PartitionId) -> Nodes {
+        self.topology.leaders(partition, self.bucket())
+    }
+
+    /// Skips a leader that has not answered recently: if it is gone, the other owners elect a new one.
+    fn known_leader(&self, partition: PartitionId, owners: &Nodes) -> Option<NodeNumber> {
+        let shard = self.request.shard(partition);
+        if self.request.is_forwarded
+            && let Some(local) = self.local
+            && local.leads(shard)
+        {
+            return Some(local.number());
+        }
+        let leader = self.router.session.leader(shard)?;
+        let is_usable = !self.request.stale && owners.contains(&leader) && self.answers(leader);
+        is_usable.then_some(leader)
+    }
+
+    /// One that has not failed recently, if possible in the same data centre.
+    fn nearest(&self, owners: &Nodes) -> Option<NodeNumber> {
+        let own = self.local.and_then(|local| self.topology.data_centre_of(local.number()));
+        let home = own.or(self.router.data_centre.as_deref());
+        let owners = self.router.in_order(&self.topology, owners.iter().copied(), home, true);
+        let reached = owners.iter().find(|owner| self.router.peers.reaches(**owner));
+        reached.or(owners.first()).copied()
+    }
+
+    fn answers(&self, node: NodeNumber) -> bool {
+        self.router.peers.reaches(node) && !self.router.peers.avoided(node)
+    }
+
+    fn is_late(&self) -> bool {
+        self.request.deadline.passed()
+    }
+}
+
+/// Charges replies to the client of the running request, if there is one and its account has room.
+fn reserve(bytes: u32) -> Option<Charge> {
+    let mut charge = Scope::current()?.account().results();
+    charge.try_set(bytes as usize).then_some(charge)
+}
+
