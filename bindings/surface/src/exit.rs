@@ -36,7 +36,7 @@ struct Remembered {
 
 impl Remembered {
     fn close_timeout(&self) -> Duration {
-        Duration::from_millis(self.store.backend().settings().timeouts.close_ms)
+        Duration::from_millis(self.store.driver().settings().timeouts.close_ms)
     }
 
     /// Whether another process keeps the node in the cluster.
@@ -93,7 +93,7 @@ pub(crate) fn remember(scope: &Arc<Scope>, opened: &Opened, is_starting: bool) {
     let store = opened.store();
     let attached = if let Opened::Attached(attached, _) = opened { Some(attached.clone()) } else { None };
     forget(scope);
-    if store.backend().settings().ephemeral
+    if store.driver().settings().ephemeral
         && let Ok(nodes) = NODES.get_or_make(|| Ok(Nodes::default()), drop)
     {
         nodes.lock().push(Remembered {
@@ -120,7 +120,7 @@ pub(crate) async fn wait_until_ready(scope: &Arc<Scope>, opened: &Opened) -> Res
                 && !IS_TERMINATING.load(Ordering::Acquire)
             {
                 forget(self.scope);
-                store.backend().abandon();
+                store.driver().abandon();
             }
         }
     }

@@ -305,7 +305,7 @@ impl StoreHandle {
     /// Whether the store is an ephemeral node, which hands over its data when it closes.
     #[must_use]
     pub fn is_ephemeral(&self) -> bool {
-        self.0.store().is_ok_and(|store| store.backend().settings().ephemeral)
+        self.0.store().is_ok_and(|store| store.driver().settings().ephemeral)
     }
 
     /// The node's stable id; `None` for a client.

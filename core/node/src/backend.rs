@@ -9,11 +9,10 @@ use super::NodeCore;
 use super::administration::THIS_PROCESS;
 use super::health::Operation;
 use ringkeep_base::account::{self, ITEM_BYTES, Scope};
-use ringkeep_base::env::{BoxFuture, Deadline, Env};
+use ringkeep_base::env::{BoxFuture, Deadline};
 use ringkeep_base::error::{Error, ErrorKind, Result};
 use ringkeep_base::ids::{Epoch, NodeNumber, Time};
 use ringkeep_base::planted;
-use ringkeep_base::settings::Settings;
 use ringkeep_causality::Payload;
 use ringkeep_commands::FoundValue;
 use ringkeep_commands::{Outcome, Reply};
@@ -23,7 +22,7 @@ use ringkeep_peers::{
     Written, cancel_job, find_job,
 };
 use ringkeep_ring::{BucketSettings, Topology};
-use ringkeep_store::{Backend, Readiness, Status};
+use ringkeep_store::{Backend, Control, Readiness, Status};
 use ringkeep_wire::feed::{FeedPage, FeedRequest};
 use ringkeep_wire::strong::Transaction;
 
@@ -31,11 +30,6 @@ use ringkeep_wire::strong::Transaction;
 const READY_INTERVAL: Duration = Duration::from_millis(20);
 /// Polling interval of `started`, which asks all members.
 const STARTED_INTERVAL: Duration = Duration::from_millis(100);
-
-/// For backends that forward operations to another: the operation can safely run twice.
-pub(crate) const REPEATABLE: bool = true;
-/// The operation is repeated only if the first attempt cannot have had an effect.
-pub(crate) const ONCE: bool = false;
 
 impl NodeCore {
     /// Waits until this node passes a check.
@@ -60,62 +54,8 @@ impl NodeCore {
 }
 
 impl Backend for NodeCore {
-    fn env(&self) -> &Env {
-        &self.env
-    }
-
-    fn settings(&self) -> &Settings {
-        &self.settings
-    }
-
     fn topology(&self) -> Option<Arc<Topology>> {
         if self.serving.get().is_some() { self.topology.newest() } else { None }
-    }
-
-    fn unready(&self) -> String {
-        self.health.unready()
-    }
-
-    fn ready(self: Arc<Self>) -> BoxFuture<'static, Result<()>> {
-        Box::pin(async move {
-            self.gate.joined().await?;
-            self.wait_until(READY_INTERVAL, || std::future::ready(self.health.check_ready())).await
-        })
-    }
-
-    fn started(self: Arc<Self>, readiness: Readiness) -> BoxFuture<'static, Result<()>> {
-        if !self.settings.ephemeral {
-            return self.ready();
-        }
-        Box::pin(
-            async move { self.wait_until(STARTED_INTERVAL, || self.health.check_started(readiness)).await },
-        )
-    }
-
-    fn read(self: Arc<Self>, request: ReadRequest) -> BoxFuture<'static, Result<(Option<Bytes>, Time)>> {
-        Box::pin(async move {
-            let _guard = self.gate.enter()?;
-            let read = account::attempt(request.deadline, || self.read_anywhere(&request, false)).await;
-            let (mut record, now) = self.latencies.record(Operation::Read, request.deadline, read)?;
-            if let Some(record) = &mut record {
-                account::keep(record.len(), record);
-            }
-            Ok((record, now))
-        })
-    }
-
-    fn write(self: Arc<Self>, request: WriteRequest) -> BoxFuture<'static, Result<Written>> {
-        Box::pin(async move {
-            let _guard = self.gate.enter()?;
-            let write = || self.write_anywhere(&request, false);
-            let refusal = match account::attempt(request.deadline, write).await {
-                Err(error) if is_own_disk(&error) => error,
-                ended => return self.latencies.record(Operation::of(&request), request.deadline, ended),
-            };
-            planted!(FullDiskRefuses => return Err(refusal));
-            let written = self.write_elsewhere(&request, refusal).await;
-            self.latencies.record(Operation::of(&request), request.deadline, written)
-        })
     }
 
     fn read_now(
@@ -151,6 +91,32 @@ impl Backend for NodeCore {
         })
     }
 
+    fn read(self: Arc<Self>, request: ReadRequest) -> BoxFuture<'static, Result<(Option<Bytes>, Time)>> {
+        Box::pin(async move {
+            let _guard = self.gate.enter()?;
+            let read = account::attempt(request.deadline, || self.read_anywhere(&request, false)).await;
+            let (mut record, now) = self.latencies.record(Operation::Read, request.deadline, read)?;
+            if let Some(record) = &mut record {
+                account::keep(record.len(), record);
+            }
+            Ok((record, now))
+        })
+    }
+
+    fn write(self: Arc<Self>, request: WriteRequest) -> BoxFuture<'static, Result<Written>> {
+        Box::pin(async move {
+            let _guard = self.gate.enter()?;
+            let write = || self.write_anywhere(&request, false);
+            let refusal = match account::attempt(request.deadline, write).await {
+                Err(error) if is_own_disk(&error) => error,
+                ended => return self.latencies.record(Operation::of(&request), request.deadline, ended),
+            };
+            planted!(FullDiskRefuses => return Err(refusal));
+            let written = self.write_elsewhere(&request, refusal).await;
+            self.latencies.record(Operation::of(&request), request.deadline, written)
+        })
+    }
+
     fn scan(self: Arc<Self>, request: ScanRequest) -> BoxFuture<'static, Result<Scanned>> {
         Box::pin(async move {
             let _guard = self.gate.enter()?;
@@ -162,6 +128,69 @@ impl Backend for NodeCore {
                 keep_page(page);
             }
             self.latencies.record(Operation::Scan, request.deadline, scanned)
+        })
+    }
+
+    fn feed(
+        self: Arc<Self>,
+        request: FeedRequest,
+        deadline: Deadline,
+    ) -> BoxFuture<'static, Result<FeedPage>> {
+        Box::pin(async move { self.feed_anywhere(request, deadline).await })
+    }
+
+    fn control(self: Arc<Self>) -> Arc<dyn Control> {
+        self
+    }
+}
+
+impl Control for NodeCore {
+    fn unready(&self) -> String {
+        self.health.unready()
+    }
+
+    fn started(self: Arc<Self>, readiness: Readiness) -> BoxFuture<'static, Result<()>> {
+        if !self.settings.ephemeral {
+            return self.ready();
+        }
+        Box::pin(
+            async move { self.wait_until(STARTED_INTERVAL, || self.health.check_started(readiness)).await },
+        )
+    }
+
+    fn ready(self: Arc<Self>) -> BoxFuture<'static, Result<()>> {
+        Box::pin(async move {
+            self.gate.joined().await?;
+            self.wait_until(READY_INTERVAL, || std::future::ready(self.health.check_ready())).await
+        })
+    }
+
+    fn refresh(self: Arc<Self>, deadline: Deadline) -> BoxFuture<'static, Result<()>> {
+        Box::pin(async move {
+            let _guard = self.gate.enter()?;
+            self.topology.refresh(Epoch::default(), deadline).await
+        })
+    }
+
+    fn status(self: Arc<Self>, _deadline: Deadline) -> BoxFuture<'static, Result<Status>> {
+        Box::pin(async move {
+            let _guard = self.gate.enter()?;
+            Ok(self.health.status())
+        })
+    }
+
+    fn explain(self: Arc<Self>, request: ExplainRequest) -> BoxFuture<'static, Result<Explanation>> {
+        Box::pin(async move {
+            let _guard = self.gate.enter()?;
+            account::attempt(request.deadline, || self.explain_now(&request)).await
+        })
+    }
+
+    fn events(self: Arc<Self>, request: EventsRequest) -> BoxFuture<'static, Result<EventsPage>> {
+        Box::pin(async move {
+            // Leaves the gate at once: closing the node ends this wait instead of waiting for it.
+            drop(self.gate.enter()?);
+            self.events_page(&request).await
         })
     }
 
@@ -197,45 +226,8 @@ impl Backend for NodeCore {
         })
     }
 
-    fn refresh(self: Arc<Self>, deadline: Deadline) -> BoxFuture<'static, Result<()>> {
-        Box::pin(async move {
-            let _guard = self.gate.enter()?;
-            self.topology.refresh(Epoch::default(), deadline).await
-        })
-    }
-
-    fn status(self: Arc<Self>, _deadline: Deadline) -> BoxFuture<'static, Result<Status>> {
-        Box::pin(async move {
-            let _guard = self.gate.enter()?;
-            Ok(self.health.status())
-        })
-    }
-
-    fn explain(self: Arc<Self>, request: ExplainRequest) -> BoxFuture<'static, Result<Explanation>> {
-        Box::pin(async move {
-            let _guard = self.gate.enter()?;
-            account::attempt(request.deadline, || self.explain_now(&request)).await
-        })
-    }
-
-    fn events(self: Arc<Self>, request: EventsRequest) -> BoxFuture<'static, Result<EventsPage>> {
-        Box::pin(async move {
-            // Leaves the gate at once: closing the node ends this wait instead of waiting for it.
-            drop(self.gate.enter()?);
-            self.events_page(&request).await
-        })
-    }
-
     fn home(&self) -> Option<NodeNumber> {
         self.serving.get().map(|serving| serving.number)
-    }
-
-    fn feed(
-        self: Arc<Self>,
-        request: FeedRequest,
-        deadline: Deadline,
-    ) -> BoxFuture<'static, Result<FeedPage>> {
-        Box::pin(async move { self.feed_anywhere(request, deadline).await })
     }
 
     fn metrics(&self) -> Vec<(String, f64)> {

@@ -1,4 +1,4 @@
-//! The `Backend` trait, which executes operations: a node coordinates them, a client routes them.
+//! The interface of a node, which coordinates operations, and of a client, which routes them.
 
 use std::fmt::Debug;
 use std::sync::Arc;
@@ -7,10 +7,9 @@ use std::time::Duration;
 use bytes::Bytes;
 
 use super::admin::Status;
-use ringkeep_base::env::{BoxFuture, Deadline, Env};
+use ringkeep_base::env::{BoxFuture, Deadline};
 use ringkeep_base::error::Result;
 use ringkeep_base::ids::{NodeNumber, Time};
-use ringkeep_base::settings::Settings;
 use ringkeep_commands::FoundValue;
 use ringkeep_peers::{
     AdminOperation, Caller, EventsPage, EventsRequest, ExplainRequest, Explanation, JobId, JobWatch,
@@ -19,22 +18,10 @@ use ringkeep_peers::{
 use ringkeep_ring::{BucketSettings, Topology};
 use ringkeep_wire::feed::{FeedPage, FeedRequest};
 
-/// Executes the operations of a store.
+/// Executes the operations on data.
 pub trait Backend: Send + Sync + Debug + 'static {
-    /// Returns the environment in which operations run.
-    fn env(&self) -> &Env;
-    /// Returns the settings, whose limits are checked before a request is sent.
-    fn settings(&self) -> &Settings;
     /// Returns the topology, or `None` before there is one.
     fn topology(&self) -> Option<Arc<Topology>>;
-    /// Describes why operations cannot be served yet.
-    fn unready(&self) -> String;
-    /// Waits until operations can be served.
-    fn ready(self: Arc<Self>) -> BoxFuture<'static, Result<()>>;
-    /// Waits as `Store::ready` does. An ephemeral node needs more than `ready` for that.
-    fn started(self: Arc<Self>, _readiness: Readiness) -> BoxFuture<'static, Result<()>> {
-        self.ready()
-    }
     /// Reads the merged and encoded record of a key, or `None` if the key has no record. The time is the wall
     /// clock of the member that answered.
     fn read(self: Arc<Self>, request: ReadRequest) -> BoxFuture<'static, Result<(Option<Bytes>, Time)>>;
@@ -54,6 +41,24 @@ pub trait Backend: Send + Sync + Debug + 'static {
     fn transact(self: Arc<Self>, request: TransactRequest) -> BoxFuture<'static, Result<TransactResults>>;
     /// Reads one page of a scan.
     fn scan(self: Arc<Self>, request: ScanRequest) -> BoxFuture<'static, Result<Scanned>>;
+    /// Sends a request about a feed to its member, at most once.
+    fn feed(
+        self: Arc<Self>,
+        request: FeedRequest,
+        deadline: Deadline,
+    ) -> BoxFuture<'static, Result<FeedPage>>;
+    /// Returns the other operations.
+    fn control(self: Arc<Self>) -> Arc<dyn Control>;
+}
+
+/// Executes the operations on the cluster, and on the store itself.
+pub trait Control: Send + Sync {
+    /// Describes why operations cannot be served yet.
+    fn unready(&self) -> String;
+    /// Waits until operations can be served.
+    fn ready(self: Arc<Self>) -> BoxFuture<'static, Result<()>>;
+    /// Waits as `Store::ready` does. An ephemeral node needs more than `ready` for that.
+    fn started(self: Arc<Self>, readiness: Readiness) -> BoxFuture<'static, Result<()>>;
     /// Starts an admin operation and follows its reports.
     fn start_job(
         self: Arc<Self>,
@@ -74,12 +79,6 @@ pub trait Backend: Send + Sync + Debug + 'static {
     fn events(self: Arc<Self>, request: EventsRequest) -> BoxFuture<'static, Result<EventsPage>>;
     /// Returns the member through which all requests go: the node itself, or the one at a client's socket.
     fn home(&self) -> Option<NodeNumber>;
-    /// Sends a request about a feed to its member, at most once.
-    fn feed(
-        self: Arc<Self>,
-        request: FeedRequest,
-        deadline: Deadline,
-    ) -> BoxFuture<'static, Result<FeedPage>>;
     /// Returns counters and gauges by name.
     fn metrics(&self) -> Vec<(String, f64)>;
     /// Closes the backend. Waits for operations in progress, at most for `timeout`. Idempotent.

@@ -177,7 +177,7 @@ impl Bucket {
             let deadline = self.deadline(limit.left()?)?;
             let new = TransactRequest::of(resolved.id, transactions, deadline, trace);
             let request = TransactRequest { caller, stale, reply_bytes_max: REPLY_BYTES_MAX, has_independent_calls: true, ..new };
-            timed(self, "transact", (trace, deadline), Arc::clone(&self.store.backend).transact(request))
+            timed(self, "transact", (trace, deadline), self.store.driver.transact(request))
                 .await
         };
         match sending.await {

@@ -62,7 +62,7 @@ impl Bucket {
     /// Returns the environment in which operations run.
     #[must_use]
     pub fn env(&self) -> &Env {
-        self.store.backend.env()
+        self.store.driver.env()
     }
 
     /// Returns the wall clock in Unix milliseconds. Members agree on it, even if their system clocks differ.
@@ -160,7 +160,7 @@ impl Bucket {
 
     /// Looks up the bucket's current settings. Fails without a topology, and as `find` does.
     pub(crate) fn resolve(&self) -> Result<Resolved> {
-        let topology = self.store.backend.topology().ok_or_else(no_cluster)?;
+        let topology = self.store.driver.topology().ok_or_else(no_cluster)?;
         let settings = self.find(&topology)?;
         Ok(Resolved {
             scope: Scope {
@@ -189,14 +189,14 @@ impl Bucket {
         match first.kind() {
             ErrorKind::InvalidArgument => return Err(first),
             ErrorKind::NoSuchBucket => {
-                deadline.limit(Arc::clone(&self.store.backend).refresh(deadline)).await??;
+                deadline.limit(self.store.driver.refresh(deadline)).await??;
             }
             _ => {
-                let ready = deadline.limit(Arc::clone(&self.store.backend).ready()).await;
+                let ready = deadline.limit(self.store.driver.ready()).await;
                 let ready =
-                    ready.map_err(|_| Error::new(ErrorKind::Timeout, self.store.backend.unready()))?;
+                    ready.map_err(|_| Error::new(ErrorKind::Timeout, self.store.driver.unready()))?;
                 // A member whose own disk is full is not ready, but the other owners serve its callers.
-                if self.store.backend.topology().is_none() {
+                if self.store.driver.topology().is_none() {
                     ready?;
                 }
             }
@@ -205,12 +205,12 @@ impl Bucket {
     }
 
     pub(crate) fn deadline(&self, timeout: Option<Duration>) -> Result<Deadline> {
-        let backend = &self.store.backend;
+        let driver = &self.store.driver;
         let timeout = match timeout.or(self.store.defaults.timeout) {
             Some(timeout) => check_timeout(timeout)?,
-            None => backend.settings().timeout(),
+            None => driver.settings().timeout(),
         };
-        Ok(backend.env().deadline(timeout))
+        Ok(driver.env().deadline(timeout))
     }
 
     /// Returns the time limit of a call that consists of several operations.
@@ -222,11 +222,11 @@ impl Bucket {
     }
 
     pub(crate) fn check_key(&self, key: &[u8]) -> Result<()> {
-        check_key(key, self.store.backend.settings().limits.key_bytes as usize)
+        check_key(key, self.store.driver.settings().limits.key_bytes as usize)
     }
 
     pub(crate) fn check_value(&self, value: &[u8]) -> Result<()> {
-        check_value(value, self.store.backend.settings().limits.value_bytes as usize)
+        check_value(value, self.store.driver.settings().limits.value_bytes as usize)
     }
 
     /// Checks the options of a read that do not depend on the topology.

@@ -97,7 +97,7 @@ impl Bucket {
     ) -> Result<Imported> {
         let (mut imported, mut resolver) = (Imported::default(), None);
         // Expiry is judged by the clock of the members. That of a client may be wrong.
-        let cluster_ms = Arc::clone(&self.store.backend).events(EventsRequest::default()).await?.time_ms;
+        let cluster_ms = self.store.driver.events(EventsRequest::default()).await?.time_ms;
         let read_at = self.env().now();
         for number in 1_u64.. {
             let Some(line) = next_line(input, number)? else { break };

@@ -7,7 +7,7 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 
 use super::admin::Status;
-use super::backend::{Backend, Readiness};
+use crate::{Driver, Readiness};
 use super::bucket::Bucket;
 use super::feed::Feeds;
 use super::lock::{Computations, Locks};
@@ -43,7 +43,7 @@ pub struct Store(pub(crate) Arc<StoreInner>);
 
 #[derive(Debug)]
 pub(crate) struct StoreInner {
-    pub(crate) backend: Arc<dyn Backend>,
+    pub(crate) driver: Arc<Driver>,
     pub(crate) defaults: Defaults,
     pub(crate) locks: Locks,
     pub(crate) computations: Computations,
@@ -54,14 +54,14 @@ pub(crate) struct StoreInner {
 
 impl Drop for StoreInner {
     fn drop(&mut self) {
-        self.backend.abandon();
+        self.driver.abandon();
     }
 }
 
 impl StoreInner {
     /// Returns the timeout of calls that specify none.
     pub(crate) fn timeout(&self) -> Duration {
-        self.defaults.timeout.unwrap_or(self.backend.settings().timeout())
+        self.defaults.timeout.unwrap_or(self.driver.settings().timeout())
     }
 
     /// Returns the latest time seen in replies. New writes get a later one.
@@ -81,11 +81,11 @@ impl StoreInner {
 }
 
 impl Store {
-    /// Creates a store that runs its operations on `backend`.
+    /// Creates a store that runs its operations on `driver`.
     #[must_use]
-    pub fn over(backend: Arc<dyn Backend>, defaults: Defaults) -> Self {
+    pub fn over(driver: Arc<Driver>, defaults: Defaults) -> Self {
         Self(Arc::new(StoreInner {
-            backend,
+            driver,
             defaults,
             locks: Locks::new(),
             computations: Computations::default(),
@@ -98,14 +98,14 @@ impl Store {
     /// Returns the runtime environment. Other threads enter `env().handle()` before polling an operation.
     #[must_use]
     pub fn env(&self) -> &Env {
-        self.0.backend.env()
+        self.0.driver.env()
     }
 
-    /// Returns the backend. Only for the crates of Ringkeep.
+    /// Returns the driver. Only for the crates of Ringkeep.
     #[doc(hidden)]
     #[must_use]
-    pub fn backend(&self) -> &Arc<dyn Backend> {
-        &self.0.backend
+    pub fn driver(&self) -> &Arc<Driver> {
+        &self.0.driver
     }
 
     /// Opens a bucket by name. Each operation checks that it exists.
@@ -128,11 +128,11 @@ impl Store {
         let store = Arc::clone(&self.0);
         Box::pin(async move {
             let timeout = check_timeout(timeout.unwrap_or(READY_TIMEOUT))?;
-            let deadline = store.backend.env().deadline(timeout);
-            let ready = Arc::clone(&store.backend).started(Readiness::Now);
+            let deadline = store.driver.env().deadline(timeout);
+            let ready = store.driver.started(Readiness::Now);
             match deadline.limit(ready).await {
                 Ok(result) => result,
-                Err(_) => Err(Error::new(ErrorKind::Timeout, store.backend.unready())),
+                Err(_) => Err(Error::new(ErrorKind::Timeout, store.driver.unready())),
             }
             .map_err(|error| error.during("ready"))
         })
@@ -142,17 +142,17 @@ impl Store {
     /// time limit, because copying takes as long as it takes.
     #[doc(hidden)]
     pub async fn ready_once(&self) -> Result<()> {
-        let settings = self.0.backend.settings();
+        let settings = self.0.driver.settings();
         if !settings.ephemeral || !settings.wait {
             return Ok(());
         }
-        Arc::clone(&self.0.backend).started(Readiness::Once).await.map_err(|error| error.during("open"))
+        self.0.driver.started(Readiness::Once).await.map_err(|error| error.during("open"))
     }
 
     /// Returns the topology that is used for routing, or `None` before there is one.
     #[must_use]
     pub fn topology(&self) -> Option<Arc<ringkeep_ring::Topology>> {
-        self.0.backend.topology()
+        self.0.driver.topology()
     }
 
     /// Creates a bucket. Has no effect if the bucket exists with the same settings.
@@ -166,7 +166,7 @@ impl Store {
     /// # Errors
     /// `QuorumUnavailable` before the store has joined a cluster.
     pub fn buckets(&self) -> Result<Vec<BucketSettings>> {
-        let topology = self.0.backend.topology().ok_or_else(no_cluster)?;
+        let topology = self.0.driver.topology().ok_or_else(no_cluster)?;
         Ok(topology.buckets.values().cloned().collect())
     }
 
@@ -183,8 +183,8 @@ impl Store {
     pub fn status(&self) -> BoxFuture<'static, Result<Status>> {
         let store = Arc::clone(&self.0);
         Box::pin(async move {
-            let deadline = store.backend.env().deadline(store.timeout());
-            let status = Arc::clone(&store.backend).status(deadline);
+            let deadline = store.driver.env().deadline(store.timeout());
+            let status = store.driver.status(deadline);
             deadline.limit(status).await.and_then(|result| result).map_err(|error| error.during("status"))
         })
     }
@@ -192,7 +192,7 @@ impl Store {
     /// Returns counters and gauges by name.
     #[must_use]
     pub fn metrics(&self) -> BTreeMap<String, f64> {
-        self.0.backend.metrics().into_iter().collect_map()
+        self.0.driver.metrics().into_iter().collect_map()
     }
 
     /// Closes the store: waits for its claimed jobs and its operations, and releases its locks, at most for `timeout`.
@@ -214,7 +214,7 @@ impl Store {
     /// The first half of `close`: waits for claimed jobs, and for blocks that hold a lock. Returns the time that is left.
     #[doc(hidden)]
     pub async fn drain(&self, timeout: Option<Duration>) -> Duration {
-        let settings = self.0.backend.settings();
+        let settings = self.0.driver.settings();
         let timeout = timeout.unwrap_or(Duration::from_millis(settings.timeouts.close_ms));
         let kept = if settings.ephemeral { timeout / 2 } else { RELEASE_TIMEOUT.min(timeout / 4) };
         let deadline = self.env().deadline(timeout);
@@ -229,9 +229,9 @@ impl Store {
         let store = Arc::clone(&self.0);
         Box::pin(async move {
             store.feeds.close();
-            let releasing = store.backend.env().deadline(RELEASE_TIMEOUT.min(timeout / 2));
+            let releasing = store.driver.env().deadline(RELEASE_TIMEOUT.min(timeout / 2));
             store.locks.close(releasing).await;
-            let closing = Arc::clone(&store.backend).close(timeout.saturating_sub(releasing.age()));
+            let closing = store.driver.close(timeout.saturating_sub(releasing.age()));
             closing.await.map_err(|error| error.during("close"))
         })
     }

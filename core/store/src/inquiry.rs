@@ -35,7 +35,7 @@ impl Bucket {
     /// # Errors
     /// `NoSuchBucket`, and `QuorumUnavailable` before the store has joined a cluster.
     pub fn owners(&self) -> Result<Vec<Vec<String>>> {
-        let topology = self.store.backend.topology().ok_or_else(no_cluster)?;
+        let topology = self.store.driver.topology().ok_or_else(no_cluster)?;
         let bucket = self.resolve()?.id;
         let settings = topology.buckets.get(&bucket).ok_or_else(|| gone(bucket))?;
         let id =
@@ -57,9 +57,9 @@ impl Bucket {
 
     async fn leaders_now(&self) -> Result<Vec<Option<String>>> {
         let resolved = self.resolve_or_wait(self.deadline(None)?).await?;
-        let backend = &self.store.backend;
-        let topology = backend.topology().ok_or_else(no_cluster)?;
-        let deadline = backend.env().deadline(LEADERS_WAIT);
+        let driver = &self.store.driver;
+        let topology = driver.topology().ok_or_else(no_cluster)?;
+        let deadline = driver.env().deadline(LEADERS_WAIT);
         let mut asked = Vec::new();
         // Without data there are no leaders. An election would also fix the owners of all partitions.
         let asks = resolved.kind == Kind::Strong && topology.sealed;
@@ -67,8 +67,8 @@ impl Bucket {
         for partition in topology.partition_ids().filter(|_| asks) {
             // A transaction without commands only finds the leader.
             let shard = ShardId { partition, bucket: resolved.id };
-            let request = TransactRequest::new(shard, [], deadline, backend.env().trace());
-            let answer = Arc::clone(backend).transact(request);
+            let request = TransactRequest::new(shard, [], deadline, driver.env().trace());
+            let answer = driver.transact(request);
             asked.push(async move {
                 account::turn().await;
                 account::work(account::ELECTION_WORK);
@@ -104,7 +104,7 @@ impl Bucket {
         let deadline = self.deadline(None)?;
         let resolved = self.resolve_or_wait(deadline).await?;
         let request = ExplainRequest { bucket: resolved.id, key, deadline };
-        deadline.limit(Arc::clone(&self.store.backend).explain(request)).await?
+        deadline.limit(self.store.driver.explain(request)).await?
     }
 }
 
@@ -117,7 +117,7 @@ impl Store {
         Box::pin(async move {
             let asked = EventsRequest::default();
             let page =
-                Arc::clone(&store.backend).events(asked).await.map_err(|error| error.during("events"))?;
+                store.driver.events(asked).await.map_err(|error| error.during("events"))?;
             let mut events = ClusterEvents { store, next: EventsRequest::default(), read: VecDeque::new() };
             events.take(page);
             Ok(events)
@@ -127,9 +127,9 @@ impl Store {
     /// Returns one page of events, for callers that track their own position.
     #[must_use]
     pub fn events_page(&self, request: EventsRequest) -> BoxFuture<'static, Result<EventsPage>> {
-        let backend = Arc::clone(&self.0.backend);
+        let driver = Arc::clone(&self.0.driver);
         Box::pin(async move {
-            let page = backend.events(request.clone()).await.map_err(|error| error.during("events"))?;
+            let page = driver.events(request.clone()).await.map_err(|error| error.during("events"))?;
             Ok(page.with_notes(&request))
         })
     }
@@ -154,7 +154,7 @@ impl ClusterEvents {
                 return Ok(event);
             }
             let asked = self.next.clone();
-            let page = Arc::clone(&self.store.backend).events(asked.clone()).await;
+            let page = self.store.driver.events(asked.clone()).await;
             let page = page.map_err(|error| error.during("events"))?;
             self.take(page.with_notes(&asked));
         }

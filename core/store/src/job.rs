@@ -112,7 +112,7 @@ impl Job {
             let ended = ended(&store, &watch);
             let outcome = match timeout {
                 None => ended.await,
-                Some(timeout) => match store.backend.env().deadline(timeout).limit(ended).await {
+                Some(timeout) => match store.driver.env().deadline(timeout).limit(ended).await {
                     Ok(outcome) => outcome,
                     Err(_) => Err(over(&watch.get(), timeout)),
                 },
@@ -138,7 +138,7 @@ impl Job {
                 return Ok(());
             }
             let deadline = deadline_of(&store);
-            let canceled = Arc::clone(&store.backend).cancel_job(id, deadline);
+            let canceled = store.driver.cancel_job(id, deadline);
             deadline.limit(canceled).await.and_then(|result| result).map_err(|error| error.during("cancel"))
         })
     }
@@ -148,7 +148,7 @@ async fn ended(store: &StoreInner, watch: &JobWatch) -> Result<()> {
     tokio::select! {
         biased;
         outcome = watch.wait(|report| report.outcome.clone()) => outcome,
-        () = store.backend.env().stopping() => Err(closed()),
+        () = store.driver.env().stopping() => Err(closed()),
     }
 }
 
@@ -176,7 +176,7 @@ fn name_of(watch: &JobWatch) -> &'static str {
 }
 
 fn deadline_of(store: &StoreInner) -> Deadline {
-    store.backend.env().deadline(store.timeout())
+    store.driver.env().deadline(store.timeout())
 }
 
 impl Store {
@@ -196,7 +196,7 @@ impl Store {
         let store = Arc::clone(&self.0);
         Box::pin(async move {
             let (kind, deadline) = (operation.kind(), deadline_of(&store));
-            let started = Arc::clone(&store.backend).start_job(operation, deadline);
+            let started = store.driver.start_job(operation, deadline);
             let late = |late: Error| Err(late.maybe_applied_if(true));
             let watch = deadline.limit(started).await.unwrap_or_else(late);
             watch.map(|watch| Job { store, watch, stop: None }).map_err(|error| error.during(kind))
@@ -209,7 +209,7 @@ impl Store {
         let store = Arc::clone(&self.0);
         Box::pin(async move {
             let deadline = deadline_of(&store);
-            let found = Arc::clone(&store.backend).watch_job(id, deadline);
+            let found = store.driver.watch_job(id, deadline);
             let watch = deadline.limit(found).await.and_then(|result| result);
             watch.map(|watch| Job { store, watch, stop: None }).map_err(|error| error.during("job"))
         })

@@ -10,6 +10,7 @@ mod bucket;
 mod clear;
 mod context;
 mod count;
+mod driver;
 mod entry;
 mod export;
 mod feed;
@@ -33,7 +34,8 @@ mod version;
 mod waiters;
 
 pub use admin::{MemberInfo, MemberStatus, Status};
-pub use backend::{Backend, Readiness};
+pub use backend::{Backend, Control, Readiness};
+pub use driver::{Driver, ReadyWait, Succession, Target};
 pub use backup::check_buckets;
 pub use batches::{Replied, Round, rounds};
 pub use bucket::Bucket;

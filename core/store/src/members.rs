@@ -79,7 +79,7 @@ impl Store {
                 store.env().sleep(POLL_INTERVAL).await;
                 if look.is_multiple_of(POLLS_PER_FETCH) {
                     // If no member answers now, a later poll tries again.
-                    let _fetched = std::sync::Arc::clone(&store.0.backend).refresh(deadline).await;
+                    let _fetched = store.0.driver.refresh(deadline).await;
                 }
             }
             Ok(())

@@ -16,7 +16,7 @@ use super::options::{ReadOptions, Ttl, WriteOptions, change_options, expiry};
 use super::slow::timed;
 use super::strong;
 use super::version::{Condition, Version};
-use ringkeep_base::env::BoxFuture;
+use ringkeep_base::env::{BoxFuture, Deadline};
 use ringkeep_base::error::{ErrorKind, Result};
 use ringkeep_causality::{CausalContext, Payload, Record, encoding};
 use ringkeep_commands::{Call, FoundValue};
@@ -299,7 +299,7 @@ async fn fetch(bucket: &Bucket, key: &Bytes, options: &ReadOptions) -> Result<(R
         trace,
     };
     let span = tracing::debug_span!("read", %trace, bucket = bucket.name());
-    let reading = Arc::clone(&bucket.store.backend).read(request).instrument(span);
+    let reading = bucket.store.driver.read(request).instrument(span);
     let (record, now) = timed(bucket, "read", (trace, deadline), reading).await?;
     let record = record.map(|bytes| encoding::decode(&bytes)).transpose()?;
     bucket.store.absorb(record.as_ref().map(|record| record.clock.greatest()).unwrap_or_default());
@@ -333,13 +333,17 @@ async fn store(bucket: &Bucket, key: &Bytes, change: Payload, options: &WriteOpt
         let version = strong::transact(bucket, &resolved, request).await?.version;
         return Ok(strong::receipt(&resolved, key, version));
     }
+    // Boxed, so that the future of a strong write stays small.
+    Box::pin(store_eventual(bucket, &resolved, key, change, options, deadline)).await
+}
+
+async fn store_eventual(bucket: &Bucket, resolved: &Resolved, key: &Bytes, change: Payload, options: &WriteOptions, deadline: Deadline) -> Result<Receipt> {
     let context = match &options.context {
         Some(context) => Some(context.open(&resolved.scope, key)?),
         None => None,
     };
     let (level, need) = resolved.write_level(options, bucket.store.defaults.consistency)?;
-    let floor = bucket.store.floor();
-    let request = WriteRequest {
+    let mut request = WriteRequest {
         bucket: resolved.id,
         key: key.clone(),
         change,
@@ -348,19 +352,27 @@ async fn store(bucket: &Bucket, key: &Bytes, change: Payload, options: &WriteOpt
         level,
         need,
         sloppy: resolved.sloppy(options.sloppy, bucket.store.defaults.sloppy, level)?,
-        floor,
+        floor: bucket.store.floor(),
         deadline,
         caller: caller(options.event_loop),
-        trace: bucket.store.backend.env().trace(),
+        trace: bucket.store.driver.env().trace(),
     };
     let span = tracing::debug_span!("write", trace = %request.trace, bucket = bucket.name());
-    let (trace, writing) = (request.trace, Arc::clone(&bucket.store.backend).write(request).instrument(span));
-    let written = timed(bucket, "write", (trace, deadline), writing).await.inspect_err(|error| {
-        if error.kind() == ErrorKind::ClockSkew {
-            bucket.store.forget(floor);
+    let mut may_repeat = true;
+    let Written { dot, seen, owners, fallbacks, now } = loop {
+        let writing = bucket.store.driver.write(request.clone()).instrument(span.clone());
+        let error = match timed(bucket, "write", (request.trace, deadline), writing).await {
+            Err(error) if error.kind() == ErrorKind::ClockSkew => error,
+            written => break written?,
+        };
+        // The store may have sent a time from a wrong clock.
+        bucket.store.forget(request.floor);
+        if error.maybe_applied() || !may_repeat {
+            return Err(error);
         }
-    });
-    let Written { dot, seen, owners, fallbacks, now } = written?;
+        may_repeat = false;
+        request.floor = bucket.store.floor();
+    };
     bucket.store.absorb(now);
     let seen = CausalContext { clock: seen, write: Some(dot) };
     Ok(Receipt {
@@ -369,14 +381,6 @@ async fn store(bucket: &Bucket, key: &Bytes, change: Payload, options: &WriteOpt
         fallbacks,
         version: None,
     })
-}
-
-/// Returns the result of `store`. `None` if the write should be repeated once: the store may have sent a time
-/// from a wrong clock, which it has forgotten now. The callers repeat it, so that their futures stay small.
-fn unless_skewed(stored: Result<Receipt>) -> Option<Result<Receipt>> {
-    let is_skewed =
-        matches!(&stored, Err(error) if error.kind() == ErrorKind::ClockSkew && !error.maybe_applied());
-    (!is_skewed).then_some(stored)
 }
 
 impl Read {
@@ -398,10 +402,7 @@ where
         let (context, timeout) = (Some(entry.context().clone()), limit.left()?);
         let options =
             WriteOptions { context, timeout, ttl: self.options.ttl.or(entry.kept_ttl()), ..self.options };
-        match unless_skewed(store(&self.bucket, &self.key, change.clone(), &options).await) {
-            Some(stored) => stored?,
-            None => store(&self.bucket, &self.key, change, &options).await?,
-        };
+        store(&self.bucket, &self.key, change, &options).await?;
         Ok(value)
     }
 }
@@ -432,11 +433,6 @@ impl IntoFuture for Put {
     type IntoFuture = BoxFuture<'static, Self::Output>;
     fn into_future(self) -> Self::IntoFuture {
         Box::pin(async move {
-            if let Some(stored) = unless_skewed(
-                store(&self.bucket, &self.key, Payload::Value(self.value.clone()), &self.options).await,
-            ) {
-                return stored.map_err(|error| self.options.after_retry(error).during("put"));
-            }
             store(&self.bucket, &self.key, Payload::Value(self.value), &self.options)
                 .await
                 .map_err(|error| self.options.after_retry(error).during("put"))
@@ -449,11 +445,6 @@ impl IntoFuture for Delete {
     type IntoFuture = BoxFuture<'static, Self::Output>;
     fn into_future(self) -> Self::IntoFuture {
         Box::pin(async move {
-            if let Some(stored) =
-                unless_skewed(store(&self.bucket, &self.key, Payload::Tombstone, &self.options).await)
-            {
-                return stored.map_err(|error| self.options.after_retry(error).during("delete"));
-            }
             store(&self.bucket, &self.key, Payload::Tombstone, &self.options)
                 .await
                 .map_err(|error| self.options.after_retry(error).during("delete"))

@@ -234,7 +234,7 @@ impl Scan {
             sloppy: resolved.sloppy(options.sloppy, self.bucket.store.defaults.sloppy, level)?,
             deadline,
             caller,
-            trace: self.bucket.store.backend.env().trace(),
+            trace: self.bucket.store.driver.env().trace(),
         })
     }
 
@@ -291,7 +291,7 @@ async fn fetch(
 ) -> Result<Page> {
     let span = tracing::debug_span!("scan", trace = %request.trace, bucket = bucket.name());
     let measured = (request.trace, request.deadline);
-    let scanning = Arc::clone(&bucket.store.backend).scan(request).instrument(span);
+    let scanning = bucket.store.driver.scan(request).instrument(span);
     let (listed, items, more, last) = match timed(bucket, "scan", measured, scanning).await? {
         Scanned::Strong(Listed { mut items, more, .. }) => {
             // The position outlives the page, and a slice would keep it in memory.

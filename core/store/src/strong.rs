@@ -142,7 +142,7 @@ pub(super) fn transact<'a>(
     // This is no async function, because its future would hold the request twice.
     let doing = checked.map(|()| {
         let span = tracing::debug_span!("transact", trace = %request.trace, bucket = bucket.name());
-        Arc::clone(&bucket.store.backend).transact(request).instrument(span)
+        bucket.store.driver.transact(request).instrument(span)
     });
     async move { executed(bucket, timed(bucket, "transact", measured, doing?).await?.only()?, &calls) }
 }
@@ -291,7 +291,7 @@ impl Bucket {
         caller: Caller,
     ) -> Option<Option<FoundValue>> {
         self.check_key(key).ok()?;
-        self.store.backend.read_now(&resolved.topology, resolved.settings()?, key, caller).filter(is_string)
+        self.store.driver.read_now(&resolved.topology, resolved.settings()?, key, caller).filter(is_string)
     }
 
     /// Like `get` without options, but only if the value is at hand: this node is the only owner of a strong bucket's
@@ -300,17 +300,17 @@ impl Bucket {
     #[must_use]
     #[inline]
     pub fn get_now(&self, key: &[u8], event_loop: bool) -> Option<Option<Bytes>> {
-        let topology = self.store.backend.topology()?;
+        let topology = self.store.driver.topology()?;
         let bucket = self.find(&topology).ok().filter(|bucket| bucket.kind == Kind::Strong)?;
         self.check_key(key).ok()?;
         let found =
-            self.store.backend.read_now(&topology, bucket, key, caller(event_loop)).filter(is_string)?;
+            self.store.driver.read_now(&topology, bucket, key, caller(event_loop)).filter(is_string)?;
         Some(found.map(|found| found.value))
     }
 
     /// Checks the size of keys and values, before they are sent.
     pub(crate) fn check_calls(&self, calls: &[Call]) -> Result<()> {
-        let key_bytes_max = self.store.backend.settings().limits.key_bytes as usize;
+        let key_bytes_max = self.store.driver.settings().limits.key_bytes as usize;
         calls.iter().try_for_each(|call| {
             call.validate(key_bytes_max)?;
             call.values().iter().try_for_each(|value| self.check_value(value))
@@ -345,7 +345,7 @@ impl Bucket {
             }
             OVERFLOW => format!("the sum at {key:?} exceeds 64 bits"),
             TOO_LONG => {
-                let most = self.store.backend.settings().limits.value_bytes;
+                let most = self.store.driver.settings().limits.value_bytes;
                 format!("the value of {key:?} would have more than {most} bytes: continue under another key")
             }
             WRONG_TYPE => NOT_A_STRING.to_owned(),

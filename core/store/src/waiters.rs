@@ -137,7 +137,7 @@ impl Waiter {
         let Some((shard, _)) = self.place.lock().take() else { return };
         let call = Command::Leave.call([self.ticket().pack()]);
         let request = TransactRequest::new(shard, [call], deadline, self.bucket.env().trace());
-        let _failed = Arc::clone(&self.bucket.store.backend).transact(request).await;
+        let _failed = self.bucket.store.driver.transact(request).await;
     }
 }
 
@@ -203,21 +203,21 @@ impl Drop for Asleep<'_> {
 /// Fetches the signals of a shard while any waiter sleeps there. It does not keep the store open.
 async fn poll(store: Weak<StoreInner>, env: Env, shard: ShardId, session: u64) {
     let mut backoff = BACKOFF;
-    while let Some((backend, numbers, restart)) = store.upgrade().and_then(|store| {
+    while let Some((driver, numbers, restart)) = store.upgrade().and_then(|store| {
         let polls = &mut store.waiters.state.lock().polls;
         let Some(polling) = polls.get(&shard).filter(|polling| !polling.asleep.is_empty()) else {
             polls.remove(&shard);
             return None;
         };
         let numbers = [session, polling.incarnation, polling.received];
-        Some((Arc::clone(&store.backend), numbers, Arc::clone(&polling.restart)))
+        Some((Arc::clone(&store.driver), numbers, Arc::clone(&polling.restart)))
     }) {
         let call = Command::Poll.call([pack(numbers)]);
         let request = TransactRequest::new(shard, [call], env.deadline(POLL_TIMEOUT), env.trace());
         let polled = tokio::select! {
             biased;
             () = restart.notified() => continue,
-            polled = backend.transact(request) => polled,
+            polled = driver.transact(request) => polled,
         };
         let reply = polled.and_then(|results| match results.only()?.outcome {
             Outcome::Done { replies, .. } => {

@@ -74,7 +74,7 @@ impl Keyspace {
 
     /// Returns the settings of the store.
     pub(super) fn settings(&self) -> &Settings {
-        self.store.backend().settings()
+        self.store.driver().settings()
     }
 
     /// The rules of the bucket, if this node knows it.

@@ -94,7 +94,7 @@ pub(super) async fn leave(client: Client, out: Output, leave: Leave) -> Outcome 
             if !status.members.iter().any(|member| member.id == id) {
                 return done(out, "leave", "this node is not a member");
             }
-            Arc::clone(client.backend())
+            client.driver()
                 .refresh(client.env().deadline(Settings::default().timeout()))
                 .await?;
             let may_be_permanent = match client.topology() {

@@ -383,15 +383,15 @@ async fn act(
 }
 
 async fn transact(host: &ClientHost, all: &[Calls]) -> Result<Vec<Result<Outcome>>> {
-    let backend = Arc::clone(host.store.backend());
-    let topology = backend.topology().ok_or_else(ringkeep_peers::no_cluster)?;
+    let driver = Arc::clone(host.store.driver());
+    let topology = driver.topology().ok_or_else(ringkeep_peers::no_cluster)?;
     let bucket = topology.bucket_named(BUCKET).ok_or_else(ringkeep_peers::no_cluster)?.id;
     let place = |calls: &Calls| {
         let partition = calls.first().map(|call| topology.partition_of(bucket, call.key()));
         Transaction::new(partition.unwrap_or_default(), Arc::clone(calls))
     };
-    let (deadline, trace) = (backend.env().deadline(TIMEOUT), backend.env().trace());
-    let results = backend
+    let (deadline, trace) = (driver.env().deadline(TIMEOUT), driver.env().trace());
+    let results = driver
         .transact(TransactRequest::of(bucket, all.iter().map(place).collect(), deadline, trace))
         .await?;
     Ok(results.0.into_iter().map(|done| Ok(done?.outcome)).collect())

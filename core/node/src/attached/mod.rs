@@ -2,8 +2,8 @@
 //! data directory runs the node. The others are its clients, over a socket in the directory. If the node's
 //! process ends, another one takes over.
 
-mod backend;
 mod presence;
+mod succession;
 
 use std::ops::Deref;
 use std::path::Path;
@@ -20,7 +20,7 @@ use ringkeep_base::settings::Settings;
 use ringkeep_base::sync::Mutex;
 use ringkeep_base::watched::Watched;
 use ringkeep_store::remote::Client;
-use ringkeep_store::{Backend, Defaults, Store};
+use ringkeep_store::{Defaults, Driver, Store, Succession, Target};
 
 /// Name of the socket in the data directory.
 const SOCKET: &str = "attach.sock";
@@ -86,8 +86,9 @@ impl Attached {
         Box::pin(async move {
             let core = AttachedCore::new(settings, env, open).map_err(|error| error.during("open"))?;
             core.enter().await.map_err(|error| error.during("open"))?;
-            let backend = Arc::clone(&core) as Arc<dyn Backend>;
-            Ok(Self { store: Store::over(backend, Defaults::default()), core })
+            let target = Target::Changing(Arc::clone(&core) as _);
+let driver = Driver::new(core.env.clone(), core.settings.clone(), target);
+            Ok(Self { store: Store::over(driver, Defaults::default()), core })
         })
     }
 
@@ -269,34 +270,6 @@ impl AttachedCore {
         Arc::clone(&node.incarnations).shut_down(deadline.remaining(), leaves).await
     }
 
-    /// Waits for the node, whichever process runs it.
-    async fn wait_for_node(
-        &self,
-        wait: impl Fn(Arc<dyn Backend>) -> BoxFuture<'static, Result<()>>,
-    ) -> Result<()> {
-        loop {
-            self.check_open()?;
-            let is_client = self.node.get().is_none();
-            let ended = tokio::select! {
-                biased;
-                ended = wait(self.backend()) => ended,
-                // This process has taken over, so its client may never get an answer.
-                () = self.found.wait(|_| self.node.get().map(drop)), if is_client => continue,
-            };
-            match ended {
-                // The process that runs the node is closing it. Another one takes over.
-                Err(error) if is_client && error.kind() == ErrorKind::Closed => {}
-                Err(error) => return Err(error),
-                // The node may have joined its cluster only now.
-                Ok(()) => match self.meet(self.env.deadline(PROBE_TIMEOUT)).await {
-                    Err(error) if error.retryable() => {}
-                    met => return met,
-                },
-            }
-            self.env.sleep(PAUSE).await;
-        }
-    }
-
     /// Becomes the node, or finds it.
     async fn begin(self: &Arc<Self>) -> Result<()> {
         let deadline = self.env.deadline(self.settings.timeout());
@@ -366,7 +339,7 @@ impl AttachedCore {
 
     async fn client_answers(&self) -> bool {
         let answered =
-            self.client.store().backend().clone().status(self.env.deadline(PROBE_TIMEOUT)).await.is_ok();
+            self.client.driver().status(self.env.deadline(PROBE_TIMEOUT)).await.is_ok();
         if answered {
             // Without a cluster, the node has no topology yet. `ready` waits for it.
             let _met = self.meet(self.env.deadline(PROBE_TIMEOUT)).await;
@@ -424,51 +397,12 @@ impl AttachedCore {
         }
     }
 
-    /// The backend that currently runs operations: the node, or the client.
-    fn backend(&self) -> Arc<dyn Backend> {
-        let store = self.node.get().map_or(self.client.store(), Node::store);
-        Arc::clone(store.backend())
-    }
-
-    /// Identifies the process that runs the node, by a random number of its run. `None` if there is none.
-    fn there(&self) -> Option<u64> {
-        if self.node.get().is_some() { Some(0) } else { self.client.relay().map(|hello| hello.nonce) }
-    }
-
-    /// Runs an operation. If the node goes away meanwhile, waits for the next one and repeats the operation,
-    /// provided that this is safe.
-    async fn carry_out<T>(
-        &self,
-        deadline: Deadline,
-        repeatable: bool,
-        act: impl Fn(Arc<dyn Backend>) -> BoxFuture<'static, Result<T>> + Send,
-    ) -> Result<T> {
-        loop {
-            self.check_open()?;
-            let there = self.there();
-            let acted = match self.meet(deadline).await {
-                Ok(()) => act(self.backend()).await,
-                Err(error) => Err(error),
-            };
-            let Err(error) = acted else { return acted };
-            let gone = there.is_none() || self.there() != there || error.kind() == ErrorKind::Closed;
-            let again = error.retryable() || error.kind() == ErrorKind::Closed;
-            if !gone || !again || (error.maybe_applied() && !repeatable) || deadline.remaining() <= PAUSE {
-                return Err(self.check_open().err().unwrap_or_else(|| self.explain(error)));
-            }
-            self.env.sleep(PAUSE).await;
-            // The check above uses the deadline.
-            let _found = deadline.limit(self.found.wait(|found| found.then_some(()))).await;
-        }
-    }
-
     /// Fetches the topology that requests need, if this client has none yet.
     async fn meet(&self, deadline: Deadline) -> Result<()> {
-        let backend = self.backend();
-        if self.node.get().is_some() || backend.topology().is_some() {
+        if self.node.get().is_some() || self.client.topology().is_some() {
             return Ok(());
         }
-        backend.refresh(deadline).await
+        self.client.driver().refresh(deadline).await
     }
 
     /// Adds to an error why there is no node.

@@ -9,11 +9,12 @@ use std::time::Duration;
 use crate::NodeCore;
 use crate::lifecycle::{Host, LeaveUntil, start};
 use crate::topology::is_former_member;
-use ringkeep_base::env::Deadline;
+use ringkeep_base::env::{BoxFuture, Deadline};
 use ringkeep_base::error::{Error, Result};
 use ringkeep_base::sync::Mutex;
 use ringkeep_base::watched::Watched;
 use ringkeep_storage::{Engine, MemoryDisk, MemoryEngine};
+use ringkeep_store::{Backend, ReadyWait, Succession};
 use ringkeep_wire::Listener;
 
 /// Pause after an incarnation could not start, for example because the port was still in use.
@@ -79,12 +80,12 @@ impl Incarnations {
     }
 
     /// Whether another incarnation follows this one.
-    pub(super) fn is_replaced(&self, core: &NodeCore) -> bool {
+    fn is_replaced(&self, core: &NodeCore) -> bool {
         core.gate.is_superseded() && !self.closed.load(Ordering::Acquire)
     }
 
     /// Waits for the incarnation after `core`. Returns false if the deadline passes first, or the node is closed.
-    pub(super) async fn wait_for_next(&self, core: &Arc<NodeCore>, deadline: Deadline) -> bool {
+    async fn wait_for_next(&self, core: &Arc<NodeCore>, deadline: Deadline) -> bool {
         let next = self.current.wait(|current| {
             let has_changed = !Arc::ptr_eq(current, core);
             (has_changed || self.closed.load(Ordering::Acquire)).then_some(has_changed)
@@ -181,6 +182,54 @@ impl Incarnations {
         self.closed.store(true, Ordering::Release);
         // Wakes the operations that wait for the next incarnation.
         self.current.change(|_| {});
+    }
+}
+
+impl Succession for Incarnations {
+    fn backend(&self) -> Arc<dyn Backend> {
+        self.current()
+    }
+
+    fn nonce(&self) -> Option<u64> {
+        Some(self.current.look(|core| core.identity.nonce))
+    }
+
+    fn await_successor(&self, nonce: Option<u64>, error: Error, deadline: Deadline) -> BoxFuture<'_, Result<()>> {
+        Box::pin(async move {
+            let mut core = self.current();
+            if nonce == Some(core.identity.nonce) && !self.is_replaced(&core) {
+                return Err(error);
+            }
+            loop {
+                // If it has not joined in time, the operation reports that.
+                let _joined = deadline.limit(core.gate.joined()).await;
+                if !self.is_replaced(&core) {
+                    return Ok(());
+                }
+                if !self.wait_for_next(&core, deadline).await {
+                    return Err(error);
+                }
+                core = self.current();
+            }
+        })
+    }
+
+    fn await_ready(self: Arc<Self>, wait: ReadyWait) -> BoxFuture<'static, Result<()>> {
+        Box::pin(async move {
+            loop {
+                let nonce = self.nonce();
+                let Err(error) = wait(self.current()).await else { return Ok(()) };
+                self.await_successor(nonce, error, self.host.env.deadline(Duration::MAX)).await?;
+            }
+        })
+    }
+
+    fn close(self: Arc<Self>, timeout: Duration) -> BoxFuture<'static, Result<()>> {
+        Box::pin(self.shut_down(timeout, Some(Box::pin(std::future::pending()))))
+    }
+
+    fn abandon(&self) {
+        self.stop();
     }
 }
 

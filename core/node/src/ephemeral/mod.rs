@@ -6,7 +6,6 @@
 //! - `notice` tells the application about waits and losses.
 
 mod arrival;
-mod backend;
 mod departures;
 mod incarnations;
 pub(crate) mod notice;

@@ -33,7 +33,7 @@ use ringkeep_membership::chain::TopologyChange;
 use ringkeep_peers::{Check, Introduce, Peers, Pool, Router, TopologySource};
 use ringkeep_ring::{Departure, Location, Topology};
 use ringkeep_storage::{DiskEngine, DiskSettings, Engine, MemoryDisk, MemoryEngine};
-use ringkeep_store::{Backend, Defaults, Store};
+use ringkeep_store::{Driver, Target, Defaults, Store};
 use ringkeep_wire::{Hello, Listener, Role, TcpTransport, Tokens, Transport, serve};
 
 /// How often to check for problems.
@@ -94,11 +94,14 @@ pub(crate) async fn open_with(parts: NodeParts) -> Result<Node> {
     };
     // Return the error that prevented the start, not one of closing.
     let incarnations = opened.await.inspect_err(|_| drop(engine.close()))?;
-    let backend: Arc<dyn Backend> = match incarnations.host.settings.ephemeral {
-        true => Arc::clone(&incarnations) as _,
-        false => incarnations.current(),
+    let host = &incarnations.host;
+    let driver = if host.settings.ephemeral {
+        Driver::new(host.env.clone(), host.settings.clone(), Target::Changing(Arc::clone(&incarnations) as _))
+    } else {
+        let core = incarnations.current();
+        Driver::new(core.env.clone(), Settings::clone(&core.settings), Target::Fixed(core))
     };
-    Ok(Node { store: Store::over(backend, Defaults::default()), incarnations })
+    Ok(Node { store: Store::over(driver, Defaults::default()), incarnations })
 }
 
 /// Starts one incarnation of a node.

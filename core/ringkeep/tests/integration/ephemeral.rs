@@ -144,7 +144,7 @@ async fn a_node_whose_seeds_lead_to_two_clusters_waits_and_names_both() {
     settings.seeds.push(staging.address().unwrap().to_owned());
     let new = Node::open(settings, env()).await.unwrap();
     let is_named =
-        |node: &Node| new.backend().unready().contains(&node.topology().unwrap().cluster.to_string());
+        |node: &Node| new.driver().unready().contains(&node.topology().unwrap().cluster.to_string());
     until(new.env(), "both clusters are named", || is_named(&staging) && is_named(&production)).await;
     assert!(new.topology().is_none());
 

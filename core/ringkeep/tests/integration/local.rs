@@ -268,7 +268,7 @@ async fn the_futures_of_frequent_operations_are_small() {
         size_of_val(&*bucket.get("k").into_future()),
         size_of_val(&*bucket.put("k", "v").into_future()),
         size_of_val(&*bucket.incr("k", 1).into_future()),
-        size_of_val(&*Arc::clone(node.backend()).transact(request)),
+        size_of_val(&*node.driver().transact(request)),
     ];
     assert!(sizes.iter().all(|bytes| *bytes <= 1_000), "{sizes:?}");
 }

@@ -376,7 +376,7 @@ async fn a_token_cannot_use_the_request_ids_of_another() {
         let mut request =
             TransactRequest::on_keys(&topology, bucket, add, env().deadline(TIMEOUT), env().trace());
         (request.is_forwarded, request.transactions[0].id, request.transactions[0].again) = (true, id, again);
-        Arc::clone(client.store().backend()).transact(request).await?.only()
+        client.store().driver().transact(request).await?.only()
     };
     add("shop", 1, false).await.unwrap();
     let refused = add("other", 1, true).await.unwrap_err();

@@ -119,9 +119,9 @@ fn deadline(store: &Store) -> Deadline {
 /// Fetches the newest topology, and the time of the members in Unix milliseconds. A client's clock may be wrong.
 async fn topology_and_time(store: &Store) -> Result<(Arc<Topology>, u64)> {
     retry(store, || async {
-        Arc::clone(store.backend()).refresh(deadline(store)).await?;
+        store.driver().refresh(deadline(store)).await?;
         let topology = store.topology().ok_or_else(no_cluster)?;
-        Ok((topology, Arc::clone(store.backend()).events(EventsRequest::default()).await?.time_ms))
+        Ok((topology, store.driver().events(EventsRequest::default()).await?.time_ms))
     })
     .await
 }

@@ -92,7 +92,7 @@ fn create(path: &Path, unique: u64) -> io::Result<(File, Option<Replacement>)> {
 /// Runs commands at the leader of a shard.
 async fn transact(store: &Store, shard: ShardId, calls: &[Call]) -> Result<Outcome> {
     let send = || {
-        Arc::clone(store.backend()).transact(TransactRequest::new(
+        store.driver().transact(TransactRequest::new(
             shard,
             calls,
             deadline(store),

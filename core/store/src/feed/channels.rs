@@ -58,7 +58,7 @@ impl Publisher {
         let is_member = |member: &NodeNumber| topology.members.contains_key(member);
         let id = *self.id.get_or_insert_with(|| bucket.env().random());
         let members = || topology.members.keys().copied();
-        let home = bucket.store.backend.home().filter(is_member);
+        let home = bucket.store.driver.home().filter(is_member);
         let member = home.or(self.member.filter(|last| is_member(last) && !self.has_failed)).or_else(|| {
             let first = usize::try_from(id % members().len().max(1) as u64).unwrap_or(0);
             match self.member {
@@ -165,10 +165,10 @@ impl Bucket {
     /// `NoSuchBucket`, and `QuorumUnavailable` if the store has no member.
     #[doc(hidden)]
     pub async fn distant_subscribers(&self, channel: Bytes, with_prefixes: bool) -> Result<u32> {
-        let (backend, action) = (&self.store.backend, FeedAction::Count { channel, with_prefixes });
-        let member = backend.home().ok_or_else(ringkeep_peers::no_cluster)?;
+        let (driver, action) = (&self.store.driver, FeedAction::Count { channel, with_prefixes });
+        let member = driver.home().ok_or_else(ringkeep_peers::no_cluster)?;
         let request = FeedRequest { bucket: self.resolve()?.id, member, action };
-        Ok(Arc::clone(backend).feed(request, self.deadline(None)?).await?.subscribers)
+        Ok(driver.feed(request, self.deadline(None)?).await?.subscribers)
     }
 
     fn subscribe_to(&self, topic: Topic) -> Subscribe {
@@ -184,7 +184,7 @@ impl Publish {
     }
 
     fn check(&self) -> Result<Deadline> {
-        let key_bytes_max = self.bucket.store.backend.settings().limits.key_bytes as usize;
+        let key_bytes_max = self.bucket.store.driver.settings().limits.key_bytes as usize;
         if !(1..=key_bytes_max).contains(&self.channel.len()) {
             let bytes = self.channel.len();
             return Err(Error::invalid(format!(
@@ -203,7 +203,7 @@ impl Publish {
     async fn run(self) -> Result<()> {
         let (deadline, mut backoff, mut failures) = (self.check()?, BACKOFF, 0);
         let Self { bucket, channel, value, .. } = self;
-        let (backend, feeds) = (&bucket.store.backend, &bucket.store.feeds);
+        let (driver, feeds) = (&bucket.store.driver, &bucket.store.feeds);
         // A loop of local calls would never let the subscribers on this thread run.
         consume_budget().await;
         loop {
@@ -214,7 +214,7 @@ impl Publish {
             let message = Published { publisher, route, channel: channel.clone(), value: value.clone() };
             let request =
                 FeedRequest { bucket: resolved.id, member, action: FeedAction::Publish { message } };
-            let Err(error) = Arc::clone(backend).feed(request, deadline).await else { return Ok(()) };
+            let Err(error) = driver.feed(request, deadline).await else { return Ok(()) };
             let is_final = matches!(error.kind(), ErrorKind::InvalidArgument | ErrorKind::Unauthorized);
             if is_final || feeds.open.lock().is_closed {
                 return Err(error);
@@ -233,7 +233,7 @@ impl Publish {
                 });
             }
             if failures % resolved.topology.members.len() == 0 {
-                let _fetched = deadline.limit(Arc::clone(backend).refresh(deadline)).await;
+                let _fetched = deadline.limit(driver.refresh(deadline)).await;
                 deadline.limit(bucket.env().sleep(backoff.pause())).await.map_err(|_| unavailable(&error))?;
             }
         }

@@ -91,9 +91,9 @@ impl Feed {
                 self.outdated.notified().await;
                 continue;
             }
-            let deadline = self.env().deadline(self.backend.settings().timeout());
+            let deadline = self.env().deadline(self.driver.settings().timeout());
             // The links report if no member answers.
-            let _fetched = deadline.limit(Arc::clone(&self.backend).refresh(deadline)).await;
+            let _fetched = deadline.limit(self.driver.refresh(deadline)).await;
             self.review_if_moved(&mut self.state.lock());
             self.env().sleep(REFRESH_BACKOFF.clone().pause()).await;
             if self.env().deadline(backoff.pause()).limit(self.outdated.notified()).await.is_ok() {
@@ -185,9 +185,9 @@ impl Feed {
     async fn ask(&self, member: NodeNumber, action: FeedAction) -> Result<FeedPage> {
         let wait_ms = if let FeedAction::Poll { wait_ms, .. } = action { wait_ms.into() } else { 0 };
         let deadline =
-            self.env().deadline(Duration::from_millis(self.backend.settings().timeouts.peer_ms + wait_ms));
+            self.env().deadline(Duration::from_millis(self.driver.settings().timeouts.peer_ms + wait_ms));
         let request = FeedRequest { bucket: self.bucket, member, action };
-        deadline.limit(Arc::clone(&self.backend).feed(request, deadline)).await?
+        deadline.limit(self.driver.feed(request, deadline)).await?
     }
 
     /// Passes a page to the listeners.
@@ -260,7 +260,7 @@ impl Feed {
     }
 
     fn review_if_moved(&self, state: &mut State) {
-        if self.backend.topology().is_some_and(|topology| topology.epoch > state.coverage.epoch) {
+        if self.driver.topology().is_some_and(|topology| topology.epoch > state.coverage.epoch) {
             self.review(state);
         }
     }
@@ -268,7 +268,7 @@ impl Feed {
     /// Lets the watchers that may have missed a change read their keys again.
     fn review(&self, state: &mut State) {
         // An ephemeral node has no topology while it joins again.
-        let newer = self.backend.topology().filter(|topology| topology.epoch > state.topology.epoch);
+        let newer = self.driver.topology().filter(|topology| topology.epoch > state.topology.epoch);
         let topology = newer.unwrap_or_else(|| Arc::clone(&state.topology));
         let Some(bucket) = topology.buckets.get(&self.bucket) else {
             return self.end_locked(state, &gone(self.bucket));

@@ -66,7 +66,7 @@ trait Listener: Send + Sync + Debug {
 /// The sessions of a store for one bucket.
 #[derive(Debug)]
 struct Feed {
-    backend: Arc<dyn Backend>,
+    driver: Arc<Driver>,
     bucket: BucketId,
     state: Mutex<State>,
     /// Signals a new revision, or the end, to the links.
@@ -130,7 +130,7 @@ impl Bucket {
         listener: Arc<dyn Listener>,
         deadline: Deadline,
     ) -> Result<Registration> {
-        let most = self.store.backend.settings().limits.key_bytes as usize;
+        let most = self.store.driver.settings().limits.key_bytes as usize;
         if topic.name.len() > most || topic.name.is_empty() && !topic.is_prefix {
             let name = match topic {
                 Topic { is_prefix: true, .. } => "prefix",
@@ -155,7 +155,7 @@ impl Bucket {
         if let Some(Ok(registration)) = open.feeds.get(&resolved.id).map(|feed| feed.add(&entry)) {
             return Ok(registration);
         }
-        let feed = Feed::new(Arc::clone(&self.store.backend), resolved.id, &resolved.topology);
+        let feed = Feed::new(Arc::clone(&self.store.driver), resolved.id, &resolved.topology);
         open.feeds.retain(|_, feed| feed.state.lock().ended.is_none());
         open.feeds.insert(resolved.id, Arc::clone(&feed));
         let registration = feed.add(&entry);
@@ -165,8 +165,8 @@ impl Bucket {
 }
 
 impl Feed {
-    fn new(backend: Arc<dyn Backend>, bucket: BucketId, topology: &Arc<Topology>) -> Arc<Self> {
-        let now = backend.env().now();
+    fn new(driver: Arc<Driver>, bucket: BucketId, topology: &Arc<Topology>) -> Arc<Self> {
+        let now = driver.env().now();
         let state = Mutex::new(State {
             followers: Followers::default(),
             listeners: BTreeMap::new(),
@@ -175,16 +175,16 @@ impl Feed {
             coverage: Coverage::new(topology, bucket, now),
             unsent: BTreeMap::new(),
             routes: Routes::default(),
-            clock: (backend.env().unix_ms(), now),
+            clock: (driver.env().unix_ms(), now),
             failure: None,
             ended: None,
         });
         let (revised, confirmed, outdated) = Default::default();
-        Arc::new(Self { backend, bucket, state, revised, confirmed, outdated })
+        Arc::new(Self { driver, bucket, state, revised, confirmed, outdated })
     }
 
     fn env(&self) -> &Env {
-        self.backend.env()
+        self.driver.env()
     }
 
     fn add(self: &Arc<Self>, entry: &Entry) -> Result<Registration> {

@@ -495,7 +495,7 @@ async fn read(
         return replies.map(|replied| Ok(replied?.0.into_found().and_then(strong_value))).collect();
     }
     let one = |key: &Bytes| {
-        let reading = Arc::clone(&bucket.store.backend).read(ReadRequest {
+        let reading = bucket.store.driver.read(ReadRequest {
             bucket: resolved.id,
             key: key.clone(),
             level: QUORUM,
@@ -525,7 +525,7 @@ async fn page(
     after: Option<Bytes>,
     deadline: Deadline,
 ) -> Result<(Vec<(Bytes, Option<Found>)>, Option<Bytes>)> {
-    let scanning = Arc::clone(&bucket.store.backend).scan(ScanRequest {
+    let scanning = bucket.store.driver.scan(ScanRequest {
         bucket: resolved.id,
         inclusive: after.is_none(),
         after: after.unwrap_or_else(|| prefix.clone()),

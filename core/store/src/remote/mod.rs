@@ -13,7 +13,7 @@ use std::time::Duration;
 
 use bytes::Bytes;
 
-use crate::{Backend, Defaults, MemberStatus, Readiness, Status, Store};
+use crate::{Backend, Control, Defaults, Driver, Target, MemberStatus, Readiness, Status, Store};
 use ringkeep_base::AccessLevel;
 use ringkeep_base::env::{BoxFuture, Deadline, Env};
 use ringkeep_base::error::{Error, ErrorKind, Result};
@@ -184,7 +184,8 @@ impl Client {
         let core =
             Arc::new(ClientCore { env, settings, peers, source, router, closed, unready: Mutex::default() });
         let source = Arc::clone(&core.source);
-        Ok(Self { store: Store::over(core, options.defaults), source })
+        let driver = Driver::new(core.env.clone(), core.settings.clone(), Target::Fixed(core));
+Ok(Self { store: Store::over(driver, options.defaults), source })
     }
 
     /// Asks one member for its view of the cluster and its own statistics.
@@ -249,18 +250,55 @@ const READY_INTERVAL: Duration = Duration::from_millis(100);
 const NO_MEMBER: &str = "a client never coordinates a request";
 
 impl Backend for ClientCore {
-    fn env(&self) -> &Env {
-        &self.env
-    }
-
-    fn settings(&self) -> &Settings {
-        &self.settings
-    }
-
     fn topology(&self) -> Option<Arc<Topology>> {
         self.source.current()
     }
 
+    fn transact(self: Arc<Self>, request: TransactRequest) -> BoxFuture<'static, Result<TransactResults>> {
+        Box::pin(async move {
+            self.open()?;
+            self.router.transact(&request, None).await
+        })
+    }
+
+    fn read(self: Arc<Self>, request: ReadRequest) -> BoxFuture<'static, Result<(Option<Bytes>, Time)>> {
+        Box::pin(async move {
+            self.open()?;
+            Ok(self.router.coordinate(&request, None, None).await?.expect(NO_MEMBER))
+        })
+    }
+
+    fn write(self: Arc<Self>, request: WriteRequest) -> BoxFuture<'static, Result<Written>> {
+        Box::pin(async move {
+            self.open()?;
+            Ok(self.router.coordinate(&request, None, None).await?.expect(NO_MEMBER))
+        })
+    }
+
+    fn scan(self: Arc<Self>, request: ScanRequest) -> BoxFuture<'static, Result<Scanned>> {
+        Box::pin(async move {
+            self.open()?;
+            self.router.scan(&request).await
+        })
+    }
+
+    fn feed(
+        self: Arc<Self>,
+        request: FeedRequest,
+        deadline: Deadline,
+    ) -> BoxFuture<'static, Result<FeedPage>> {
+        Box::pin(async move {
+            self.open()?;
+            self.peers.feed(request, deadline).await
+        })
+    }
+
+    fn control(self: Arc<Self>) -> Arc<dyn Control> {
+        self
+    }
+}
+
+impl Control for ClientCore {
     fn unready(&self) -> String {
         let unknown = || "no member can read and write every key yet: run `ringkeep status`".to_owned();
         self.unready.lock().clone().unwrap_or_else(unknown)
@@ -309,60 +347,6 @@ impl Backend for ClientCore {
         })
     }
 
-    fn read(self: Arc<Self>, request: ReadRequest) -> BoxFuture<'static, Result<(Option<Bytes>, Time)>> {
-        Box::pin(async move {
-            self.open()?;
-            Ok(self.router.coordinate(&request, None, None).await?.expect(NO_MEMBER))
-        })
-    }
-
-    fn write(self: Arc<Self>, request: WriteRequest) -> BoxFuture<'static, Result<Written>> {
-        Box::pin(async move {
-            self.open()?;
-            Ok(self.router.coordinate(&request, None, None).await?.expect(NO_MEMBER))
-        })
-    }
-
-    fn transact(self: Arc<Self>, request: TransactRequest) -> BoxFuture<'static, Result<TransactResults>> {
-        Box::pin(async move {
-            self.open()?;
-            self.router.transact(&request, None).await
-        })
-    }
-
-    fn scan(self: Arc<Self>, request: ScanRequest) -> BoxFuture<'static, Result<Scanned>> {
-        Box::pin(async move {
-            self.open()?;
-            self.router.scan(&request).await
-        })
-    }
-
-    fn start_job(
-        self: Arc<Self>,
-        operation: AdminOperation,
-        deadline: Deadline,
-    ) -> BoxFuture<'static, Result<JobWatch>> {
-        Box::pin(async move {
-            self.open()?;
-            let report = self.source.start_job(&operation, deadline).await?;
-            Ok(follow(&self.env, &self.peers, report))
-        })
-    }
-
-    fn watch_job(self: Arc<Self>, id: JobId, deadline: Deadline) -> BoxFuture<'static, Result<JobWatch>> {
-        Box::pin(async move {
-            self.open()?;
-            find_job(&self.env, &self.peers, id, deadline).await
-        })
-    }
-
-    fn cancel_job(self: Arc<Self>, id: JobId, deadline: Deadline) -> BoxFuture<'static, Result<()>> {
-        Box::pin(async move {
-            self.open()?;
-            cancel_job(&self.peers, id, deadline).await
-        })
-    }
-
     fn refresh(self: Arc<Self>, deadline: Deadline) -> BoxFuture<'static, Result<()>> {
         Box::pin(async move {
             self.open()?;
@@ -397,19 +381,34 @@ impl Backend for ClientCore {
         })
     }
 
-    fn home(&self) -> Option<NodeNumber> {
-        self.source.relay()?.number
-    }
-
-    fn feed(
+    fn start_job(
         self: Arc<Self>,
-        request: FeedRequest,
+        operation: AdminOperation,
         deadline: Deadline,
-    ) -> BoxFuture<'static, Result<FeedPage>> {
+    ) -> BoxFuture<'static, Result<JobWatch>> {
         Box::pin(async move {
             self.open()?;
-            self.peers.feed(request, deadline).await
+            let report = self.source.start_job(&operation, deadline).await?;
+            Ok(follow(&self.env, &self.peers, report))
         })
+    }
+
+    fn watch_job(self: Arc<Self>, id: JobId, deadline: Deadline) -> BoxFuture<'static, Result<JobWatch>> {
+        Box::pin(async move {
+            self.open()?;
+            find_job(&self.env, &self.peers, id, deadline).await
+        })
+    }
+
+    fn cancel_job(self: Arc<Self>, id: JobId, deadline: Deadline) -> BoxFuture<'static, Result<()>> {
+        Box::pin(async move {
+            self.open()?;
+            cancel_job(&self.peers, id, deadline).await
+        })
+    }
+
+    fn home(&self) -> Option<NodeNumber> {
+        self.source.relay()?.number
     }
 
     fn metrics(&self) -> Vec<(String, f64)> {

@@ -1,0 +1,97 @@
+//! The backends of an attached store: a client of the process that runs the node, until this process takes over.
+
+use std::sync::Arc;
+use std::sync::atomic::Ordering;
+use std::time::Duration;
+
+use super::{AttachedCore, PAUSE, PROBE_TIMEOUT};
+use ringkeep_base::env::{BoxFuture, Deadline};
+use ringkeep_base::error::{Error, ErrorKind, Result};
+use ringkeep_store::{Backend, ReadyWait, Succession};
+
+impl Succession for AttachedCore {
+    fn backend(&self) -> Arc<dyn Backend> {
+        match self.node.get() {
+            Some(node) => node.driver().backend(),
+            None => self.client.driver().backend(),
+        }
+    }
+
+    fn nonce(&self) -> Option<u64> {
+        match self.node.get() {
+            Some(node) => node.incarnations.nonce(),
+            None => self.client.relay().map(|hello| hello.nonce),
+        }
+    }
+
+    fn await_successor(&self, nonce: Option<u64>, error: Error, deadline: Deadline) -> BoxFuture<'_, Result<()>> {
+        Box::pin(async move {
+            self.check_open()?;
+            if let Some(node) = self.node.get() {
+                return node.incarnations.await_successor(nonce, error, deadline).await;
+            }
+            let has_changed = nonce.is_none() || self.nonce() != nonce;
+            let is_gone = error.kind() == ErrorKind::Closed || has_changed && error.retryable();
+            if !is_gone || deadline.remaining() <= PAUSE {
+                return Err(self.explain(error));
+            }
+            self.env.sleep(PAUSE).await;
+            // If no node is found in time, the operation reports that.
+            let _found = deadline.limit(self.found.wait(|found| found.then_some(()))).await;
+            Ok(())
+        })
+    }
+
+    fn await_ready(self: Arc<Self>, wait: ReadyWait) -> BoxFuture<'static, Result<()>> {
+        Box::pin(async move {
+            loop {
+                self.check_open()?;
+                if let Some(node) = self.node.get() {
+                    return Arc::clone(&node.incarnations).await_ready(wait).await;
+                }
+                let ended = tokio::select! {
+                    biased;
+                    ended = wait(self.client.driver().backend().control()) => ended,
+                    // This process has taken over, so its client may never get an answer.
+                    () = self.found.wait(|_| self.node.get().map(drop)) => continue,
+                };
+                match ended {
+                    // The process that runs the node is closing it. Another one takes over.
+                    Err(error) if error.kind() == ErrorKind::Closed => {}
+                    Err(error) => return Err(error),
+                    // The node may have joined its cluster only now.
+                    Ok(()) => match self.meet(self.env.deadline(PROBE_TIMEOUT)).await {
+                        Err(error) if error.retryable() => {}
+                        met => return met,
+                    },
+                }
+                self.env.sleep(PAUSE).await;
+            }
+        })
+    }
+
+    fn close(self: Arc<Self>, timeout: Duration) -> BoxFuture<'static, Result<()>> {
+        Box::pin(async move {
+            self.closed.store(true, Ordering::Release);
+            // A takeover in progress sees the flag and gives the directory back first.
+            let _turn = self.turn.lock().await;
+            let closed = self.close_node(timeout).await;
+            // A client has no data to lose.
+            let _closed = self.client.close(None).await;
+            self.env.stop();
+            closed
+        })
+    }
+
+    fn abandon(&self) {
+        self.closed.store(true, Ordering::Release);
+        if let Some(node) = self.node.get() {
+            node.driver().abandon();
+        }
+        self.client.driver().abandon();
+        // A takeover in progress needs its tasks to clean up.
+        if self.turn.try_lock().is_ok() {
+            self.env.stop();
+        }
+    }
+}

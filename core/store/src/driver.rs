@@ -1,0 +1,263 @@
+//! Passes each operation of a store to its backend. With `attach` and for an ephemeral member, another backend can take
+//! the place of that one. An operation that has failed for this reason then runs again, unless it may have been applied.
+
+use std::fmt::Debug;
+use std::sync::Arc;
+use std::time::Duration;
+
+use bytes::Bytes;
+
+use crate::{Backend, Control, Readiness, Status};
+use ringkeep_base::env::{BoxFuture, Deadline, Env};
+use ringkeep_base::error::{Error, Result};
+use ringkeep_base::ids::{NodeNumber, Time};
+use ringkeep_base::settings::Settings;
+use ringkeep_commands::FoundValue;
+use ringkeep_peers::{
+    AdminOperation, Caller, EventsPage, EventsRequest, ExplainRequest, Explanation, JobId, JobWatch,
+    ReadRequest, ScanRequest, Scanned, TransactRequest, TransactResults, WriteRequest, Written,
+};
+use ringkeep_ring::{BucketSettings, Topology};
+use ringkeep_wire::feed::{FeedPage, FeedRequest};
+
+/// A wait for the readiness of one backend.
+pub type ReadyWait = Box<dyn Fn(Arc<dyn Control>) -> BoxFuture<'static, Result<()>> + Send + Sync>;
+
+/// Backends that follow each other behind one handle.
+pub trait Succession: Send + Sync + Debug + 'static {
+    /// The backend that runs operations now.
+    fn backend(&self) -> Arc<dyn Backend>;
+    /// A random number of the node that serves it. `None` while there is none.
+    fn nonce(&self) -> Option<u64>;
+    /// Waits for the node after the one with this nonce, at which an operation has failed. Returns the error for the
+    /// caller if that node is still there, or if none follows in time.
+    fn await_successor(&self, nonce: Option<u64>, error: Error, deadline: Deadline) -> BoxFuture<'_, Result<()>>;
+    /// Waits until any of the backends is ready.
+    fn await_ready(self: Arc<Self>, wait: ReadyWait) -> BoxFuture<'static, Result<()>>;
+    /// See [`Control::close`].
+    fn close(self: Arc<Self>, timeout: Duration) -> BoxFuture<'static, Result<()>>;
+    /// See [`Control::abandon`].
+    fn abandon(&self);
+}
+
+/// The receiver of a store's operations.
+#[derive(Debug)]
+pub enum Target {
+    /// A client, or a node that keeps its disk.
+    Fixed(Arc<dyn Backend>),
+    /// An attached store, or an ephemeral node.
+    Changing(Arc<dyn Succession>),
+}
+
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum Effect {
+    Idempotent,
+    Writes,
+}
+
+/// Runs the operations of a store. Only for the crates of Ringkeep.
+#[derive(Debug)]
+pub struct Driver {
+    env: Env,
+    settings: Settings,
+    target: Target,
+}
+
+impl Driver {
+    /// Creates a driver.
+    #[must_use]
+    pub fn new(env: Env, settings: Settings, target: Target) -> Arc<Self> {
+        Arc::new(Self { env, settings, target })
+    }
+
+    /// Returns the environment in which operations run.
+    #[must_use]
+    pub fn env(&self) -> &Env {
+        &self.env
+    }
+
+    /// Returns the settings, whose limits are checked before a request is sent.
+    #[must_use]
+    pub fn settings(&self) -> &Settings {
+        &self.settings
+    }
+
+    /// Returns the backend that runs operations now.
+    #[must_use]
+    pub fn backend(&self) -> Arc<dyn Backend> {
+        match &self.target {
+            Target::Fixed(backend) => Arc::clone(backend),
+            Target::Changing(succession) => succession.backend(),
+        }
+    }
+
+    fn run<R: Clone + Send + 'static, T: Send + 'static>(
+        &self,
+        effect: Effect,
+        deadline: Deadline,
+        request: R,
+        operation: impl Fn(Arc<dyn Backend>, R) -> BoxFuture<'static, Result<T>> + Send + 'static,
+    ) -> BoxFuture<'static, Result<T>> {
+        let succession = match &self.target {
+            Target::Fixed(backend) => return operation(Arc::clone(backend), request),
+            Target::Changing(succession) => Arc::clone(succession),
+        };
+        Box::pin(async move {
+            loop {
+                let nonce = succession.nonce();
+                let error = match operation(succession.backend(), request.clone()).await {
+                    Err(error) if effect == Effect::Idempotent || !error.maybe_applied() => error,
+                    result => return result,
+                };
+                succession.await_successor(nonce, error, deadline).await?;
+            }
+        })
+    }
+
+    fn control<T: Send + 'static>(
+        &self,
+        effect: Effect,
+        deadline: Deadline,
+        operation: impl Fn(Arc<dyn Control>) -> BoxFuture<'static, Result<T>> + Send + 'static,
+    ) -> BoxFuture<'static, Result<T>> {
+        self.run(effect, deadline, (), move |backend, ()| operation(backend.control()))
+    }
+
+    fn wait(&self, wait: ReadyWait) -> BoxFuture<'static, Result<()>> {
+        match &self.target {
+            Target::Fixed(backend) => wait(Arc::clone(backend).control()),
+            Target::Changing(succession) => Arc::clone(succession).await_ready(wait),
+        }
+    }
+
+    /// See [`Backend::topology`].
+    #[must_use]
+    pub fn topology(&self) -> Option<Arc<Topology>> {
+        match &self.target {
+            Target::Fixed(backend) => backend.topology(),
+            Target::Changing(succession) => succession.backend().topology(),
+        }
+    }
+
+    pub(crate) fn read_now(&self, topology: &Topology, bucket: &BucketSettings, key: &[u8], caller: Caller) -> Option<Option<FoundValue>> {
+        match &self.target {
+            Target::Fixed(backend) => backend.read_now(topology, bucket, key, caller),
+            Target::Changing(succession) => succession.backend().read_now(topology, bucket, key, caller),
+        }
+    }
+
+    /// See [`Backend::transact`].
+    #[must_use]
+    pub fn transact(&self, request: TransactRequest) -> BoxFuture<'static, Result<TransactResults>> {
+        self.run(Effect::Writes, request.deadline, request, Backend::transact)
+    }
+
+    /// See [`Backend::read`].
+    #[must_use]
+    pub fn read(&self, request: ReadRequest) -> BoxFuture<'static, Result<(Option<Bytes>, Time)>> {
+        self.run(Effect::Idempotent, request.deadline, request, Backend::read)
+    }
+
+    /// See [`Backend::write`].
+    #[must_use]
+    pub fn write(&self, request: WriteRequest) -> BoxFuture<'static, Result<Written>> {
+        self.run(Effect::Writes, request.deadline, request, Backend::write)
+    }
+
+    /// See [`Backend::scan`].
+    #[must_use]
+    pub fn scan(&self, request: ScanRequest) -> BoxFuture<'static, Result<Scanned>> {
+        self.run(Effect::Idempotent, request.deadline, request, Backend::scan)
+    }
+
+    /// See [`Backend::feed`].
+    #[must_use]
+    pub fn feed(&self, request: FeedRequest, deadline: Deadline) -> BoxFuture<'static, Result<FeedPage>> {
+        self.run(Effect::Writes, deadline, request, move |backend, request| backend.feed(request, deadline))
+    }
+
+    /// See [`Control::start_job`].
+    #[must_use]
+    pub fn start_job(&self, operation: AdminOperation, deadline: Deadline) -> BoxFuture<'static, Result<JobWatch>> {
+        self.control(Effect::Writes, deadline, move |control| control.start_job(operation.clone(), deadline))
+    }
+
+    /// See [`Control::watch_job`].
+    #[must_use]
+    pub fn watch_job(&self, id: JobId, deadline: Deadline) -> BoxFuture<'static, Result<JobWatch>> {
+        self.control(Effect::Idempotent, deadline, move |control| control.watch_job(id, deadline))
+    }
+
+    /// See [`Control::cancel_job`].
+    #[must_use]
+    pub fn cancel_job(&self, id: JobId, deadline: Deadline) -> BoxFuture<'static, Result<()>> {
+        self.control(Effect::Idempotent, deadline, move |control| control.cancel_job(id, deadline))
+    }
+
+    /// See [`Control::refresh`].
+    #[must_use]
+    pub fn refresh(&self, deadline: Deadline) -> BoxFuture<'static, Result<()>> {
+        self.control(Effect::Idempotent, deadline, move |control| control.refresh(deadline))
+    }
+
+    /// See [`Control::status`].
+    #[must_use]
+    pub fn status(&self, deadline: Deadline) -> BoxFuture<'static, Result<Status>> {
+        self.control(Effect::Idempotent, deadline, move |control| control.status(deadline))
+    }
+
+    /// See [`Control::explain`].
+    #[must_use]
+    pub fn explain(&self, request: ExplainRequest) -> BoxFuture<'static, Result<Explanation>> {
+        self.control(Effect::Idempotent, request.deadline, move |control| control.explain(request.clone()))
+    }
+
+    /// See [`Control::events`].
+    #[must_use]
+    pub fn events(&self, request: EventsRequest) -> BoxFuture<'static, Result<EventsPage>> {
+        let wait = Duration::from_millis(request.wait_ms.into());
+let deadline = self.env.deadline(wait + self.settings.timeout());
+self.control(Effect::Idempotent, deadline, move |control| control.events(request.clone()))
+    }
+
+    /// See [`Control::ready`].
+    #[must_use]
+    pub fn ready(&self) -> BoxFuture<'static, Result<()>> {
+        self.wait(Box::new(Control::ready))
+    }
+
+    /// See [`Control::started`].
+    #[must_use]
+    pub fn started(&self, readiness: Readiness) -> BoxFuture<'static, Result<()>> {
+        self.wait(Box::new(move |control| control.started(readiness)))
+    }
+
+    /// See [`Control::close`].
+    #[must_use]
+    pub fn close(&self, timeout: Duration) -> BoxFuture<'static, Result<()>> {
+        match &self.target {
+Target::Fixed(backend) => Arc::clone(backend).control().close(timeout),
+Target::Changing(succession) => Arc::clone(succession).close(timeout),
+}
+    }
+
+    /// See [`Control::unready`].
+    #[must_use]
+    pub fn unready(&self) -> String { self.backend().control().unready() }
+
+    /// See [`Control::home`].
+    #[must_use]
+    pub fn home(&self) -> Option<NodeNumber> { self.backend().control().home() }
+
+    /// See [`Control::metrics`].
+    #[must_use]
+    pub fn metrics(&self) -> Vec<(String, f64)> { self.backend().control().metrics() }
+
+    /// See [`Control::abandon`].
+    pub fn abandon(&self) {
+        match &self.target {
+            Target::Fixed(backend) => Arc::clone(backend).control().abandon(),
+            Target::Changing(succession) => succession.abandon(),
+        }
+    }
+}
