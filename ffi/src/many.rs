@@ -25,6 +25,8 @@ struct Statuses {
     first: *mut rk_status,
     count: usize,
     failed: usize,
+    /// The failed items that had no effect.
+    refused: usize,
     example: Option<Error>,
 }
 
@@ -32,7 +34,7 @@ impl Statuses {
     /// # Safety
     /// `first` is NULL or writable for `count` statuses.
     unsafe fn new(first: *mut rk_status, count: usize) -> Self {
-        Self { first, count, failed: 0, example: None }
+        Self { first, count, failed: 0, refused: 0, example: None }
     }
 
     fn set(&mut self, index: usize, status: rk_status) {
@@ -45,6 +47,9 @@ impl Statuses {
     fn fail(&mut self, index: usize, error: Error) {
         self.set(index, errors::status(error.kind()));
         self.failed += 1;
+        if !error.maybe_applied() {
+ self.refused += 1;
+}
         self.example.get_or_insert(error);
     }
 
@@ -52,7 +57,7 @@ impl Statuses {
     fn end(self) -> Result<rk_status> {
         let Some(example) = self.example else { return Ok(errors::OK) };
         let text = format!("{} of {} items failed, the first with: {example}", self.failed, self.count);
-        Err(Error::new(ErrorKind::Partial, text).maybe_applied_if(example.maybe_applied()))
+        Err(Error::new(ErrorKind::Partial, text))
     }
 
     /// Sets the status of every item to the error of the whole call.
@@ -166,7 +171,8 @@ pub unsafe extern "C" fn rk_put_many(
                 Err(error) => each.fail(index, error),
             }
         }
-        each.end()
+        let maybe_applied = each.refused < each.count;
+each.end().map_err(|error| error.maybe_applied_if(maybe_applied))
     };
     // SAFETY: as above.
     unsafe { guard(err, body) }

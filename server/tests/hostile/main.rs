@@ -26,7 +26,7 @@ use ringkeep::{Bucket, Client, Env};
 use ringkeep_base::settings::TlsSettings;
 use ringkeep_ring::{BucketSettings, Replicas, Resolver};
 use ringkeep_store::remote::ConnectOptions;
-use ringkeep_wire::{Token, hash};
+use ringkeep_wire::{Limits, TcpTransport, Token, hash};
 
 #[global_allocator]
 static ALLOCATOR: Cap<PeakAlloc> = Cap::new(PeakAlloc, usize::MAX);
@@ -64,7 +64,7 @@ fn write_secrets(directory: &Path) {
     std::fs::write(directory.join("tokens"), entry("reader") + &entry("admin")).unwrap();
 }
 
-/// Counts the large values in a scan. A client gives each attempt only two seconds, so a busy machine needs several.
+/// Counts the large values in a scan. A busy machine may need several attempts.
 async fn large_values(bucket: &Bucket) -> usize {
     let count = async || {
         let (mut scan, mut found) = (bucket.scan(Default::default()), 0);
@@ -107,7 +107,12 @@ impl Target {
         let uri = format!("ringkeep://{}?timeout=120s", nodes[0].address(Port::Wire));
         let mut options = ConnectOptions::parse(&uri).unwrap();
         (options.tls, options.token) = (tls.clone(), Some(Token::new("admin").unwrap()));
-        let honest = Client::connect_by(options, env.clone()).await.unwrap();
+        // Like the nodes, it gives each attempt the time that a busy machine needs.
+        let mut settings = ringkeep::Settings::default();
+        settings.timeouts.connect_ms = 60_000;
+        settings.timeouts.peer_ms = 60_000;
+        let transport = TcpTransport::new(&env, Limits::of(&settings)).secured_by(&tls).unwrap();
+        let honest = Client::connect_with(options, settings, env.clone(), std::sync::Arc::new(transport)).await.unwrap();
         let eventual = BucketSettings::eventual("eventual", Replicas::Count(3));
         honest.create_bucket(BucketSettings { resolver: Resolver::Siblings, ..eventual }).await.unwrap();
         for key in SIBLING_KEYS {

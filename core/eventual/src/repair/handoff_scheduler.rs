@@ -409,7 +409,8 @@ impl HandoffScheduler {
             // Earlier writes were acknowledged under another replica count: assume no more than a
             // majority.
             let most = if bucket.earlier.is_empty() { owners.len() } else { majority(owners.len()) };
-            let acked_by = write_quorum(bucket.w, owners.len()).min(most);
+            let data_centres: Vec<_> = owners.iter().map(|owner| topology.data_centre_of(*owner)).collect();
+let acked_by = write_quorum(bucket.w, &data_centres).min(most);
             sound > owners.len() - acked_by || others().all(met_or_lost)
         };
         let enough = eventual(&topology).all(|bucket| {
@@ -449,11 +450,27 @@ fn eventual(topology: &Topology) -> impl Iterator<Item = &BucketSettings> {
 
 /// The least number of owners that stored an acknowledged write. A call with a lower level of its own is not
 /// covered.
-fn write_quorum(level: Level, owners: usize) -> usize {
+fn write_quorum(level: Level, data_centres_of_owners: &[Option<&str>]) -> usize {
+    let owners = data_centres_of_owners.len();
+    let owners_in = |name| data_centres_of_owners.iter().filter(|other| *other == name).count();
+    let smallest_data_centre = data_centres_of_owners.iter().map(owners_in).min().unwrap_or(0);
     match level {
         Level::Count(count) => usize::from(count).clamp(1, owners.max(1)),
         Level::Consistency(Consistency::One | Consistency::LocalOne) => 1,
+        Level::Consistency(Consistency::LocalQuorum) => majority(smallest_data_centre),
         Level::Consistency(Consistency::All) => owners.max(1),
         Level::Consistency(_) => majority(owners),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_local_quorum_may_have_reached_no_other_data_centre() {
+        let owners = ["east", "east", "east", "west", "west", "west"].map(Some);
+        assert_eq!(write_quorum(Level::Consistency(Consistency::LocalQuorum), &owners), 2);
+        assert_eq!(write_quorum(Level::Consistency(Consistency::Quorum), &owners), 4);
     }
 }

@@ -178,7 +178,8 @@ async fn thousands_of_waiters_share_a_poll_survive_their_leader_and_end_at_close
         let id = mail.push("job").await.unwrap();
         let (job, _, rest) = futures_util::future::select_all(waiting).await;
         let job = job.unwrap().unwrap().unwrap();
-        assert_eq!((job.id(), job.done().await.is_ok()), (&*id, true));
+        assert_eq!(job.id(), id);
+job.done().await.unwrap();
         waiting = rest;
         cluster.restart(node).await.unwrap();
         cluster.settle(TIMEOUT).await.unwrap();
