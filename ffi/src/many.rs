@@ -48,8 +48,8 @@ impl Statuses {
         self.set(index, errors::status(error.kind()));
         self.failed += 1;
         if !error.maybe_applied() {
- self.refused += 1;
-}
+            self.refused += 1;
+        }
         self.example.get_or_insert(error);
     }
 
@@ -172,7 +172,7 @@ pub unsafe extern "C" fn rk_put_many(
             }
         }
         let maybe_applied = each.refused < each.count;
-each.end().map_err(|error| error.maybe_applied_if(maybe_applied))
+        each.end().map_err(|error| error.maybe_applied_if(maybe_applied))
     };
     // SAFETY: as above.
     unsafe { guard(err, body) }

@@ -201,7 +201,8 @@ impl Usage {
 
     /// Whether a charge of `own` bytes may grow by `more`, within a limit of `all`.
     fn has_room(&self, all: usize, purpose: Purpose, own: usize, more: usize) -> bool {
-        let (input, results) = (self.input.load(Relaxed), self.results.load(Relaxed));
+        let input = self.input.load(Relaxed);
+        let results = self.results.load(Relaxed);
         let most = if own + more > SMALL_BYTES { all - all / 16 } else { all };
         let fits = input + results + more <= most;
         match purpose {

@@ -47,7 +47,8 @@ mod tests {
     #[tokio::test]
     async fn pauses_double_up_to_their_limit_and_jitter_takes_off_at_most_half() {
         let env = Env::system(tokio::runtime::Handle::current()).unwrap();
-        let (mut plain, mut random) = (Backoff::from_ms(10, 50), Backoff::from_ms(10, 50));
+        let mut plain = Backoff::from_ms(10, 50);
+        let mut random = Backoff::from_ms(10, 50);
         for expected in [10, 20, 40, 50, 50].map(Duration::from_millis) {
             assert_eq!(plain.pause(), expected);
             assert!((expected / 2..expected).contains(&random.jittered(&env)));

@@ -56,7 +56,8 @@ fn step_of(units: u64) -> usize {
 
 /// The upper bound of a step, which itself belongs to the next one.
 fn bound_of(step: usize) -> Duration {
-    let (doubling, fine) = (step / FINE, (step % FINE) as u64);
+    let doubling = step / FINE;
+    let fine = (step % FINE) as u64;
     let units = if doubling == 0 { fine + 1 } else { (FINE as u64 + fine + 1) << (doubling - 1) };
     Duration::from_nanos(units * UNIT_NS)
 }
@@ -140,7 +141,8 @@ mod tests {
     #[test]
     fn each_duration_lies_within_the_bounds_of_its_step() {
         for units in (0..70_000).chain([1 << 20, (1 << 20) + 1, (1 << 27) - 1]) {
-            let (step, took) = (step_of(units), Duration::from_nanos(units * UNIT_NS));
+            let step = step_of(units);
+            let took = Duration::from_nanos(units * UNIT_NS);
             assert!(took < bound_of(step), "{units}");
             assert!(step == 0 || took >= bound_of(step - 1), "{units}");
         }

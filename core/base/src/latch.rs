@@ -65,7 +65,8 @@ mod tests {
 
     #[test]
     fn a_latch_wakes_the_task_that_polled_last() {
-        let (latch, woken) = (Latch::default(), Arc::new(Woken::default()));
+        let latch = Latch::default();
+        let woken = Arc::new(Woken::default());
         let mut waiting = pin!(latch.wait());
         let waker = Waker::from(Arc::clone(&woken));
         for waker in [Waker::noop(), &waker, &waker] {

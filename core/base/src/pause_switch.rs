@@ -82,7 +82,8 @@ mod tests {
             .with_pause_switch(pause_switch.clone());
         let (sender, mut receiver) = tokio::sync::mpsc::unbounded_channel();
         for seconds in [1, 2] {
-            let (env, sender) = (env.clone(), sender.clone());
+            let env = env.clone();
+            let sender = sender.clone();
             env.clone().spawn(async move {
                 env.sleep(Duration::from_secs(seconds)).await;
                 sender.send((seconds, env.now())).unwrap();

@@ -17,7 +17,8 @@ const ENCODED_MIN: usize = 64;
 pub fn redact(text: &str) -> Cow<'_, str> {
     let mut text = Cow::Borrowed(text);
     for find in [pem, token_option, credentials, base64, hexadecimal] {
-        let (mut shown, mut rest) = (String::new(), &*text);
+        let mut shown = String::new();
+        let mut rest = &*text;
         while let Some(found) = find(rest) {
             shown.extend([rest.get(..found.start).unwrap_or_default(), HIDDEN]);
             rest = rest.get(found.end..).unwrap_or_default();

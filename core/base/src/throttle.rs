@@ -158,7 +158,8 @@ impl Throttle {
     /// Whether the node had a request within about this time.
     #[must_use]
     pub fn had_requests(&self, within: Duration) -> bool {
-        let (mut state, now) = (self.state.lock(), self.env.now());
+        let mut state = self.state.lock();
+        let now = self.env.now();
         self.look(&mut state, now);
         !state.is_urgent && state.seen > 0 && now < state.quiet_at + within
     }
@@ -167,7 +168,8 @@ impl Throttle {
     fn look(&self, state: &mut State, now: Instant) -> bool {
         let requests = self.requests.load(Ordering::Relaxed);
         if state.seen != requests {
-            (state.seen, state.quiet_at) = (requests, now + IDLE_AFTER);
+            state.seen = requests;
+            state.quiet_at = now + IDLE_AFTER;
         }
         state.is_urgent || state.quiet_at <= now
     }
@@ -210,7 +212,8 @@ mod tests {
     async fn background_work_gets_its_share_while_there_are_requests() {
         let throttle = throttle();
         let began = throttle.env.now();
-        let (mut now, mut worked) = (began, Duration::ZERO);
+        let mut now = began;
+        let mut worked = Duration::ZERO;
         for _ in 0..100 {
             throttle.note_request();
             now += UNIT;
@@ -244,7 +247,8 @@ mod tests {
 
     #[tokio::test]
     async fn the_share_follows_the_latency_of_requests_within_limits() {
-        let (throttle, histogram) = (throttle(), Histogram::default());
+        let throttle = throttle();
+        let histogram = Histogram::default();
         serve(&throttle, &histogram, 5, 500, false);
         serve(&throttle, &histogram, 1, 1_000, true);
         assert!(throttle.share() < 0.2, "requests take twice as long");
@@ -256,7 +260,8 @@ mod tests {
 
     #[tokio::test]
     async fn slow_requests_without_background_work_do_not_lower_the_share() {
-        let (throttle, histogram) = (throttle(), Histogram::default());
+        let throttle = throttle();
+        let histogram = Histogram::default();
         serve(&throttle, &histogram, 15, 500, false);
         serve(&throttle, &histogram, 15, 5_000, false);
         serve(&throttle, &histogram, 5, 5_000, true);

@@ -47,7 +47,8 @@ impl Variables {
     pub fn apply(&self, builder: &mut SettingsBuilder) {
         let settings: BTreeMap<_, _> =
             builder.names().into_iter().map(|name| (Self::name(&name), name)).collect_map();
-        let (others, tests) = (OTHERS.map(Self::name), TESTS.map(Self::name));
+        let others = OTHERS.map(Self::name);
+        let tests = TESTS.map(Self::name);
         for (variable, value) in &self.0 {
             match (settings.get(variable), value.to_str()) {
                 (_, None) => builder.fault(variable, "the value is not UTF-8: set it again as text"),

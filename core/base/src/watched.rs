@@ -69,7 +69,8 @@ mod tests {
         let watched = Arc::new(Watched::new(0));
         let woken = Arc::new(Watched::new(Vec::new()));
         for index in 0..32 {
-            let (watched, woken) = (Arc::clone(&watched), Arc::clone(&woken));
+            let watched = Arc::clone(&watched);
+            let woken = Arc::clone(&woken);
             env.spawn(async move {
                 watched.wait(|value| (*value > 0).then_some(())).await;
                 woken.change(|woken| woken.push(index));

@@ -237,7 +237,8 @@ mod tests {
 
     #[test]
     fn writes_go_elsewhere_for_ever_longer_until_one_ends_well() {
-        let (circuit, mut now) = (Circuit::default(), 0);
+        let circuit = Circuit::default();
+        let mut now = 0;
         for lost_ms in [500, 1_000, 2_000, 4_000, 8_000, 16_000, 32_000, 32_000] {
             circuit.lost_write(now);
             assert!(circuit.loses_writes(now + lost_ms * MS - 1), "after {now}");

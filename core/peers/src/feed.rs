@@ -87,7 +87,8 @@ impl Peers {
     /// # Errors
     /// The errors of `call`, and that of the member.
     pub async fn feed(&self, request: FeedRequest, deadline: Deadline) -> Result<FeedPage> {
-        let (member, known) = (request.member, self.address(request.member));
+        let member = request.member;
+        let known = self.address(request.member);
         let unknown = || Error::new(ErrorKind::Io, format!("the address of n{member} is not known"));
         let address = self.relay().or(known.as_deref()).ok_or_else(unknown)?;
         match self.pool().call(address, &Request::Feed(request), deadline).await?.into_result()? {

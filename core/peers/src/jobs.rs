@@ -173,7 +173,9 @@ pub async fn cancel_job(peers: &Peers, id: JobId, deadline: Deadline) -> Result<
 pub fn follow(env: &Env, peers: &Arc<Peers>, first: JobReport) -> JobWatch {
     let id = first.id;
     let watch = Arc::new(Watched::new(first));
-    let (watched, world, peers) = (Arc::downgrade(&watch), env.clone(), Arc::clone(peers));
+    let watched = Arc::downgrade(&watch);
+    let world = env.clone();
+    let peers = Arc::clone(peers);
     env.spawn(async move {
         let mut backoff = BACKOFF;
         let mut silent: Option<Deadline> = None;

@@ -331,7 +331,9 @@ impl Peers {
 
     /// Lets the result of a request update the health of its member, before it goes to `done`.
     fn watched(&self, node: NodeNumber, circuit: Arc<Circuit>, request: &Request, done: Done) -> Done {
-        let (env, origin, began) = (self.env.clone(), self.origin, self.nanos());
+        let env = self.env.clone();
+        let origin = self.origin;
+        let began = self.nanos();
         circuit.begin(began);
         // The duration of control messages and shipments depends on the work, so it is no latency sample.
         let measured = if matches!(request, Request::Control(_) | Request::Ship(_) | Request::Ingest(_)) {
@@ -462,7 +464,8 @@ mod tests {
     /// A member at an address that never answers.
     fn unreachable_member() -> (Env, Peers) {
         let env = Env::new(tokio::runtime::Handle::current(), Arc::new(SystemClock), 1, String::new());
-        let (introduce, check) = (Arc::new(|| Hello::client(1)), Arc::new(|_: &Hello| Ok(())));
+        let introduce = Arc::new(|| Hello::client(1));
+        let check = Arc::new(|_: &Hello| Ok(()));
         let limits = Limits::default();
         let pool =
             Pool::new(env.clone(), Arc::new(Nowhere), introduce, check, None, limits, Duration::from_secs(9));

@@ -123,7 +123,8 @@ impl Pool {
         slot.waiting.push((deadline, Box::new(then)));
         if !std::mem::replace(&mut slot.dialing, true) {
             drop(slots);
-            let (pool, address) = (Arc::clone(self), address.to_owned());
+            let pool = Arc::clone(self);
+            let address = address.to_owned();
             self.env.spawn(Dial { pool, address, result: Err(closed()) }.run());
         }
     }

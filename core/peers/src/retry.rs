@@ -54,14 +54,14 @@ pub(super) fn restore(name: &str, request: &TransactRequest, transaction: &mut T
     if let Some([client, slot, number, seen, sum]) = numbers.as_deref()
         && let (Ok(slot), Ok(number)) = (u32::try_from(*slot), u32::try_from(*number))
     {
-        (transaction.id, transaction.seen) =
-            (RequestId { token: 0, client: *client, slot, number }, Time(*seen));
+        transaction.id = RequestId { token: 0, client: *client, slot, number };
+        transaction.seen = Time(*seen);
         // A cancellation has no key. The read that follows it has.
         let is_cancellation = transaction.calls.iter().any(|call| call.command == Command::Cancel);
         let unknown = if is_cancellation && request.naming == Naming::Key { KEY } else { 0 };
         if checksum(request, transaction) | unknown == *sum | unknown {
-            (transaction.again, transaction.seen) =
-                (request.canceled.is_none(), request.canceled.unwrap_or(Time(*seen)));
+            transaction.again = request.canceled.is_none();
+            transaction.seen = request.canceled.unwrap_or(Time(*seen));
             return Ok(());
         }
     }

@@ -95,7 +95,8 @@ impl Router {
         except: Option<NodeNumber>,
     ) -> Result<Option<R::Answer>> {
         let KeyTarget { bucket, key, sloppy, deadline, trace } = request.target();
-        let (mut failures, mut backoff) = (Failures::default(), RetryBackoff::default());
+        let mut failures = Failures::default();
+        let mut backoff = RetryBackoff::default();
         'rounds: while backoff.rounds > 0 {
             let topology = current(self.source.as_ref())?;
             let partition = topology.partition_of(bucket, key);
@@ -354,4 +355,3 @@ pub(super) fn goes_elsewhere(error: &Error) -> bool {
     use ErrorKind::{ClockSkew, Closed, Corruption, Io, StorageFull};
     error.retryable() || [Closed, ClockSkew, StorageFull, Io, Corruption].contains(&error.kind())
 }
-

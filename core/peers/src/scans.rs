@@ -18,7 +18,8 @@ impl Router {
     /// # Errors
     /// The error of the member that coordinated the scan, or the reasons why no member could.
     pub async fn scan(&self, request: &ScanRequest) -> Result<Scanned> {
-        let (mut failures, mut backoff) = (Failures::default(), RetryBackoff::default());
+        let mut failures = Failures::default();
+        let mut backoff = RetryBackoff::default();
         while backoff.rounds > 0 {
             let topology = current(self.source.as_ref())?;
             let home = self.data_centre.as_deref();

@@ -38,7 +38,8 @@ struct Slots {
 
 impl Session {
     pub(super) fn new(client: u64) -> Self {
-        let (leaders, floors) = (RwLock::default(), RwLock::default());
+        let leaders = RwLock::default();
+        let floors = RwLock::default();
         Self { client, slots: Mutex::default(), clock: Mutex::default(), leaders, floors }
     }
 

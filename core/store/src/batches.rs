@@ -40,7 +40,8 @@ pub fn rounds(topology: &Topology, bucket: BucketId, calls: &[Call]) -> Vec<Roun
         .iter()
         .enumerate()
         .map(|(index, call)| (topology.partition_of(bucket, call.key()), index, call));
-    let (mut placed, mut rounds) = (placed.collect::<Vec<_>>(), Vec::<Round>::new());
+    let mut placed = placed.collect::<Vec<_>>();
+    let mut rounds = Vec::<Round>::new();
     placed.sort_unstable_by_key(|(partition, index, _)| (*partition, *index));
     for mut rest in placed.chunk_by(|one, other| one.0 == other.0) {
         for number in 0.. {
@@ -124,10 +125,11 @@ impl Bucket {
         calls: &[Call],
         many: Many,
     ) -> Vec<Option<Result<Replied>>> {
-        let (mut results, mut stopped) = (vec![None; calls.len()], BTreeSet::new());
+        let mut results = vec![None; calls.len()];
+        let mut stopped = BTreeSet::new();
         for Round { transactions, indexes } in rounds(&resolved.topology, resolved.id, calls) {
-            let (mut indexes, mut kept) =
-                (indexes.into_iter(), (Transactions::new(), Vec::with_capacity(calls.len())));
+            let mut indexes = indexes.into_iter();
+            let mut kept = (Transactions::new(), Vec::with_capacity(calls.len()));
             for transaction in transactions {
                 let own = indexes.by_ref().take(transaction.calls.len());
                 if stopped.contains(&transaction.partition) || self.check_calls(&transaction.calls).is_err() {
@@ -169,16 +171,23 @@ impl Bucket {
         transactions: Transactions,
         many: Many,
     ) -> Vec<Result<Executed>> {
-        let (count, trace, Many { limit, caller, stale }) = (transactions.len(), self.env().trace(), many);
+        let count = transactions.len();
+        let trace = self.env().trace();
+        let Many { limit, caller, stale } = many;
         if count == 0 {
             return Vec::new();
         }
         let sending = async {
             let deadline = self.deadline(limit.left()?)?;
             let new = TransactRequest::of(resolved.id, transactions, deadline, trace);
-            let request = TransactRequest { caller, stale, reply_bytes_max: REPLY_BYTES_MAX, has_independent_calls: true, ..new };
-            timed(self, "transact", (trace, deadline), self.store.driver.transact(request))
-                .await
+            let request = TransactRequest {
+                caller,
+                stale,
+                reply_bytes_max: REPLY_BYTES_MAX,
+                has_independent_calls: true,
+                ..new
+            };
+            timed(self, "transact", (trace, deadline), self.store.driver.transact(request)).await
         };
         match sending.await {
             Ok(results) => results.0.into_iter().map(|done| strong::executed(self, done?, &[])).collect(),

@@ -193,8 +193,7 @@ impl Bucket {
             }
             _ => {
                 let ready = deadline.limit(self.store.driver.ready()).await;
-                let ready =
-                    ready.map_err(|_| Error::new(ErrorKind::Timeout, self.store.driver.unready()))?;
+                let ready = ready.map_err(|_| Error::new(ErrorKind::Timeout, self.store.driver.unready()))?;
                 // A member whose own disk is full is not ready, but the other owners serve its callers.
                 if self.store.driver.topology().is_none() {
                     ready?;

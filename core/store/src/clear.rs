@@ -87,7 +87,8 @@ impl Clear {
             ..WriteOptions::default()
         };
         let delete = |item: ScanItem, timeout| {
-            let (entry, write) = (item.entry, WriteOptions { timeout, ..write.clone() });
+            let entry = item.entry;
+            let write = WriteOptions { timeout, ..write.clone() };
             // A value that was written since the scan stays.
             let write = match entry.version() {
                 Some(version) => WriteOptions { condition: Some(Condition::Version(version)), ..write },

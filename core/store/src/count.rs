@@ -25,7 +25,8 @@ impl Bucket {
 impl Count {
     async fn run(self) -> Result<u64> {
         let limit = self.bucket.time_limit(self.options.read.timeout)?;
-        let (mut scan, mut count) = (self.bucket.scan(self.options), 0);
+        let mut scan = self.bucket.scan(self.options);
+        let mut count = 0;
         while let Some(first) = scan.next_within(limit).await? {
             let page = std::iter::once(first).chain(std::iter::from_fn(|| scan.buffered()));
             // Keys with conflicting siblings count too.

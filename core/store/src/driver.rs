@@ -31,7 +31,12 @@ pub trait Succession: Send + Sync + Debug + 'static {
     fn nonce(&self) -> Option<u64>;
     /// Waits for the node after the one with this nonce, at which an operation has failed. Returns the error for the
     /// caller if that node is still there, or if none follows in time.
-    fn await_successor(&self, nonce: Option<u64>, error: Error, deadline: Deadline) -> BoxFuture<'_, Result<()>>;
+    fn await_successor(
+        &self,
+        nonce: Option<u64>,
+        error: Error,
+        deadline: Deadline,
+    ) -> BoxFuture<'_, Result<()>>;
     /// Waits until any of the backends is ready.
     fn await_ready(self: Arc<Self>, wait: ReadyWait) -> BoxFuture<'static, Result<()>>;
     /// See [`Control::close`].
@@ -139,7 +144,13 @@ impl Driver {
         }
     }
 
-    pub(crate) fn read_now(&self, topology: &Topology, bucket: &BucketSettings, key: &[u8], caller: Caller) -> Option<Option<FoundValue>> {
+    pub(crate) fn read_now(
+        &self,
+        topology: &Topology,
+        bucket: &BucketSettings,
+        key: &[u8],
+        caller: Caller,
+    ) -> Option<Option<FoundValue>> {
         match &self.target {
             Target::Fixed(backend) => backend.read_now(topology, bucket, key, caller),
             Target::Changing(succession) => succession.backend().read_now(topology, bucket, key, caller),
@@ -178,7 +189,11 @@ impl Driver {
 
     /// See [`Control::start_job`].
     #[must_use]
-    pub fn start_job(&self, operation: AdminOperation, deadline: Deadline) -> BoxFuture<'static, Result<JobWatch>> {
+    pub fn start_job(
+        &self,
+        operation: AdminOperation,
+        deadline: Deadline,
+    ) -> BoxFuture<'static, Result<JobWatch>> {
         self.control(Effect::Writes, deadline, move |control| control.start_job(operation.clone(), deadline))
     }
 
@@ -216,8 +231,8 @@ impl Driver {
     #[must_use]
     pub fn events(&self, request: EventsRequest) -> BoxFuture<'static, Result<EventsPage>> {
         let wait = Duration::from_millis(request.wait_ms.into());
-let deadline = self.env.deadline(wait + self.settings.timeout());
-self.control(Effect::Idempotent, deadline, move |control| control.events(request.clone()))
+        let deadline = self.env.deadline(wait + self.settings.timeout());
+        self.control(Effect::Idempotent, deadline, move |control| control.events(request.clone()))
     }
 
     /// See [`Control::ready`].
@@ -236,22 +251,28 @@ self.control(Effect::Idempotent, deadline, move |control| control.events(request
     #[must_use]
     pub fn close(&self, timeout: Duration) -> BoxFuture<'static, Result<()>> {
         match &self.target {
-Target::Fixed(backend) => Arc::clone(backend).control().close(timeout),
-Target::Changing(succession) => Arc::clone(succession).close(timeout),
-}
+            Target::Fixed(backend) => Arc::clone(backend).control().close(timeout),
+            Target::Changing(succession) => Arc::clone(succession).close(timeout),
+        }
     }
 
     /// See [`Control::unready`].
     #[must_use]
-    pub fn unready(&self) -> String { self.backend().control().unready() }
+    pub fn unready(&self) -> String {
+        self.backend().control().unready()
+    }
 
     /// See [`Control::home`].
     #[must_use]
-    pub fn home(&self) -> Option<NodeNumber> { self.backend().control().home() }
+    pub fn home(&self) -> Option<NodeNumber> {
+        self.backend().control().home()
+    }
 
     /// See [`Control::metrics`].
     #[must_use]
-    pub fn metrics(&self) -> Vec<(String, f64)> { self.backend().control().metrics() }
+    pub fn metrics(&self) -> Vec<(String, f64)> {
+        self.backend().control().metrics()
+    }
 
     /// See [`Control::abandon`].
     pub fn abandon(&self) {

@@ -66,7 +66,8 @@ impl Bucket {
         advance: &(dyn Fn(u64) + Send + Sync),
     ) -> Result<u64> {
         let fault = |error| Error::io("export", error);
-        let (mut scan, mut keys) = (self.scan(ScanOptions::default()).with_collections(), 0);
+        let mut scan = self.scan(ScanOptions::default()).with_collections();
+        let mut keys = 0;
         while let Some(item) = scan.next().await? {
             let values = exported(&item.entry);
             if item.entry.version().is_some() && values.iter().any(|value| is_collection(&value.bytes)) {
@@ -95,7 +96,8 @@ impl Bucket {
         input: &mut (dyn BufRead + Send),
         advance: &(dyn Fn(u64) + Send + Sync),
     ) -> Result<Imported> {
-        let (mut imported, mut resolver) = (Imported::default(), None);
+        let mut imported = Imported::default();
+        let mut resolver = None;
         // Expiry is judged by the clock of the members. That of a client may be wrong.
         let cluster_ms = self.store.driver.events(EventsRequest::default()).await?.time_ms;
         let read_at = self.env().now();

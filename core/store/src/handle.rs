@@ -7,12 +7,12 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 
 use super::admin::Status;
-use crate::{Driver, Readiness};
 use super::bucket::Bucket;
 use super::feed::Feeds;
 use super::lock::{Computations, Locks};
 use super::options::check_timeout;
 use super::waiters::Waiters;
+use crate::{Driver, Readiness};
 use ringkeep_base::CollectMap;
 use ringkeep_base::env::{BoxFuture, Env};
 use ringkeep_base::error::{Error, ErrorKind, Result};

@@ -95,7 +95,8 @@ impl Bucket {
     /// would return now. Unreachable replicas are part of the result, not errors.
     #[must_use]
     pub fn explain(&self, key: impl Into<Bytes>) -> BoxFuture<'static, Result<Explanation>> {
-        let (bucket, key) = (self.clone(), key.into());
+        let bucket = self.clone();
+        let key = key.into();
         Box::pin(async move { bucket.explain_now(key).await.map_err(|error| error.during("explain")) })
     }
 
@@ -116,8 +117,7 @@ impl Store {
         let store = Arc::clone(&self.0);
         Box::pin(async move {
             let asked = EventsRequest::default();
-            let page =
-                store.driver.events(asked).await.map_err(|error| error.during("events"))?;
+            let page = store.driver.events(asked).await.map_err(|error| error.during("events"))?;
             let mut events = ClusterEvents { store, next: EventsRequest::default(), read: VecDeque::new() };
             events.take(page);
             Ok(events)

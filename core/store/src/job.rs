@@ -63,9 +63,11 @@ impl Job {
         let id = JobId { node: NodeNumber(0), number: store.env().random() };
         let report =
             JobReport { id, kind: kind.to_owned(), progress: 0.0, detail: String::new(), outcome: None };
-        let (watch, stop) = (Arc::new(Watched::new(report)), Arc::<Latch>::default());
+        let watch = Arc::new(Watched::new(report));
+        let stop = Arc::<Latch>::default();
         let work = work(Progress(Arc::clone(&watch)));
-        let (running, stopped) = (Running(Arc::clone(&watch)), Arc::clone(&stop));
+        let running = Running(Arc::clone(&watch));
+        let stopped = Arc::clone(&stop);
         store.env().spawn(async move {
             let outcome = tokio::select! {
                 biased;
@@ -106,7 +108,8 @@ impl Job {
     /// member that ran the job is gone; the job may have completed.
     #[must_use]
     pub fn wait(&self, timeout: Option<Duration>) -> BoxFuture<'static, Result<()>> {
-        let (store, watch) = (Arc::clone(&self.store), Arc::clone(&self.watch));
+        let store = Arc::clone(&self.store);
+        let watch = Arc::clone(&self.watch);
         Box::pin(async move {
             let kind = name_of(&watch);
             let ended = ended(&store, &watch);
@@ -195,7 +198,8 @@ impl Store {
         }
         let store = Arc::clone(&self.0);
         Box::pin(async move {
-            let (kind, deadline) = (operation.kind(), deadline_of(&store));
+            let kind = operation.kind();
+            let deadline = deadline_of(&store);
             let started = store.driver.start_job(operation, deadline);
             let late = |late: Error| Err(late.maybe_applied_if(true));
             let watch = deadline.limit(started).await.unwrap_or_else(late);

@@ -35,13 +35,13 @@ mod waiters;
 
 pub use admin::{MemberInfo, MemberStatus, Status};
 pub use backend::{Backend, Control, Readiness};
-pub use driver::{Driver, ReadyWait, Succession, Target};
 pub use backup::check_buckets;
 pub use batches::{Replied, Round, rounds};
 pub use bucket::Bucket;
 pub use clear::Clear;
 pub use context::Context;
 pub use count::Count;
+pub use driver::{Driver, ReadyWait, Succession, Target};
 pub use entry::{Entry, Receipt, Value};
 pub use export::Imported;
 pub use feed::{

@@ -45,7 +45,8 @@ pub(super) async fn read(
     options: &ReadOptions,
 ) -> Option<(Resolved, Vec<Result<Option<FoundValue>>>)> {
     let resolved = bucket.resolve().ok().filter(|resolved| resolved.kind == Kind::Strong)?;
-    let (limit, stale) = (bucket.time_limit(options.timeout).ok()?, strong::check_read(options).ok()?);
+    let limit = bucket.time_limit(options.timeout).ok()?;
+    let stale = strong::check_read(options).ok()?;
     let mut many = Many { limit, caller: caller(options.event_loop), stale };
     let mut local = Vec::with_capacity(keys.len());
     for keys in keys.chunks(4 * CONCURRENCY) {

@@ -337,7 +337,14 @@ async fn store(bucket: &Bucket, key: &Bytes, change: Payload, options: &WriteOpt
     Box::pin(store_eventual(bucket, &resolved, key, change, options, deadline)).await
 }
 
-async fn store_eventual(bucket: &Bucket, resolved: &Resolved, key: &Bytes, change: Payload, options: &WriteOptions, deadline: Deadline) -> Result<Receipt> {
+async fn store_eventual(
+    bucket: &Bucket,
+    resolved: &Resolved,
+    key: &Bytes,
+    change: Payload,
+    options: &WriteOptions,
+    deadline: Deadline,
+) -> Result<Receipt> {
     let context = match &options.context {
         Some(context) => Some(context.open(&resolved.scope, key)?),
         None => None,
@@ -399,7 +406,8 @@ where
         let entry = self.bucket.read_to_merge(self.key.clone(), &self.options).run().await?;
         let value = (self.merge)(entry.siblings())?;
         let change = value.clone().map_or(Payload::Tombstone, Payload::Value);
-        let (context, timeout) = (Some(entry.context().clone()), limit.left()?);
+        let context = Some(entry.context().clone());
+        let timeout = limit.left()?;
         let options =
             WriteOptions { context, timeout, ttl: self.options.ttl.or(entry.kept_ttl()), ..self.options };
         store(&self.bucket, &self.key, change, &options).await?;

@@ -137,7 +137,8 @@ impl Bucket {
         Box::pin(async move {
             let options =
                 ScanOptions { prefix: Inner::Queue.prefix(), limit: Some(limit), ..ScanOptions::default() };
-            let (mut scan, mut queues) = (self.scan(options), Vec::new());
+            let mut scan = self.scan(options);
+            let mut queues = Vec::new();
             while let Some(item) = scan.next().await? {
                 queues.extend(inner::name(&item.key).map(|name| self.queue(Bytes::copy_from_slice(name))));
             }
@@ -171,7 +172,8 @@ fn parse_id(id: &str) -> Result<[u64; 2]> {
 
 /// Reads a job from its two replies.
 fn job(head: &Reply, value: &Reply) -> Result<DeadJob> {
-    let ([due, serial, attempts], value) = (numbers(head)?, value.bytes().cloned().ok_or_else(no_reply)?);
+    let [due, serial, attempts] = numbers(head)?;
+    let value = value.bytes().cloned().ok_or_else(no_reply)?;
     Ok(DeadJob {
         id: format!("{due}-{serial}"),
         value,

@@ -246,10 +246,12 @@ impl Scan {
 
     /// Starts to fetch the next page.
     fn fetch_ahead(&mut self) -> Result<()> {
-        let (bucket, resolved) = (self.bucket.clone(), self.bucket.resolve()?);
+        let bucket = self.bucket.clone();
+        let resolved = self.bucket.resolve()?;
         let deadline = bucket.deadline(self.options.read.timeout)?;
         let request = self.request(&resolved, deadline, Caller::Thread)?;
-        let ((mut sender, page), with_collections) = (oneshot::channel(), self.with_collections);
+        let (mut sender, page) = oneshot::channel();
+        let with_collections = self.with_collections;
         self.bucket.env().spawn(async move {
             let fetched = tokio::select! {
                 biased;
@@ -303,7 +305,8 @@ async fn fetch(
             (listed, Items::Strong(items.into_iter()), more, last)
         }
         Scanned::Eventual(ScannedPage { mut items, more, last, now }) => {
-            let (listed, now) = (items.len(), now.unix_ms());
+            let listed = items.len();
+            let now = now.unix_ms();
             items.retain(|(_, record)| resolved.has_value(record, now));
             (listed, Items::Eventual { records: items.into_iter(), now }, more, last)
         }

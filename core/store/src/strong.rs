@@ -191,7 +191,8 @@ pub(super) fn receipt(resolved: &Resolved, key: &[u8], version: Option<Version>)
 pub(super) fn entry(resolved: &Resolved, key: Bytes, found: Option<FoundValue>) -> Entry {
     let version = found.as_ref().map(|found| Version::from(found.version));
     let siblings = Vec::from_iter(found.map(|found| Value { bytes: found.value, expires: found.expires }));
-    let (shown, resolver) = (version.map(|_| 0), resolved.resolver);
+    let shown = version.map(|_| 0);
+    let resolver = resolved.resolver;
     Entry { key, siblings, shown, deleted: false, resolver, context: Context::none(), version }
 }
 

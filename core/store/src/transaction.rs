@@ -157,7 +157,8 @@ struct StagedWrite {
 
 impl Steps {
     fn new(backoff: Backoff, earlier: Duration) -> Self {
-        let (seen, changes) = (BTreeMap::new(), BTreeMap::new());
+        let seen = BTreeMap::new();
+        let changes = BTreeMap::new();
         Self {
             seen,
             changes,
@@ -190,7 +191,8 @@ impl Steps {
             return Ok(());
         }
         let shown = |key: &[u8]| String::from_utf8_lossy(key).chars().take(64).collect::<String>();
-        let (first, other) = (shown(first), shown(other));
+        let first = shown(first);
+        let other = shown(other);
         Err(Error::invalid(format!(
             "the keys {first:?} and {other:?} do not lie together: give them the same {{tag}}"
         )))
@@ -346,8 +348,8 @@ impl Transaction {
     async fn send(&self, calls: Vec<Call>) -> Result<Option<FoundValue>> {
         let resolved = self.bucket.resolve_or_wait(self.deadline).await?;
         let Repeated { request: retry, canceled } = self.repeated.lock().clone();
-        let (canceled, new) =
-            (canceled.map(Version::time), resolved.request(&self.bucket, calls, self.deadline));
+        let canceled = canceled.map(Version::time);
+        let new = resolved.request(&self.bucket, calls, self.deadline);
         let request =
             TransactRequest { naming: self.naming(), retry, canceled, caller: Caller::EventLoop, ..new };
         transact(&self.bucket, &resolved, request).await?.into_found()
@@ -472,7 +474,8 @@ impl Transaction {
             });
         let resolved = self.bucket.resolve().ok();
         let changes = changes.map(|call| resolved.iter().fold(call, |call, resolved| resolved.change(call)));
-        let (pushes, mut all) = (std::mem::take(&mut steps.pushes), contention.reserve(0));
+        let pushes = std::mem::take(&mut steps.pushes);
+        let mut all = contention.reserve(0);
         all.extend(steps.checks().chain(changes).chain(pushes));
         steps.seen.clear();
         Ok(Some(all))
@@ -502,7 +505,8 @@ impl Transaction {
 
     /// Reserves the keys or pauses, then empties the transaction for another attempt.
     async fn after_conflict(&self) -> Result<()> {
-        let (env, mut backoff) = (self.bucket.env(), self.steps.lock().backoff);
+        let env = self.bucket.env();
+        let mut backoff = self.steps.lock().backoff;
         if !self.reserve().await {
             env.sleep(backoff.jittered(env).min(self.deadline.remaining())).await;
         }

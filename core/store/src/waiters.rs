@@ -59,7 +59,8 @@ impl State {
     fn follow(&mut self, shard: ShardId, incarnation: u64) -> &mut Polling {
         let polling = self.polls.entry(shard).or_default();
         if polling.incarnation != incarnation {
-            (polling.incarnation, polling.received) = (incarnation, 0);
+            polling.incarnation = incarnation;
+            polling.received = 0;
             let lost = std::mem::take(&mut polling.asleep);
             lost.iter().filter_map(|waiter| self.signals.get(waiter)).for_each(|signal| signal.notify_one());
         }
@@ -69,7 +70,8 @@ impl State {
     /// Takes the reply to a poll.
     fn receive(&mut self, shard: ShardId, reply: &[u8]) {
         let mut numbers = reply.as_chunks::<8>().0.iter().map(|bytes| u64::from_be_bytes(*bytes));
-        let (incarnation, received) = (numbers.next().unwrap_or(0), numbers.next().unwrap_or(0));
+        let incarnation = numbers.next().unwrap_or(0);
+        let received = numbers.next().unwrap_or(0);
         self.follow(shard, incarnation).received = received;
         numbers.filter_map(|waiter| self.signals.get(&waiter)).for_each(|signal| signal.notify_one());
     }
@@ -118,7 +120,8 @@ impl Waiter {
     /// Waits for a signal. Returns at once without a place.
     pub(crate) async fn sleep(&self, deadline: Deadline) {
         let Some((shard, incarnation)) = *self.place.lock() else { return };
-        let (store, env) = (&self.bucket.store, self.bucket.env());
+        let store = &self.bucket.store;
+        let env = self.bucket.env();
         {
             let mut state = store.waiters.state.lock();
             match state.polls.get(&shard) {

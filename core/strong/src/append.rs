@@ -157,7 +157,8 @@ impl<'a> Unstored<'a> {
 impl Drop for Unstored<'_> {
     fn drop(&mut self) {
         if !self.batches.is_empty() {
-            let (appender, batches) = (Arc::clone(self.appender), std::mem::take(&mut self.batches));
+            let appender = Arc::clone(self.appender);
+            let batches = std::mem::take(&mut self.batches);
             // If the disk fails, the next write reports it.
             self.appender.deps.env.spawn(async move { drop(appender.store(&batches).await) });
         }

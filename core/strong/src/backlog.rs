@@ -229,7 +229,8 @@ mod tests {
     use ringkeep_storage::Batch;
 
     fn encode(number: u64, info: &BatchInfo) -> Bytes {
-        let (mut batch, shard) = (Batch::new(), ShardId { partition: PartitionId(0), bucket: BucketId(0) });
+        let mut batch = Batch::new();
+        let shard = ShardId { partition: PartitionId(0), bucket: BucketId(0) };
         crate::keys::put_entry(&mut batch, shard, 0, number, info);
         batch.operations()[0].value.clone().unwrap()
     }

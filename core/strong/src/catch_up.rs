@@ -87,7 +87,8 @@ struct Builder<'a> {
 impl Source<'_> {
     /// The page that follows a follower's progress. `since` is the last position that both may share.
     pub(crate) fn page(&self, progress: &Progress, since: Position, urgent: bool) -> Result<Part> {
-        let (bytes_max, page_bytes) = (self.bytes_max, page_bytes(urgent));
+        let bytes_max = self.bytes_max;
+        let page_bytes = page_bytes(urgent);
         let mut builder = Builder { source: self, records: Vec::new(), bytes: 0, page_bytes, bytes_max };
         let mut page = Page { token: progress.token, urgent, ..Page::default() };
         for (index, section) in progress.sections.iter().enumerate() {
@@ -106,7 +107,8 @@ impl Source<'_> {
         }
         planted!(AdoptsPartOfACopy if !builder.records.is_empty() => page.to = None);
         let backlog = &self.state.backlog;
-        let (position, records) = (backlog.position(), builder.records);
+        let position = backlog.position();
+        let records = builder.records;
         let mut part = Part { since, position, page: None, batches: Vec::new(), records };
         if page.to.is_none() {
             // The follower continues with the leader's last batches.
@@ -143,7 +145,9 @@ impl Builder<'_> {
         diverged: &[Bytes],
     ) -> Result<Option<Bytes>> {
         let Source { id, state, engine, .. } = *self.source;
-        let (mut listed, mut stop, mut enough) = (Vec::new(), None, self.bytes_max);
+        let mut listed = Vec::new();
+        let mut stop = None;
+        let mut enough = self.bytes_max;
         // An empty replica gains nothing from getting everything at once, unless requests wait for it.
         if since == Position::default() && self.page_bytes == PAGE_BYTES {
             enough = self.bytes + self.page_bytes;

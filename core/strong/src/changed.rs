@@ -75,7 +75,8 @@ impl ChangedKeys {
 
     pub(crate) fn add(&mut self, noted: Option<Noted>) {
         if let Some(Noted { span, keys }) = noted {
-            (self.span, self.is_stored) = (span, true);
+            self.span = span;
+            self.is_stored = true;
             self.noted += keys;
         }
     }
@@ -143,7 +144,8 @@ impl State {
         let removed = self.backlog.later_than(since.version).len();
         let is_cut = removed > 0 && self.span().last().is_some_and(|end| end.version > since.version);
         let due = self.due(removed, added).or(is_cut.then_some(Time(0)));
-        let (due, mut span) = (due?, self.span().to_vec());
+        let due = due?;
+        let mut span = self.span().to_vec();
         if is_cut {
             // Entries of the batches that are taken back do no harm.
             span.retain(|end| end.version < since.version);
@@ -215,13 +217,15 @@ impl Pruner {
             let state = shard.writable()?;
             (state.hard_state.generation, state.changed.noted >= state.changed.measured.max(SURPLUS_MAX))
         };
-        let (id, mut is_too_long) = (shard.id, false);
+        let id = shard.id;
+        let mut is_too_long = false;
         if is_due {
             let entries = self.count(keys::changed(id, generation, &[]), usize::MAX).await?;
             let enough = entries.saturating_sub(SURPLUS_MAX) / 2;
             is_too_long = self.count(keys::record(id, generation, &[]), enough).await? < enough;
             let changed = &mut shard.writable()?.changed;
-            (changed.noted, changed.measured) = (0, entries);
+            changed.noted = 0;
+            changed.measured = entries;
         }
         let mut bounds = prefix_bounds(&keys::changed(id, generation, &[]));
         loop {
@@ -251,7 +255,8 @@ impl Pruner {
 
     /// Counts the engine keys with a prefix, until there are enough.
     async fn count(&self, prefix: Bytes, enough: usize) -> Result<usize> {
-        let (mut bounds, mut count) = (prefix_bounds(&prefix), 0);
+        let mut bounds = prefix_bounds(&prefix);
+        let mut count = 0;
         while count < enough {
             let began = self.deps.env.now();
             let page = self.deps.engine().scan(&bounds.from, &bounds.to, PAGE_KEYS, 1 << 20)?;

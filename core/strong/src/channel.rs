@@ -94,7 +94,8 @@ mod tests {
             let id = ShardId { partition: PartitionId(partition), bucket: BucketId(1) };
             Arc::new(Shard::load(id, &engine, &crate::outcomes::Outcomes::new(1 << 20, 1 << 20)).unwrap())
         };
-        let (channel, (sender, taken)) = (Arc::new(Channel::default()), tokio::sync::oneshot::channel());
+        let channel = Arc::new(Channel::default());
+        let (sender, taken) = tokio::sync::oneshot::channel();
         let taking = Arc::clone(&channel);
         env.spawn(async move { sender.send(taking.take(usize::MAX).await.len()).unwrap() });
         // The other task waits for the first shard afterwards.

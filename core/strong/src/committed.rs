@@ -64,7 +64,8 @@ impl Replicator {
                 let Some(committed) = state.leading.as_ref().map(Leading::committed) else { continue };
                 state.commit(id, committed, self.deps.engine());
                 let Some(leading) = &mut state.leading else { continue };
-                (leading.announced, leading.is_unannounced) = (committed, false);
+                leading.announced = committed;
+                leading.is_unannounced = false;
                 self.notify(&shard, leading);
                 if committed < state.backlog.position().version {
                     self.unannounced.add(id, leading);

@@ -112,7 +112,8 @@ impl Elections {
             let topology = current(self.deps.source.as_ref())?;
             let bucket = topology.buckets.get(&shard.id.bucket).ok_or_else(|| gone(shard.id.bucket))?;
             let electorate = Electorate::of(shard.id, &topology, bucket);
-            let (epoch, owners) = (electorate.epoch, &electorate.owners);
+            let epoch = electorate.epoch;
+            let owners = &electorate.owners;
             if shard.state.lock().leading.as_ref().is_some_and(|leading| self.stays(leading, epoch)) {
                 return Ok(None);
             }
@@ -177,11 +178,13 @@ impl Elections {
         deadline: Deadline,
     ) -> Result<Poll> {
         let Electorate { epoch, owners, needed, .. } = electorate;
-        let (epoch, trial) = (*epoch, term.is_none());
+        let epoch = *epoch;
+        let trial = term.is_none();
         let term = term.unwrap_or(Term { epoch, round: u32::MAX, leader: self.deps.number });
         let position = shard.state.lock().backlog.position();
         let ballot = Ballot { epoch: topology.required_epoch(epoch), shard: shard.id, term, position, trial };
-        let (votes, failures) = (BTreeMap::new(), BTreeMap::new());
+        let votes = BTreeMap::new();
+        let failures = BTreeMap::new();
         let mut poll = Poll { electorate: electorate.clone(), votes, failures };
         if owners.contains(&self.deps.number) {
             let mut own = shard.vote(&Ballot { trial: true, ..ballot }, epoch, self.deps.engine())?.value;
@@ -193,7 +196,8 @@ impl Elections {
         // Other nodes may not reach a leader that this node finds over an inbound connection, so use those last.
         let is_cut_off = !self.replicas.reaches_majority(shard.id, topology);
         let ask = |node: NodeNumber| async move {
-            let (peers, ballot) = (&self.deps.peers, Request::Ballot(ballot));
+            let peers = &self.deps.peers;
+            let ballot = Request::Ballot(ballot);
             match is_cut_off {
                 true => (node, peers.call_either_way(node, ballot, limit).await),
                 false => (node, peers.call(node, ballot, limit).await),
@@ -287,7 +291,8 @@ impl Elections {
             if !votes.elects() {
                 return Ok(false);
             }
-            let (mut state, now) = (shard.state.lock(), self.deps.env.uptime());
+            let mut state = shard.state.lock();
+            let now = self.deps.env.uptime();
             state.granted.expire(now);
             votes.votes.values().for_each(|vote| state.granted.adopt(&vote.holders, now));
         }
@@ -377,7 +382,8 @@ impl Elections {
         let now = self.deps.env.uptime();
         leading.inherit_leases(self.local_reads.holders(shard.id, state, topology, now), now);
         leading.full = !has_space(self.deps.engine());
-        (state.leading, state.is_current) = (Some(leading), true);
+        state.leading = Some(leading);
+        state.is_current = true;
         let written = self.appender.write(shard.id, state, first, WriteSet::default(), None, false);
         // Without a batch of its own term, a leader cannot commit.
         let unstored = written.inspect_err(|_| state.leading = None)?;

@@ -31,7 +31,8 @@ impl BucketEngine for Strong {
     }
 
     fn report(&self, report: &mut Report) {
-        (report.agreed, report.incomplete) = (self.maintenance.moves.agreed(), self.replicas.incomplete());
+        report.agreed = self.maintenance.moves.agreed();
+        report.incomplete = self.replicas.incomplete();
     }
 
     fn recovering(&self) -> BTreeSet<PartitionId> {

@@ -126,7 +126,8 @@ pub(crate) fn execute_at<'a>(
     room: &mut usize,
     read: &'a mut dyn FnMut(&[u8]) -> Result<Option<Record>>,
 ) -> Result<(Outcome, WriteSet)> {
-    let (writes, expired) = (WriteSet::default(), WriteSet::default());
+    let writes = WriteSet::default();
+    let expired = WriteSet::default();
     let is_large = rules.colocated && (calls.iter().any(Call::writes) || !account::is_reader());
     let work_max = if is_large { COLOCATED_WORK_BYTES_MAX } else { WORK_BYTES_MAX };
     let mut view = ShardView { policy, rules, read, leader, writes, expired, worked: 0, work_max };
@@ -138,7 +139,8 @@ pub(crate) fn execute_at<'a>(
         }
     }
     account::work(view.worked);
-    let (outcome, mut writes) = (outcome?, view.writes);
+    let outcome = outcome?;
+    let mut writes = view.writes;
     if matches!(outcome, Outcome::Refused { .. }) {
         writes.0.clear();
     }
@@ -251,7 +253,8 @@ impl View for ShardView<'_> {
 
     fn range(&mut self, from: &Bytes, to: &Bytes, limit: usize) -> Result<Vec<(Bytes, FoundValue)>> {
         let scan = self.leader.as_ref().ok_or_else(needs_leader)?.scan;
-        let (mut found, mut from) = (Vec::new(), from.clone());
+        let mut found = Vec::new();
+        let mut from = from.clone();
         while found.len() < limit && from < *to {
             let (stored, more) = scan(&from, to, limit - found.len())?;
             let end = stored.last().filter(|_| more).map_or_else(|| to.clone(), |(last, _)| after(last));

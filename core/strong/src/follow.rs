@@ -103,7 +103,8 @@ impl Receiver {
     /// # Errors
     /// Errors from the storage engine if the first update fails.
     pub async fn update(&self, updates: &[Update]) -> Result<Vec<Updated>> {
-        let (engine, began) = (self.deps.engine(), self.deps.env.now());
+        let engine = self.deps.engine();
+        let began = self.deps.env.now();
         let Applied { answers, stored, synced, .. } = self.apply(updates)?;
         self.updated.notify_waiters();
         if updates.iter().any(|update| update.page.as_ref().is_some_and(|page| !page.urgent)) {
@@ -123,7 +124,8 @@ impl Receiver {
     fn apply(&self, updates: &[Update]) -> Result<Applied> {
         // Find all shards before one is locked, because loading one takes other locks.
         let shards: Vec<_> = updates.iter().map(|update| self.replicas.shard(update.shard)).collect();
-        let (mut applied, mut group) = (Applied::default(), Group::default());
+        let mut applied = Applied::default();
+        let mut group = Group::default();
         applied.answers.reserve(updates.len());
         applied.is_full =
             self.has_refused_updates.load(Ordering::Relaxed) && self.deps.engine().stats().is_full;

@@ -115,7 +115,8 @@ pub(crate) fn put_expiry(batch: &mut Batch, at_ms: u64, shard: ShardId, user: &[
 }
 
 fn expiry(batch: &mut Batch, at_ms: u64, shard: ShardId, user: &[u8]) -> Bytes {
-    let (partition, bucket) = (shard.partition.0.to_be_bytes(), shard.bucket.0.to_be_bytes());
+    let partition = shard.partition.0.to_be_bytes();
+    let bucket = shard.bucket.0.to_be_bytes();
     batch.concat(&[&[EXPIRIES], &at_ms.to_be_bytes(), &partition, &bucket, user])
 }
 
@@ -143,7 +144,9 @@ pub(crate) fn split_expiry(key: &[u8]) -> Result<(u64, ShardId, Bytes)> {
     let mut rest = key.get(1..).filter(|rest| rest.len() >= 8 + 2 + 4).ok_or_else(|| {
         Error::corrupt(format!("an entry of the index by time has the damaged key {key:02x?}"))
     })?;
-    let (at_ms, partition, bucket) = (rest.get_u64(), PartitionId(rest.get_u16()), BucketId(rest.get_u32()));
+    let at_ms = rest.get_u64();
+    let partition = PartitionId(rest.get_u16());
+    let bucket = BucketId(rest.get_u32());
     Ok((at_ms, ShardId { partition, bucket }, Bytes::copy_from_slice(rest)))
 }
 
@@ -244,7 +247,8 @@ pub(crate) fn hard_state(shard: ShardId) -> Bytes {
 /// `Corruption`, and errors from the storage engine.
 pub(crate) fn stored(engine: &dyn Engine) -> Result<Vec<ShardId>> {
     let bounds = key::meta_bounds(HARD_STATE);
-    let (mut from, mut found) = (bounds.from, Vec::new());
+    let mut from = bounds.from;
+    let mut found = Vec::new();
     loop {
         let page = engine.scan(&from, &bounds.to, 1_024, 1 << 20)?;
         for (key, _) in &page.items {
@@ -350,7 +354,8 @@ mod tests {
     #[test]
     fn the_parts_of_a_shard_are_apart() {
         let inside = |bounds: &Bounds, key: &Bytes| bounds.from <= *key && *key < bounds.to;
-        let (one, two) = (record(SHARD, 1, b"user"), record(SHARD, 2, b"user"));
+        let one = record(SHARD, 1, b"user");
+        let two = record(SHARD, 2, b"user");
         let entry = batch(SHARD, 1, 5);
         assert_eq!(user_key(one.clone()), &b"user"[..]);
         assert!(inside(&records(SHARD, 1), &one) && !inside(&records(SHARD, 1), &entry));

@@ -81,7 +81,8 @@ mod tests {
 
     #[test]
     fn a_token_that_uses_up_the_budget_loses_its_own_oldest_outcomes() {
-        let (mut all, outcome) = (LargeOutcomes::new(3 * (ENTRY_BYTES + 1_000)), Bytes::from(vec![0; 1_000]));
+        let mut all = LargeOutcomes::new(3 * (ENTRY_BYTES + 1_000));
+        let outcome = Bytes::from(vec![0; 1_000]);
         all.insert(1, 0, 10, outcome.clone());
         for hash in [20, 21, 22, 22] {
             all.insert(2, 5, hash, outcome.clone());

@@ -432,7 +432,8 @@ impl Leading {
         let Some(follower) = self.follower(node) else { return };
         follower.stored = follower.stored.max(position.version);
         follower.read_index = follower.read_index.max(read_index);
-        (follower.position, follower.is_failing) = (position, false);
+        follower.position = position;
+        follower.is_failing = false;
         self.release();
     }
 
@@ -508,7 +509,8 @@ impl Leading {
         let committed = held.fold(agreed, Time::min).max(self.committed);
         planted!(CommitsWithoutHolders => let committed = agreed);
         let confirmed = self.agreed(u64::MAX, |follower| follower.read_index);
-        (self.committed, self.confirmed) = (committed, confirmed);
+        self.committed = committed;
+        self.confirmed = confirmed;
         while self.uncommitted.front().is_some_and(|(version, _)| *version <= committed) {
             self.uncommitted.pop_front();
         }

@@ -120,7 +120,8 @@ mod tests {
 
     #[test]
     fn a_lease_counts_in_its_term_once_the_replica_has_the_batches_of_its_grant() {
-        let (term, mut lease) = (Term { round: 1, ..Term::default() }, HeldLease::default());
+        let term = Term { round: 1, ..Term::default() };
+        let mut lease = HeldLease::default();
         let at = |version| Position { term, version: Time(version) };
         assert!(!lease.is_valid(Term::default(), Position::default(), Duration::ZERO));
         lease.renew(term, Time(5), Duration::ZERO);
@@ -133,7 +134,8 @@ mod tests {
 
     #[test]
     fn the_release_of_an_earlier_process_does_not_end_the_lease_of_the_next() {
-        let (node, mut holders) = (NodeNumber(2), Holders::default());
+        let node = NodeNumber(2);
+        let mut holders = Holders::default();
         holders.add(node, 1, GRANTED);
         holders.add(node, 2, GRANTED + MS);
         holders.release(node, 1);

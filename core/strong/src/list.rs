@@ -85,7 +85,9 @@ impl Leader {
             }
             pause(&mut read, items).await;
         }
-        let (mut bytes, mut skipped, mut expired) = (0, 0, BTreeMap::<_, Vec<_>>::new());
+        let mut bytes = 0;
+        let mut skipped = 0;
+        let mut expired = BTreeMap::<_, Vec<_>>::new();
         while let Some((_, index)) = keys.first() {
             let cursor = &mut cursors[index];
             if page.items.len() >= listing.items_max as usize || bytes >= listing.bytes_max as usize {
@@ -93,7 +95,8 @@ impl Leader {
                 break;
             }
             let record = cursor.ready.pop().and_then(|(_, record)| record);
-            let (merged, left) = (page.items.len(), listing.items_max as usize - page.items.len());
+            let merged = page.items.len();
+            let left = listing.items_max as usize - page.items.len();
             let items = |taken| refill(taken, merged, left).max(skipped).min(PIECE_ITEMS);
             let following = self.next_key(cursor, items, chunk_bytes)?;
             let Some(key) = keys.replace_first(following) else { continue };
@@ -175,7 +178,8 @@ impl Leader {
             let Some(leading) = state.leading.as_ref().filter(|leading| leading.term.epoch == epoch) else {
                 continue;
             };
-            let (term, expiry_policy) = (leading.term, self.replicas.expiry_policy(leading.elected_ms));
+            let term = leading.term;
+            let expiry_policy = self.replicas.expiry_policy(leading.elected_ms);
             let generation = state.hard_state.generation;
             let start = listing.after.clone().max(listing.prefix.clone());
             let from = keys::record(id, generation, &start);

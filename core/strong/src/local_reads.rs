@@ -187,7 +187,8 @@ impl LocalReads {
 
     async fn renew_once(self: Arc<Self>) {
         let Some(topology) = self.deps.source.current() else { return };
-        let (asked, wanted) = (self.deps.env.uptime(), self.wanted.lock().clone());
+        let asked = self.deps.env.uptime();
+        let wanted = self.wanted.lock().clone();
         let mut renewals: Vec<_> =
             wanted.into_iter().filter_map(|id| self.begin_renewal(id, &topology, asked)).collect();
         let mut shards = BTreeMap::<NodeNumber, Vec<_>>::new();
@@ -216,9 +217,12 @@ impl LocalReads {
             self.wanted.lock().remove(&id);
             return None;
         }
-        let (bucket, state, shard) = (bucket?, state?, Arc::clone(shard.as_ref()?));
+        let bucket = bucket?;
+        let state = state?;
+        let shard = Arc::clone(shard.as_ref()?);
         shard.used.store(true, Ordering::Relaxed);
-        let (term, version) = (state.hard_state.current_term, state.backlog.position().version);
+        let term = state.hard_state.current_term;
+        let version = state.backlog.position().version;
         let own = if state.leading.is_some() { LeaseAnswer::Leads { version } } else { LeaseAnswer::Follows };
         drop(state);
         let mut grantors = topology.replica_set(id.partition, bucket).present();

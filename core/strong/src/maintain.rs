@@ -140,9 +140,11 @@ impl Maintenance {
 
     /// Maintains the shards for as long as the node runs.
     pub(crate) async fn run(self: Arc<Self>, topologies: Arc<Watched<Option<Arc<Topology>>>>) {
-        let (mut seen, mut agreed, mut latest) =
-            (ClusterView::default(), ClusterView::default(), Epoch::default());
-        let (mut work, mut reminder) = (Work::default(), self.deps.env.deadline(LEADER_CHECK_INTERVAL));
+        let mut seen = ClusterView::default();
+        let mut agreed = ClusterView::default();
+        let mut latest = Epoch::default();
+        let mut work = Work::default();
+        let mut reminder = self.deps.env.deadline(LEADER_CHECK_INTERVAL);
         let mut unload = self.deps.env.deadline(UNLOAD_INTERVAL);
         let mut review = self.deps.env.deadline(FULL_DISK_INTERVAL);
         loop {
@@ -167,7 +169,8 @@ impl Maintenance {
                 self.find_orphans(&mut work);
                 review = self.deps.env.deadline(FULL_DISK_INTERVAL);
             }
-            let (down, departing) = (self.deps.peers.down(), topology.departing.clone());
+            let down = self.deps.peers.down();
+            let departing = topology.departing.clone();
             let now = ClusterView { epoch: topology.epoch, down, departing };
             // If the engine cannot be read, try again in the next round.
             if now != seen
@@ -232,7 +235,8 @@ impl Maintenance {
         // An estimate cannot tell the buckets of a partition apart, so it begins at the first key that is left.
         let mut left: BTreeMap<(NodeNumber, PartitionId), Bytes> = BTreeMap::new();
         for shard in shards {
-            let (id, state) = (shard.id, shard.state.lock());
+            let id = shard.id;
+            let state = shard.state.lock();
             let Some(leading) = &state.leading else { continue };
             for follower in leading.behind_followers(&state.backlog, due) {
                 if self.replicas.is_owner(follower.node, id) && !topology.is_removed(follower.node) {

@@ -179,7 +179,8 @@ impl Table {
 impl Outcomes {
     /// Creates a table with budgets for the small and for the large outcomes.
     pub(crate) fn new(bytes_max: usize, large_bytes_max: usize) -> Arc<Self> {
-        let (tokens, large) = (BTreeMap::new(), LargeOutcomes::new(large_bytes_max));
+        let tokens = BTreeMap::new();
+        let large = LargeOutcomes::new(large_bytes_max);
         Arc::new(Self(Mutex::new(Table { bytes_max, bytes: 0, second: 0, logs: 0, tokens, large })))
     }
 
@@ -214,7 +215,8 @@ impl Outcomes {
             table.logs += 1;
             table.logs
         };
-        let (all, forgotten) = (Arc::clone(self), backlog.base().version);
+        let all = Arc::clone(self);
+        let forgotten = backlog.base().version;
         let mut outcomes = ShardOutcomes { all, log, forgotten, seconds: VecDeque::new() };
         backlog.later_than(Time(0)).for_each(|info| outcomes.note(info));
         outcomes
@@ -280,9 +282,11 @@ impl ShardOutcomes {
     /// Keeps the outcome of a batch that was appended to the log.
     pub(crate) fn note(&mut self, info: &BatchInfo) {
         let Some((id, outcome)) = info.request() else { return };
-        let (version, outcome) = (info.position().version, SmallVec::from_slice(outcome));
+        let version = info.position().version;
+        let outcome = SmallVec::from_slice(outcome);
         let mut table = self.all.0.lock();
-        let (second, since) = (table.second, table.kept_since());
+        let second = table.second;
+        let since = table.kept_since();
         table.insert(id, Entry { number: id.number, second, log: self.log, version, outcome });
         drop(table);
         match self.seconds.back_mut() {
@@ -334,7 +338,8 @@ impl ShardOutcomes {
     pub(crate) fn recognise(&self, id: RequestId, seen: Time, again: bool) -> RequestState {
         planted!(RepeatsCountTwice => return RequestState::New);
         let table = self.all.0.lock();
-        let (own, slot) = (table.tokens.get(&id.token), (id.client, id.slot));
+        let own = table.tokens.get(&id.token);
+        let slot = (id.client, id.slot);
         let is_it = |entry: &Entry| (entry.number, entry.log) == (id.number, self.log);
         let has_it = |token: &TokenOutcomes| token.latest.get(&slot).is_some_and(is_it);
         match own.and_then(|token| token.latest.get(&slot)) {

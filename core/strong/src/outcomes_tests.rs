@@ -59,7 +59,8 @@ fn a_replica_that_has_caught_up_knows_the_outcomes_of_its_leader() {
 #[test]
 fn a_batch_that_was_taken_back_has_no_outcome() {
     let (_, mut shard) = empty();
-    let (request, mut backlog) = (id(0, 1, 5), Backlog::default());
+    let request = id(0, 1, 5);
+    let mut backlog = Backlog::default();
     shard.note(&batch(5, request));
     shard.take_back(&batch(5, request), &backlog);
     assert_eq!([4, 5].map(|number| shard.recognise(id(0, 1, number), Time(0), true)), [Over, New]);
@@ -92,7 +93,8 @@ fn a_slot_has_one_outcome_in_all_shards() {
 #[tokio::test(start_paused = true)]
 async fn outcomes_end_after_two_minutes_whatever_their_versions() {
     let env = Env::system(tokio::runtime::Handle::current()).unwrap();
-    let ((all, mut shard), version) = (empty(), Time::LIMIT.0 - 1);
+    let (all, mut shard) = empty();
+    let version = Time::LIMIT.0 - 1;
     env.spawn(Arc::clone(&all).expire(env.clone()));
     shard.note(&batch(version, id(0, 1, 1)));
     env.sleep(Duration::from_secs(120)).await;

@@ -54,7 +54,8 @@ pub struct LocalReplicas {
 impl LocalReplicas {
     /// Marks the replicas that may have lost data while the node was down.
     pub(crate) fn open(deps: StrongDeps, settings: &Settings) -> Result<Arc<Self>> {
-        let (memory, size) = (settings.memory(), |bytes| usize::try_from(bytes).unwrap_or(usize::MAX));
+        let memory = settings.memory();
+        let size = |bytes| usize::try_from(bytes).unwrap_or(usize::MAX);
         let deps = Arc::new(deps);
         let replicas = Self {
             caches: Caches::new(&deps, size(memory.recency)),
@@ -233,7 +234,8 @@ impl LocalReplicas {
     /// Errors from the storage engine.
     pub fn damaged(&self, ranges: &[Bounds]) -> Result<Vec<Bounds>> {
         self.is_salvaging.store(!ranges.is_empty(), Ordering::Release);
-        let (topology, mut alone) = (self.deps.source.current(), Vec::new());
+        let topology = self.deps.source.current();
+        let mut alone = Vec::new();
         for id in self.stored()? {
             let bounds = keys::shard(id);
             if !ranges.iter().any(|lost| lost.from < bounds.to && bounds.from < lost.to) {

@@ -113,7 +113,8 @@ impl Replicator {
 
     /// Sends updates to one peer for as long as the node runs.
     async fn send(self: Arc<Self>, node: NodeNumber, lane: Lane, channel: Arc<Channel>) {
-        let (mut backoff, mut probation) = (BACKOFF, self.deps.env.deadline(Duration::ZERO));
+        let mut backoff = BACKOFF;
+        let mut probation = self.deps.env.deadline(Duration::ZERO);
         let most = if lane == Lane::Pages { 1 } else { UPDATES_MAX };
         loop {
             let taken = channel.take(most).await;
@@ -202,7 +203,8 @@ impl Replicator {
     /// request for as long.
     fn resign_if_cut_off<'a>(&self, mut shards: impl Iterator<Item = &'a Shard>) {
         let Some(topology) = self.deps.source.current() else { return };
-        let (now, longest) = (self.deps.env.now(), self.limits.peer_timeout);
+        let now = self.deps.env.now();
+        let longest = self.limits.peer_timeout;
         let is_stuck = |shard: &Shard| {
             shard.state.lock().leading.as_ref().is_some_and(|leading| leading.is_stuck(now, longest))
         };
@@ -237,8 +239,10 @@ impl Replicator {
         node: NodeNumber,
         channel: &Channel,
     ) -> (Vec<Sent>, Vec<Update>, Vec<Queued>) {
-        let (mut sent, mut updates) = (Vec::with_capacity(shards.len()), Vec::with_capacity(shards.len()));
-        let (mut unread, mut bytes) = (Vec::new(), 0);
+        let mut sent = Vec::with_capacity(shards.len());
+        let mut updates = Vec::with_capacity(shards.len());
+        let mut unread = Vec::new();
+        let mut bytes = 0;
         for (shard, term) in shards {
             if bytes > MESSAGE_BYTES {
                 channel.push(shard, term);
@@ -287,8 +291,9 @@ impl Replicator {
         let Some(leading) = state.leading.as_mut().filter(|leading| leading.term == term) else {
             return Ok(None);
         };
-        let (read_index, awaited, announced) =
-            (leading.read_index(), leading.awaited_read_index(), leading.announced);
+        let read_index = leading.read_index();
+        let awaited = leading.awaited_read_index();
+        let announced = leading.announced;
         let uses_reserve = leading.full && leading.depends_on(node) && !has_space(self.deps.engine());
         state.replicated = state.replicated.max(leading.replicated(latest.version));
         let Some(follower) = leading.follower(node) else { return Ok(None) };
@@ -311,7 +316,9 @@ impl Replicator {
             self.channel(node, Lane::Pages).push(Arc::clone(shard), term);
             return Ok(None);
         };
-        let (version, latest, replicated) = (position.version, position == latest, state.replicated);
+        let version = position.version;
+        let latest = position == latest;
+        let replicated = state.replicated;
         let room = self
             .limits
             .results_bytes_max
@@ -352,7 +359,8 @@ impl Replicator {
         match answer {
             Updated::Done | Updated::Doubted => {
                 let mode = std::mem::replace(&mut follower.mode, Mode::Following);
-                (follower.position, follower.committed) = (sent.position, sent.committed);
+                follower.position = sent.position;
+                follower.committed = sent.committed;
                 follower.diverged.clear();
                 // A replica that may have lost batches does not count towards a majority.
                 if answer == Updated::Done {
@@ -404,7 +412,8 @@ impl Replicator {
                 }
             }
         }
-        let (awaited, announced) = (current.awaited_read_index(), current.announced);
+        let awaited = current.awaited_read_index();
+        let announced = current.announced;
         let follower = current.follower(node)?;
         follower.busy = follower.lacks(backlog.position(), awaited, announced);
         follower.busy.then(|| follower.lane())
@@ -506,7 +515,8 @@ impl Source<'_> {
         let mut later = since.clone();
         if let (Some(info), None, true) = (later.next(), later.next(), follower.diverged.is_empty()) {
             // The usual case.
-            let (mut records, mut bytes) = (Vec::with_capacity(1), 0);
+            let mut records = Vec::with_capacity(1);
+            let mut bytes = 0;
             for key in info.keys() {
                 self.add(key, info.position().version, &mut records, &mut bytes)?;
             }
@@ -518,10 +528,13 @@ impl Source<'_> {
         for (number, info) in since.clone().enumerate() {
             last.extend(info.keys().map(|key| (key, (number, info.position().version))));
         }
-        let (mut batches, mut records, mut bytes) = (Vec::new(), Vec::new(), 0);
+        let mut batches = Vec::new();
+        let mut records = Vec::new();
+        let mut bytes = 0;
         // Records are current, not historical. So an update may only end after the last change of
         // every key that it contains.
-        let (mut open, mut end) = (0, None);
+        let mut open = 0;
+        let mut end = None;
         for key in &follower.diverged {
             let (last, version) = last.remove(&**key).unwrap_or_default();
             open = open.max(last);

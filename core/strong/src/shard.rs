@@ -124,7 +124,8 @@ impl Shard {
             written: None,
             dropped: false,
         };
-        let (state, electing) = (Mutex::new(state), tokio::sync::Mutex::new(None));
+        let state = Mutex::new(state);
+        let electing = tokio::sync::Mutex::new(None);
         Ok(Self { id, state, electing, used: AtomicBool::new(true) })
     }
 
@@ -154,7 +155,8 @@ impl Shard {
     /// Stops all use of a replica that is about to be deleted.
     pub(crate) fn end(&self) {
         let mut state = self.state.lock();
-        (state.dropped, state.leading) = (true, None);
+        state.dropped = true;
+        state.leading = None;
     }
 
     /// Deletes a replica that is not in use.
@@ -277,7 +279,8 @@ impl Shard {
         batch.put(keys::hard_state(self.id), state.hard_state.encode());
         planted!(CopyOutlivesDamage => return engine.apply(batch));
         if replica_state == ReplicaState::Incomplete {
-            (state.sections, state.reported) = (Vec::new(), None);
+            state.sections = Vec::new();
+            state.reported = None;
             batch.delete(keys::sections(self.id, state.hard_state.generation));
         }
         engine.apply(batch)
@@ -316,7 +319,9 @@ impl State {
         engine: &dyn Engine,
     ) -> Result<Lsn> {
         let generation = self.hard_state.generation;
-        let (mut batch, mut frees, mut records) = (Batch::new(), true, SmallVec::new());
+        let mut batch = Batch::new();
+        let mut frees = true;
+        let mut records = SmallVec::new();
         let has_followers = self.leading.as_mut().is_some_and(|leading| !leading.followers().is_empty());
         for (key, record) in changes {
             frees &= ringkeep_commands::frees_space(&key, record.is_none());
@@ -329,7 +334,8 @@ impl State {
                 records.push((key, record));
             }
         }
-        let (before, version) = (self.backlog.position(), info.position().version);
+        let before = self.backlog.position();
+        let version = info.position().version;
         let replicated = self.leading.as_ref().map_or(Time(0), |leading| leading.replicated(before.version));
         self.replicated = self.replicated.max(replicated);
         let noted = self.note_changes(id, before, std::slice::from_ref(&info), &mut batch);
@@ -389,7 +395,8 @@ pub(crate) fn load_backlog(id: ShardId, hard_state: &HardState, engine: &dyn Eng
         return Ok(Backlog::default());
     }
     let bounds = keys::batches(id, hard_state.generation);
-    let (mut entries, mut from) = (Vec::new(), bounds.from);
+    let mut entries = Vec::new();
+    let mut from = bounds.from;
     loop {
         let page = engine.scan(&from, &bounds.to, backlog::STORED, 8 << 20)?;
         let last = page.items.last().map(|(key, _)| after(key));

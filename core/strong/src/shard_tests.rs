@@ -187,7 +187,8 @@ fn a_repeated_update_is_answered_once_the_first_is_on_disk() {
 #[test]
 fn an_update_is_answered_once_the_vote_for_its_leader_is_on_disk() {
     let (shard, engine) = empty();
-    let (epoch, position) = (Epoch::default(), Position::default());
+    let epoch = Epoch::default();
+    let position = Position::default();
     let ballot = Ballot { epoch, shard: shard.id, term: term(1), position, trial: false };
     let vote = shard.vote(&ballot, epoch, &engine).unwrap();
     let update = update(&shard, position, 5, None);
@@ -208,7 +209,8 @@ fn a_replica_is_unloaded_only_once_its_promise_is_on_disk() {
     let (mut shard, engine) = empty();
     assert!(!shard.is_idle(Lsn(0)), "it was just loaded");
     assert!(shard.is_idle(Lsn(0)));
-    let (epoch, position) = (Epoch::default(), Position::default());
+    let epoch = Epoch::default();
+    let position = Position::default();
     let ballot = Ballot { epoch, shard: shard.id, term: term(1), position, trial: false };
     let current_term = shard.vote(&ballot, epoch, &engine).unwrap().synced.unwrap();
     assert!(!shard.is_idle(Lsn(current_term.0 - 1)) && shard.is_idle(current_term));

@@ -80,7 +80,8 @@ impl Snapshots {
         } else {
             return Ok(Outcome::Refused { index: 0, found: None });
         };
-        let (mut page, mut bytes) = (Listed::default(), 0);
+        let mut page = Listed::default();
+        let mut bytes = 0;
         while let Some(item) = records.next_if(|item| {
             bytes += item.as_ref().map_or(0, |(key, record)| key.len() + record.len());
             page.items.is_empty() || page.items.len() < PAGE.0 && bytes <= PAGE.1

@@ -66,7 +66,8 @@ fn alone_with(disk: &MemoryDisk, durability: Durability) -> (Arc<Strong>, Arc<Cl
     let engine: Arc<dyn Engine> = Arc::new(engine);
     let hlc = Arc::new(Hlc::above(Time(0)));
     let lease = Lease::new(Arc::clone(&engine), Arc::clone(&hlc), env.clone(), Duration::from_secs(1));
-    let (bucket, member) = (BucketSettings::named("default", Replicas::Count(1)), Member::named("a"));
+    let bucket = BucketSettings::named("default", Replicas::Count(1));
+    let member = Member::named("a");
     let topology = Topology::found(ClusterId([1; 16]), [2; 16], 16, bucket, vec![member], true).unwrap();
     let deps = StrongDeps {
         sessions: ringkeep_engines::Sessions::new(&env, &settings),
@@ -99,10 +100,8 @@ async fn batch(
     strong: &Arc<Strong>,
     transactions: impl IntoIterator<Item = Transaction>,
 ) -> Vec<Result<Outcome>> {
-    let (topology, deadline) = (
-        strong.replicas.deps.source.current().unwrap(),
-        strong.replicas.deps.env.deadline(Duration::from_secs(20)),
-    );
+    let topology = strong.replicas.deps.source.current().unwrap();
+    let deadline = strong.replicas.deps.env.deadline(Duration::from_secs(20));
     let place = |one: Transaction| {
         let key = one.calls[0].keys().next().map_or(&b"n"[..], |key| key);
         Transaction { partition: topology.partition_of(BucketId(0), key), ..one.clone() }
@@ -168,8 +167,8 @@ async fn an_idle_replica_is_unloaded_unless_it_leads() {
 async fn a_poll_does_not_load_unused_shards() {
     let (strong, _) = alone();
     let topology = strong.replicas.deps.source.current().unwrap();
-    let (bucket, deadline) =
-        (&topology.buckets[&BucketId(0)], strong.replicas.deps.env.deadline(Duration::from_secs(20)));
+    let bucket = &topology.buckets[&BucketId(0)];
+    let deadline = strong.replicas.deps.env.deadline(Duration::from_secs(20));
     assert!(strong.elections.survey(shard(1), &topology, bucket, deadline).await.unwrap().is_unused);
     assert!(strong.replicas.all().is_empty());
     put(&strong, "k", Expiry::Never).await;
@@ -187,7 +186,8 @@ async fn the_sweep_deletes_values_once_they_expire_and_reads_no_others() {
     let disk = MemoryDisk::new();
     let (strong, clock) = alone_on(&disk);
     let exists = |key: &str| strong.replicas.inspect(shard(1), key.as_bytes()).unwrap().0.is_some();
-    let (key, value) = ("large", vec![0; 1 << 20]);
+    let key = "large";
+    let value = vec![0; 1 << 20];
     run(&strong, shard(1), vec![Call::put(key, value, Expiry::Never)]).await.unwrap();
     put(&strong, "late", Expiry::AfterMs(600_000)).await;
     put(&strong, "soon", Expiry::AfterMs(20_000)).await;
@@ -222,9 +222,10 @@ async fn a_key_that_is_refreshed_all_the_time_has_few_entries_in_the_index() {
 async fn a_follower_keeps_the_entry_of_an_expired_value_until_it_leads() {
     let (strong, clock) = alone();
     let epoch = strong.replicas.owners_changed(shard(1), &strong.replicas.deps.source.current().unwrap());
-    let (term, version) = (Term { epoch, round: 1, leader: NodeNumber(2) }, Time::from_unix_ms(1_000_000));
-    let (key, expiry) =
-        (Bytes::from_static(b"k"), Some(record::Expiry { at_ms: 1_001_000, countdown: None }));
+    let term = Term { epoch, round: 1, leader: NodeNumber(2) };
+    let version = Time::from_unix_ms(1_000_000);
+    let key = Bytes::from_static(b"k");
+    let expiry = Some(record::Expiry { at_ms: 1_001_000, countdown: None });
     let update = Update {
         shard: shard(1),
         term,
@@ -293,12 +294,14 @@ async fn a_page_reads_few_values_that_it_does_not_return() {
     let disk = MemoryDisk::new();
     let (strong, _) = alone_on(&disk);
     for number in 0..=255_u8 {
-        let (key, value) = (Bytes::copy_from_slice(&[number]), vec![number; 128 << 10]);
+        let key = Bytes::copy_from_slice(&[number]);
+        let value = vec![number; 128 << 10];
         let steps = vec![Call::put(key, value, Expiry::Never)];
         run(&strong, shard(u16::from(number % 16)), steps).await.unwrap();
     }
 
-    let (deadline, before) = (strong.replicas.deps.env.deadline(Duration::from_secs(20)), disk.bytes_read());
+    let deadline = strong.replicas.deps.env.deadline(Duration::from_secs(20));
+    let before = disk.bytes_read();
     let page = strong.leader.list(&first_page(), deadline).await.unwrap();
     let read = disk.bytes_read() - before;
     assert!(read < 5 << 20, "{read} bytes were read for a page of 1 MiB");
@@ -310,7 +313,8 @@ async fn a_page_reads_few_values_that_it_does_not_return() {
 #[tokio::test]
 async fn a_transaction_returns_no_more_than_fits_into_a_message() {
     let (strong, _) = alone();
-    let (key, value) = (Bytes::from_static(b"k"), vec![0; (4 << 20) - 1_024]);
+    let key = Bytes::from_static(b"k");
+    let value = vec![0; (4 << 20) - 1_024];
     run(&strong, shard(1), vec![Call::put(key.clone(), value, Expiry::Never)]).await.unwrap();
     let gets = |count| vec![Call::get(key.clone()); count];
     assert!(run(&strong, shard(1), gets(4)).await.is_ok());
@@ -392,7 +396,8 @@ async fn the_transactions_of_a_batch_end_each_by_itself() {
 
 #[tokio::test]
 async fn the_writes_of_a_batch_survive_the_end_of_the_process() {
-    let (disk, keys) = (MemoryDisk::new(), ["a", "b", "c"]);
+    let disk = MemoryDisk::new();
+    let keys = ["a", "b", "c"];
     let (strong, _) = alone_with(&disk, Durability::Interval);
     // The first round elects the leaders.
     for value in ["old", "new"] {
@@ -414,7 +419,8 @@ async fn a_write_that_only_learners_follow_survives_the_end_of_the_process() {
     {
         let replica = strong.replicas.shard(shard(1)).unwrap();
         let mut state = replica.state.lock();
-        let (me, last) = (NodeNumber(1), state.backlog.position());
+        let me = NodeNumber(1);
+        let last = state.backlog.position();
         let sets = [&[me][..], &[me, NodeNumber(2)]].into_iter().map(Into::into).collect();
         state.leading = Some(leading::Leading::new(last.term, last.version, last, sets, 0));
     }

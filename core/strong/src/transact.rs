@@ -147,7 +147,8 @@ impl Leader {
             Box::pin(self.replicas.caches.wait_for_room(bucket.id, deadline)).await;
         }
         let mut run = self.run(request, topology, bucket, shards);
-        let (mut answers, mut later) = (Answers::with_capacity(request.transactions.len()), Vec::new());
+        let mut answers = Answers::with_capacity(request.transactions.len());
+        let mut later = Vec::new();
         for (index, transaction) in request.transactions.iter().enumerate() {
             if index > 0 {
                 account::turn().await;
@@ -336,8 +337,8 @@ impl Leader {
         self.check_clock(transaction, state)?;
         // After a change of the owners, the present leader serves requests until the next one is elected.
         // Only an empty transaction, with which `Maintenance` starts the election, needs the next one.
-        let (epoch, is_empty) =
-            (run.topology.changed_for(shard.id.partition, run.bucket), transaction.calls.is_empty());
+        let epoch = run.topology.changed_for(shard.id.partition, run.bucket);
+        let is_empty = transaction.calls.is_empty();
         let leads = |leading: &&mut Leading| {
             !leading.is_paused
                 && (!is_empty || self.elections.stays(leading, epoch))
@@ -357,7 +358,8 @@ impl Leader {
         {
             return Ok(Started::Reserved(Arc::clone(&shard), left));
         }
-        let (elected_ms, before) = (leading.elected_ms, state.backlog.position());
+        let elected_ms = leading.elected_ms;
+        let before = state.backlog.position();
         let answer = match self.apply_transaction(run, &shard, state, transaction, elected_ms) {
             Ok(Ok(Outcome::Unknown)) => self.answer_unknown(state),
             Ok(Ok(outcome)) => self.answer(outcome),
@@ -404,7 +406,8 @@ impl Leader {
         elected_ms: u64,
     ) -> Result<Result<Outcome, LeaseNeeded>> {
         let Transaction { id, again, seen, calls, .. } = transaction;
-        let (writes, cancels) = (transaction.writes(), is_only(transaction, Command::Cancel));
+        let writes = transaction.writes();
+        let cancels = is_only(transaction, Command::Cancel);
         // Requests without an id are never retried.
         let identified = writes && *id != RequestId::default();
         if identified && let Some(known) = Self::recognise(state, transaction, cancels)? {
@@ -443,8 +446,8 @@ impl Leader {
         // A canceled attempt is refused if it arrives late.
         let kept = if cancels { &Outcome::Refused { index: 0, found: None } } else { &outcome };
         let kept = identified.then(|| state.outcomes.encode(id.token, kept, version));
-        let (kept, shares_write) =
-            (kept.as_deref().map(|kept| (*id, kept)), run.request.transactions.len() > 1);
+        let kept = kept.as_deref().map(|kept| (*id, kept));
+        let shares_write = run.request.transactions.len() > 1;
         if let Some((lsn, position)) =
             self.appender.write(shard.id, state, version, changes, kept, shares_write)?
         {
@@ -464,11 +467,13 @@ impl Leader {
     ) -> Result<(Outcome, WriteSet)> {
         // The clocks are read under the lock of the shard, so that no stored time is later.
         let policy = LazyCell::new(|| self.replicas.expiry_policy(elected_ms));
-        let (generation, engine) = (state.hard_state.generation, self.deps.engine());
+        let generation = state.hard_state.generation;
+        let engine = self.deps.engine();
         let mut read = |key: &[u8]| keys::read(shard.id, generation, key, engine);
         let scan =
             |from: &[u8], to: &[u8], limit| keys::scan(shard.id, generation, [from, to], limit, engine);
-        let (topology, extension) = (run.topology, &*self.deps.extension);
+        let topology = run.topology;
+        let extension = &*self.deps.extension;
         let rules = ShardRules {
             env: &self.deps.env,
             colocated: run.bucket.colocated,
@@ -583,7 +588,8 @@ impl Leader {
         };
         for Waiting { index, shard, mut settled } in waiting.drain(..) {
             if settled.try_recv().is_err() {
-                let (now, longest) = (self.deps.env.now(), self.limits.peer_timeout);
+                let now = self.deps.env.now();
+                let longest = self.limits.peer_timeout;
                 shard.state.lock().leading.take_if(|leading| is_late && leading.is_stuck(now, longest));
                 fail(index, error.clone());
             }

@@ -132,7 +132,8 @@ impl Transfers {
     /// node's disk hangs or its clock is wrong. This asks the owners without an election, which would need the
     /// disk itself.
     pub(crate) async fn replace_impaired_leaders(&self, topology: &Topology) {
-        let (me, is_unfit) = (self.deps.number, self.deps.lease.runs_out() || self.deps.has_wrong_clock());
+        let me = self.deps.number;
+        let is_unfit = self.deps.lease.runs_out() || self.deps.has_wrong_clock();
         let is_impaired = |state: &mut State| {
             state.leading.as_mut().is_some_and(|one| one.full || is_unfit && !one.followers().is_empty())
         };

@@ -65,7 +65,9 @@ pub(crate) fn start_timers(env: &Env, shard: &Arc<Shard>, leading: &mut Leading)
     if leading.lines.is_empty() || std::mem::replace(&mut leading.lines.is_ticking, true) {
         return;
     }
-    let (clock, shard, term) = (env.clone(), Arc::clone(shard), Some(leading.term));
+    let clock = env.clone();
+    let shard = Arc::clone(shard);
+    let term = Some(leading.term);
     env.spawn(async move {
         let tick = |lines: &mut Lines| {
             let next_ms = lines.tick();

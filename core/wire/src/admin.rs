@@ -37,7 +37,8 @@ mod tests {
 
     #[test]
     fn every_operation_arrives_unchanged_under_its_name() {
-        let (name, node_id) = (|| "carts".to_owned(), || "k3v9".to_owned());
+        let name = || "carts".to_owned();
+        let node_id = || "k3v9".to_owned();
         let changes = BucketChanges { w: Some(Level::Count(2)), ttl_ms: Some(0), ..BucketChanges::default() };
         for operation in [
             AdminOperation::CreateBucket(BucketSettings::eventual("carts", Replicas::Count(2))),

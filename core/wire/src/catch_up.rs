@@ -143,7 +143,9 @@ impl Progress {
     }
 
     pub(super) fn read(reader: &mut Reader) -> Result<Self> {
-        let (token, sections, diverged) = (reader.u64()?, Section::read_all(reader)?, read_keys(reader)?);
+        let token = reader.u64()?;
+        let sections = Section::read_all(reader)?;
+        let diverged = read_keys(reader)?;
         let mut progress = Self { token, sections, diverged, digest: None };
         if reader.bool()? {
             let from = reader.short_bytes(BOUND_BYTES_MAX)?;

@@ -38,7 +38,8 @@ impl Reader {
     }
 
     fn short(&self, wanted: usize) -> Error {
-        let (at, left) = (self.at, self.left());
+        let at = self.at;
+        let left = self.left();
         Error::corrupt(format!("message wants {wanted} bytes at {at}, where {left} are left"))
     }
 

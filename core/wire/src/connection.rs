@@ -208,7 +208,8 @@ impl Connection {
             }
             done = charging::counting(&self.unconfirmed, record.len() as u64, done);
         }
-        let (mut principal, mut reader) = (None, None);
+        let mut principal = None;
+        let mut reader = None;
         if origin::is_charged(request)
             && let Some(scope) = Scope::current()
         {
@@ -326,7 +327,8 @@ impl Connection {
 
     fn send(&self, kind: Kind, id: u64, head: &[u8], tail: &Bytes) -> Result<()> {
         let frame = Outgoing { version: self.version, kind, id, head, tail };
-        let (bytes, most) = (frame.byte_len(), self.limits.frame_bytes_max);
+        let bytes = frame.byte_len();
+        let most = self.limits.frame_bytes_max;
         if u32::try_from(bytes).is_ok_and(|bytes| bytes <= most) {
             return self.sender.send(frame);
         }
@@ -337,10 +339,12 @@ impl Connection {
     }
 
     async fn read(self: &Arc<Self>, mut receiver: Box<dyn FrameReceiver>, answers: &mut Answers) {
-        let (mut frames, connection) = (Vec::new(), Arc::clone(self));
+        let mut frames = Vec::new();
+        let connection = Arc::clone(self);
         receiver.ask_before_responses(Box::new(move |id, bytes| connection.admit_response(id, bytes)));
         let mut closing = pin!(self.closing.wait());
-        let (mut backoff, mut arrivals) = (READ_BACKOFF, Arrivals::default());
+        let mut backoff = READ_BACKOFF;
+        let mut arrivals = Arrivals::default();
         let mut rights = Rights::new(self.grant.clone(), self.theirs.token.clone());
         loop {
             let received = tokio::select! {
@@ -348,7 +352,8 @@ impl Connection {
                 received = self.answer_during(answers, receiver.receive(&mut frames)) => received,
                 () = &mut closing => return,
             };
-            let (mut taken, mut refused) = (0, false);
+            let mut taken = 0;
+            let mut refused = false;
             self.sender.cork();
             // If `receive` failed, handle the valid frames before the invalid one first.
             for frame in frames.drain(..) {
@@ -394,7 +399,8 @@ impl Connection {
         rights: &mut Rights,
     ) -> Result<Taken> {
         if frame.version != self.version {
-            let (found, agreed) = (frame.version, self.version);
+            let found = frame.version;
+            let agreed = self.version;
             return Err(Error::corrupt(format!("frame of version {found} where {agreed} was agreed")));
         }
         if !frame.kind.is_response() {
@@ -428,7 +434,8 @@ impl Connection {
         arrivals: &mut Arrivals,
         rights: &mut Rights,
     ) -> Result<Taken> {
-        let (id, handler) = (frame.id, self.handler.as_deref());
+        let id = frame.id;
+        let handler = self.handler.as_deref();
         if let Err(error) = rights.check_kind(frame.kind, handler) {
             self.refuse(id, error);
             if rights.gone {
@@ -437,7 +444,8 @@ impl Connection {
             }
             return Ok(Taken::Done);
         }
-        let (bytes, most) = (HEADER_BYTES + frame.body.len(), self.limits.frame_bytes_max);
+        let bytes = HEADER_BYTES + frame.body.len();
+        let most = self.limits.frame_bytes_max;
         if bytes > most as usize {
             self.refuse(
                 id,

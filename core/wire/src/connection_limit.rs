@@ -135,7 +135,8 @@ impl ConnectionLimit {
             let of_it = taken.by_address.entry(address).or_default();
             *of_it = (of_it.0 + 1, of_it.1 + 1);
         }
-        let (number, evicted) = (taken.next, CancellationToken::new());
+        let number = taken.next;
+        let evicted = CancellationToken::new();
         taken.next += 1;
         taken.open += 1;
         taken.pending.insert(number, PendingHandshake { address, evicted: evicted.clone() });
@@ -182,7 +183,8 @@ mod tests {
     fn an_address_can_only_use_its_share_of_the_connections() {
         let limits = Limits { connections_max: 10, connections_per_address_max: 4, ..Limits::default() };
         let connections = ConnectionLimit::new(limits);
-        let (one, other) = (Some(IpAddr::from([10, 0, 0, 1])), Some(IpAddr::from([10, 0, 0, 2])));
+        let one = Some(IpAddr::from([10, 0, 0, 1]));
+        let other = Some(IpAddr::from([10, 0, 0, 2]));
         let known = |address| {
             let permit = connections.take(address).unwrap();
             assert!(permit.known() && permit.known());
@@ -218,7 +220,8 @@ mod tests {
     fn a_refused_connection_evicts_no_other() {
         let limits = Limits { connections_max: 3, connections_per_address_max: 2, ..Limits::default() };
         let connections = ConnectionLimit::new(limits);
-        let (one, other) = (Some(IpAddr::from([10, 0, 0, 1])), Some(IpAddr::from([10, 0, 0, 2])));
+        let one = Some(IpAddr::from([10, 0, 0, 1]));
+        let other = Some(IpAddr::from([10, 0, 0, 2]));
         let known = [connections.take(one).unwrap(), connections.take(one).unwrap()];
         assert!(known.iter().all(ConnectionPermit::known));
         let silent = connections.take(other).unwrap();

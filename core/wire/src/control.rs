@@ -86,7 +86,7 @@ impl From<&Error> for proto::Failure {
             code: error.kind().code().to_owned(),
             message: error.to_string(),
             maybe_applied: error.maybe_applied(),
- detail: crate::failure::plain_tag(error.detail()).into(),
+            detail: crate::failure::plain_tag(error.detail()).into(),
         }
     }
 }
@@ -96,7 +96,9 @@ impl From<proto::Failure> for Error {
         let kind = ErrorKind::from_code(&failure.code).unwrap_or(ErrorKind::Internal);
         let message: String = failure.message.chars().take(1_024).collect();
         let detail = u8::try_from(failure.detail).ok().and_then(crate::failure::plain_detail);
-Error::new(kind, message).maybe_applied_if(failure.maybe_applied).with_detail(detail.unwrap_or_default())
+        Error::new(kind, message)
+            .maybe_applied_if(failure.maybe_applied)
+            .with_detail(detail.unwrap_or_default())
     }
 }
 

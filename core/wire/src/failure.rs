@@ -77,7 +77,9 @@ pub(super) fn decode(reader: &mut Reader) -> Result<Error> {
     let error = Error::new(kind, reader.text(TEXT_BYTES_MAX)?).maybe_applied_if(maybe_applied);
     Ok(match reader.u8()? {
         DETAIL_QUORUM => {
-            let (needed, received, count) = (reader.u32()?, reader.u32()?, reader.u8()?);
+            let needed = reader.u32()?;
+            let received = reader.u32()?;
+            let count = reader.u8()?;
             let mut replicas = BTreeMap::new();
             for _ in 0..count {
                 replicas.insert(reader.text(TEXT_BYTES_MAX)?, reader.text(TEXT_BYTES_MAX)?);

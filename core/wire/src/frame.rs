@@ -209,7 +209,8 @@ impl Outgoing<'_> {
         let length = u32::try_from(self.head.len() + self.tail.len()).expect("senders check the frame limit");
         let [l0, l1, l2, l3] = length.to_le_bytes();
         let [i0, i1, i2, i3, i4, i5, i6, i7] = self.id.to_le_bytes();
-        let (version, kind) = (self.version, self.kind.code());
+        let version = self.version;
+        let kind = self.kind.code();
         [0, 0, 0, 0, l0, l1, l2, l3, version, kind, 0, 0, i0, i1, i2, i3, i4, i5, i6, i7]
     }
 }

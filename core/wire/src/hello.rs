@@ -150,7 +150,8 @@ impl Hello {
             other => return Err(Error::corrupt(format!("hello of the unknown role {other}"))),
         };
         let flags = reader.u8()?;
-        let (cluster, number) = (ClusterId(reader.array()?), NodeNumber(reader.u32()?));
+        let cluster = ClusterId(reader.array()?);
+        let number = NodeNumber(reader.u32()?);
         Ok(Self {
             versions,
             role,

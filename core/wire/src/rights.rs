@@ -39,7 +39,8 @@ impl Rights {
                 let grant = handler.grant(token).inspect_err(|_| self.gone = true)?;
                 // The size of the account follows the role.
                 let _account = handler.accounts().map(|accounts| accounts.of(grant.principal()));
-                (self.grant, self.edition) = (Some(grant), edition);
+                self.grant = Some(grant);
+                self.edition = edition;
             }
         }
         self.grant.as_ref().map_or(Ok(()), |grant| grant.check_kind(kind))

@@ -72,8 +72,9 @@ pub fn serve(
     handler: Arc<dyn Handler>,
     limits: Limits,
 ) -> Serving {
-    let (serving, connections, closing) =
-        (env.clone(), ConnectionLimit::new(limits), CancellationToken::new());
+    let serving = env.clone();
+    let connections = ConnectionLimit::new(limits);
+    let closing = CancellationToken::new();
     let served = Serving { env: env.clone(), connections: connections.clone(), closing: closing.clone() };
     env.spawn(async move {
         while let Some(accepted) = closing.run_until_cancelled(listener.accept()).await {
@@ -94,7 +95,9 @@ pub fn serve(
                     continue;
                 }
             };
-            let (env, handler, closing) = (serving.clone(), Arc::clone(&handler), closing.clone());
+            let env = serving.clone();
+            let handler = Arc::clone(&handler);
+            let closing = closing.clone();
             let connections = connections.clone();
             serving.spawn(async move {
                 let greeted =

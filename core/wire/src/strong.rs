@@ -185,7 +185,9 @@ impl BatchInfo {
         let (flags, mut rest) = self.encoded.get(start..)?.split_first()?;
         let token = if flags & FLAG_TOKEN == 0 { 0 } else { rest.try_get_u64_le().ok()? };
         let (mut id, outcome) = rest.split_at_checked(REQUEST_HEAD_BYTES)?;
-        let (client, slot, number) = (id.get_u64_le(), id.get_u32_le(), id.get_u32_le());
+        let client = id.get_u64_le();
+        let slot = id.get_u32_le();
+        let number = id.get_u32_le();
         Some((RequestId { token, client, slot, number }, outcome))
     }
 
@@ -262,10 +264,13 @@ impl Update {
     pub(super) fn read(reader: &mut Reader) -> Result<Self> {
         let flags =
             read_flags(reader, FLAG_SAME_TERM | FLAG_PAGE | FLAG_LATEST | FLAG_RESERVE | FLAG_OUTCOMES)?;
-        let (shard, term) = (ShardId::read(reader)?, Term::read(reader)?);
+        let shard = ShardId::read(reader)?;
+        let term = Term::read(reader)?;
         let since_term = if flags & FLAG_SAME_TERM == 0 { Term::read(reader)? } else { term };
         let since = Position { term: since_term, version: reader.time()? };
-        let (version, committed, replicated) = (reader.time()?, reader.time()?, reader.time()?);
+        let version = reader.time()?;
+        let committed = reader.time()?;
+        let replicated = reader.time()?;
         let page = if flags & FLAG_PAGE == 0 { None } else { Some(Box::new(Page::read(reader)?)) };
         let outcome = |reader: &mut Reader| Ok((reader.u64()?, reader.long_bytes(usize::MAX)?));
         let large_outcomes = if flags & FLAG_OUTCOMES == 0 {

@@ -105,7 +105,9 @@ impl TcpTransport {
         remote: String,
         grant: Option<Grant>,
     ) -> Duplex {
-        let (env, limits, unread) = (&self.env, &self.limits, Arc::default());
+        let env = &self.env;
+        let limits = &self.limits;
+        let unread = Arc::default();
         let sender = outbox::open(env, writer, limits.peer_bytes_in_flight_max, &remote, Arc::clone(&unread));
         let receiver = Box::new(inbox::open(env, reader, limits.frame_bytes_max, &remote, unread));
         Duplex { sender, receiver, remote, grant }

@@ -123,7 +123,8 @@ fn read(path: &Path) -> Result<Grants> {
                 "sha256 of {name:?} is not a hash of 64 lower-case hexadecimal digits"
             )));
         }
-        let (id, token) = (principal_id("token", name.as_bytes()), Some(name.as_str().into()));
+        let id = principal_id("token", name.as_bytes());
+        let token = Some(name.as_str().into());
         let grant = Grant { id, token, buckets: buckets.map(Arc::new), ..Grant::of(role) };
         if grants.insert(sha256, grant).is_some() {
             return Err(fault(&format!("{name:?} is the same token as another: remove one of them")));

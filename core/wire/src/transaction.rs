@@ -201,13 +201,15 @@ impl Transaction {
 
     /// `room` is the number of commands and arguments that the request may still have.
     fn read(reader: &mut Reader, room: &mut (usize, usize)) -> Result<Self> {
-        let (partition, id) = (reader.partition()?, RequestId::read(reader)?);
+        let partition = reader.partition()?;
+        let id = RequestId::read(reader)?;
         let (flags, token) = RequestId::read_token(reader, FLAG_AGAIN | FLAG_SENDER)?;
         let sender = match flags & FLAG_SENDER {
             0 => None,
             _ => Some(Sender { node: NodeNumber(reader.u32()?), term: Term::read(reader)? }),
         };
-        let (seen, count) = (reader.time()?, read_count(reader, &mut room.0)?);
+        let seen = reader.time()?;
+        let count = read_count(reader, &mut room.0)?;
         let calls: Calls = match count {
             1 => [read_call(reader, &mut room.1)?].into(),
             _ => (0..count).map(|_| read_call(reader, &mut room.1)).collect::<Result<_>>()?,
@@ -227,7 +229,8 @@ impl Transact {
     /// Creates a batch that only the leaders answer, with replies of any size.
     #[must_use]
     pub fn new(bucket: BucketId, epoch: Epoch, timeout_ms: u32, transactions: Transactions) -> Self {
-        let (trace, reply_bytes_max) = (TraceId::default(), u32::MAX);
+        let trace = TraceId::default();
+        let reply_bytes_max = u32::MAX;
         Self { bucket, epoch, trace, stale: false, forward: false, timeout_ms, reply_bytes_max, transactions }
     }
 
@@ -254,10 +257,14 @@ impl Transact {
     }
 
     pub(super) fn read(reader: &mut Reader) -> Result<Self> {
-        let (bucket, epoch, trace) = (reader.bucket()?, reader.epoch()?, reader.trace()?);
+        let bucket = reader.bucket()?;
+        let epoch = reader.epoch()?;
+        let trace = reader.trace()?;
         let flags = read_flags(reader, FLAG_STALE | FLAG_FORWARD)?;
-        let (stale, forward) = (flags & FLAG_STALE != 0, flags & FLAG_FORWARD != 0);
-        let (timeout_ms, reply_bytes_max) = (reader.u32()?, reader.u32()?);
+        let stale = flags & FLAG_STALE != 0;
+        let forward = flags & FLAG_FORWARD != 0;
+        let timeout_ms = reader.u32()?;
+        let reply_bytes_max = reader.u32()?;
         let mut room = (CALLS_MAX, ARGUMENTS_MAX);
         let transactions =
             read_items(reader, &mut { TRANSACTIONS_MAX }, |reader| Transaction::read(reader, &mut room))?;
@@ -300,7 +307,8 @@ fn put_list<'a, T>(
 
 /// Reads the length of a list, and takes it from `room`.
 fn read_count(reader: &mut Reader, room: &mut usize) -> Result<usize> {
-    let (count, most) = (reader.u32()? as usize, reader.left().min(*room));
+    let count = reader.u32()? as usize;
+    let most = reader.left().min(*room);
     if count > most {
         return Err(Error::corrupt(format!("message has {count} items, more than {most}")));
     }
@@ -334,7 +342,8 @@ fn put_call<'a>(out: &mut Vec<u8>, call: &'a Call) -> &'a Bytes {
 fn read_call(reader: &mut Reader, room: &mut usize) -> Result<Call> {
     let code = reader.u16()?;
     let unknown = || Error::corrupt(format!("a transaction has the unknown command {code}"));
-    let (command, expiry) = (*Command::ALL.get(usize::from(code)).ok_or_else(unknown)?, read_expiry(reader)?);
+    let command = *Command::ALL.get(usize::from(code)).ok_or_else(unknown)?;
+    let expiry = read_expiry(reader)?;
     let arguments: Arguments = read_items(reader, room, |reader| reader.long_bytes(usize::MAX))?;
     Ok(Call { command, arguments, expiry })
 }

@@ -66,11 +66,13 @@ impl Access {
         if user != b"default" && grant.token.as_ref().is_none_or(|name| name.as_bytes() != user) {
             return Err(wrong());
         }
-        let (level, account) = (level(&grant, shared)?, shared.accounts().of(grant.principal()));
+        let level = level(&grant, shared)?;
+        let account = shared.accounts().of(grant.principal());
         if !Arc::ptr_eq(&account, self.account()) {
             self.charge = connect(&account)?;
         }
-        (self.level, self.buckets) = (level, buckets(&grant));
+        self.level = level;
+        self.buckets = buckets(&grant);
         self.shown = Some((token, edition));
         Ok(())
     }
@@ -85,7 +87,8 @@ impl Access {
         if *edition != now {
             let gone = |_| Reply::Error("NOAUTH the token of this connection was revoked.".to_owned());
             let grant = tokens.grant(token).map_err(gone)?;
-            (self.level, self.buckets) = (level(&grant, shared)?, buckets(&grant));
+            self.level = level(&grant, shared)?;
+            self.buckets = buckets(&grant);
             // The size of the account follows the role.
             let _account = shared.accounts().of(grant.principal());
             *edition = now;

@@ -29,9 +29,10 @@ pub(super) async fn run(
     resp3: bool,
     ends: &CancellationToken,
 ) -> Result<Option<Reply>> {
-    let (env, mut arguments) = (keyspace.env(), request.get(1..).unwrap_or_default().to_vec());
-    let (colocated, count) =
-        (keyspace.strong_rules(command.name).await?.colocated, command.keys.among(&arguments).count());
+    let env = keyspace.env();
+    let mut arguments = request.get(1..).unwrap_or_default().to_vec();
+    let colocated = keyspace.strong_rules(command.name).await?.colocated;
+    let count = command.keys.among(&arguments).count();
     let key = match shard_key(colocated, command.keys.among(&arguments)) {
         Ok(_) if count > KEYS_MAX => {
             return Ok(Some(Reply::error(format!("{} takes at most {KEYS_MAX} keys", command.name))));
@@ -41,7 +42,8 @@ pub(super) async fn run(
     };
     let mut charge = keyspace.account.input();
     charge.set(count * 8 * ITEM_BYTES)?;
-    let (places, mut deadline) = (Places::new(keyspace, count), None::<Deadline>);
+    let places = Places::new(keyspace, count);
+    let mut deadline = None::<Deadline>;
     let ended = loop {
         let attempt =
             Attempt { tickets: places.tickets().collect(), waits: !deadline.is_some_and(Deadline::passed) };

@@ -58,7 +58,8 @@ impl Input {
     /// Makes space for the next read, in which an argument may lack `missing` bytes. `parsed` is the memory of
     /// the parser. Returns false if the account has no room.
     pub(super) fn make_space(&mut self, missing: usize, parsed: usize) -> bool {
-        let (length, wanted) = (self.bytes.len(), missing.max(INPUT_BYTES / 4));
+        let length = self.bytes.len();
+        let wanted = missing.max(INPUT_BYTES / 4);
         let size = if length + wanted <= INPUT_BYTES {
             INPUT_BYTES
         } else if self.size / 4 < length + wanted
@@ -75,7 +76,8 @@ impl Input {
         if size != self.size || self.bytes.capacity() - length < wanted && !self.bytes.try_reclaim(wanted) {
             let mut bytes = BytesMut::with_capacity(size);
             bytes.extend_from_slice(&self.bytes);
-            (self.bytes, self.size) = (bytes, size);
+            self.bytes = bytes;
+            self.size = size;
         }
         true
     }
@@ -98,7 +100,8 @@ pub(super) struct Output {
 
 impl Output {
     pub(super) fn new(account: &Arc<Account>) -> Self {
-        let (full, open) = (VecDeque::new(), BytesMut::new());
+        let full = VecDeque::new();
+        let open = BytesMut::new();
         Self { full, open, charge: account.results(), length: 0, held: false, taken: 0 }
     }
 
@@ -171,7 +174,8 @@ impl Output {
             return;
         }
         let next = self.charge.account().results();
-        let (charge, open) = (std::mem::replace(&mut self.charge, next), std::mem::take(&mut self.open));
+        let charge = std::mem::replace(&mut self.charge, next);
+        let open = std::mem::take(&mut self.open);
         let size = charge.bytes() + OUTPUT_BYTES_KEPT;
         self.full.push_back(charge.attach(size, open.freeze()));
     }
@@ -192,7 +196,8 @@ impl Output {
                 Poll::Ready(0) => return Poll::Ready(Err(io::ErrorKind::WriteZero.into())),
                 Poll::Ready(sent) => {
                     next.advance(sent);
-                    (self.length, self.taken) = (self.length - sent, self.taken + sent);
+                    self.length = self.length - sent;
+                    self.taken = self.taken + sent;
                 }
                 Poll::Pending if self.length <= left => return Poll::Ready(Ok(())),
                 Poll::Pending => return Poll::Pending,

@@ -78,7 +78,9 @@ impl Subscribers {
 
     fn channels(&self, pattern: &[u8]) -> Result<Reply, Reply> {
         glob::check(pattern)?;
-        let (all, prefix, mut work) = (self.0.lock(), glob::prefix(pattern), 0);
+        let all = self.0.lock();
+        let prefix = glob::prefix(pattern);
+        let mut work = 0;
         let topics = all.range(Topic { is_pattern: false, name: Bytes::copy_from_slice(prefix) }..);
         let mut names = Vec::new();
         for (Topic { name, .. }, _) in
@@ -141,8 +143,10 @@ impl Subscriptions {
         request: &Request,
         added: &mut Vec<Topic>,
     ) -> Result<Reply, Reply> {
-        let (command, mut replies) = (argument(request, 0).to_ascii_lowercase(), Vec::new());
-        let (is_pattern, channels) = (command.starts_with(b"p"), keyspace.database(0));
+        let command = argument(request, 0).to_ascii_lowercase();
+        let mut replies = Vec::new();
+        let is_pattern = command.starts_with(b"p");
+        let channels = keyspace.database(0);
         channels.rules().await?;
         for name in request.iter().skip(1) {
             account::work(16 * (REQUEST_WORK + name.len()));
@@ -191,7 +195,8 @@ pub(super) fn subscribe<'a>(
     request: &'a Request,
 ) -> BoxFuture<'a, Reply> {
     Box::pin(async move {
-        let (Session { shared, subscriptions, .. }, mut added) = (session, Vec::new());
+        let Session { shared, subscriptions, .. } = session;
+        let mut added = Vec::new();
         subscriptions.add(shared, keyspace, request, &mut added).await.unwrap_or_else(|refusal| {
             added.iter().for_each(|topic| subscriptions.remove(topic));
             refusal
@@ -206,9 +211,10 @@ pub(super) fn unsubscribe<'a>(
     request: &'a Request,
 ) -> BoxFuture<'a, Reply> {
     Box::pin(async move {
-        let (command, subscriptions) =
-            (argument(request, 0).to_ascii_lowercase(), &mut session.subscriptions);
-        let (is_pattern, mut replies) = (command.starts_with(b"p"), Vec::new());
+        let command = argument(request, 0).to_ascii_lowercase();
+        let subscriptions = &mut session.subscriptions;
+        let is_pattern = command.starts_with(b"p");
+        let mut replies = Vec::new();
         let topics: Vec<_> = match request.len() {
             1 => {
                 subscriptions.topics.keys().filter(|topic| topic.is_pattern == is_pattern).cloned().collect()
@@ -246,7 +252,8 @@ pub(super) fn publish<'a>(
     request: &'a Request,
 ) -> BoxFuture<'a, Reply> {
     Box::pin(async move {
-        let (channel, subscribers) = (argument(request, 1), &session.shared.subscribers);
+        let channel = argument(request, 1);
+        let subscribers = &session.shared.subscribers;
         // Count first, because a subscriber may leave as soon as it has the message.
         let mut count = subscribers.of_channel(&channel) + distant(keyspace, &channel, true).await;
         let patterns = subscribers.patterns(|pattern| channel.starts_with(glob::prefix(pattern)));
@@ -268,8 +275,8 @@ pub(super) fn pubsub<'a>(
     request: &'a Request,
 ) -> BoxFuture<'a, Reply> {
     Box::pin(async move {
-        let (subcommand, subscribers) =
-            (argument(request, 1).to_ascii_lowercase(), &session.shared.subscribers);
+        let subcommand = argument(request, 1).to_ascii_lowercase();
+        let subscribers = &session.shared.subscribers;
         match (subcommand.as_slice(), request.get(2..).unwrap_or_default()) {
             (b"channels", pattern @ ([] | [_])) => subscribers
                 .channels(pattern.first().map_or(b"*", |pattern| pattern))

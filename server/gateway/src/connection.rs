@@ -164,12 +164,14 @@ impl Connection {
 
     /// Runs commands for as long as they are charged to the same account.
     async fn serve(&mut self, env: &Env, closing: &CancellationToken) -> Stop {
-        let (known, wait_max) = (self.session.is_known(), self.session.shared.room_wait_max);
+        let known = self.session.is_known();
+        let wait_max = self.session.shared.room_wait_max;
         if known && !self.permit.known() {
             // Another connection got the slot a moment ago.
             return Stop::Close;
         }
-        let (patience, mut reads_by) = (env.deadline(self.session.shared.handshake), env.deadline(wait_max));
+        let patience = env.deadline(self.session.shared.handshake);
+        let mut reads_by = env.deadline(wait_max);
         let mut room_by: Option<Deadline> = None;
         loop {
             let waits = self.begin_all().await;
@@ -246,7 +248,8 @@ impl Connection {
 
     /// Whether this connection keeps memory from the other connections of its account.
     fn reads_too_slowly(&mut self, within: Duration) -> bool {
-        let (taken, account) = (std::mem::take(&mut self.output.taken), &self.keyspace.account);
+        let taken = std::mem::take(&mut self.output.taken);
+        let account = &self.keyspace.account;
         let least = TAKEN_PER_SECOND_MIN.saturating_mul(within.as_secs().max(1));
         (taken as u64) < least && account.held() > account.bytes_max() / 2
     }
@@ -263,11 +266,13 @@ impl Connection {
     /// Notes that the client has gone. Complete commands still run, except those that have no effect besides
     /// their reply.
     fn fail(&mut self) {
-        (self.gone, self.says_more) = (true, false);
+        self.gone = true;
+        self.says_more = false;
         self.output = Output::new(&self.keyspace.account);
         self.session.ends |= !self.keyspace.account.principal().writes;
         if self.touched.iter().all(|touched| !touched.writes) {
-            (self.under_way, self.touched) = (FuturesOrdered::new(), VecDeque::new());
+            self.under_way = FuturesOrdered::new();
+            self.touched = VecDeque::new();
         }
     }
 
@@ -276,7 +281,8 @@ impl Connection {
     async fn part(mut self, env: &Env, closing: &CancellationToken) {
         let known = self.session.is_known();
         // Further input is discarded.
-        (self.input, self.parser) = (Input::new(&self.keyspace.account), Parser::default());
+        self.input = Input::new(&self.keyspace.account);
+        self.parser = Parser::default();
         (self.session.transaction, self.session.subscriptions) = Default::default();
         loop {
             let waiting = self.output.len();
@@ -314,7 +320,8 @@ impl Connection {
     /// Starts all complete commands. Returns whether some must wait until the client has read replies, or until
     /// its account has room.
     async fn begin_all(&mut self) -> bool {
-        let (mut commands, account) = (0_u64, Arc::clone(&self.keyspace.account));
+        let mut commands = 0_u64;
+        let account = Arc::clone(&self.keyspace.account);
         let known = self.session.is_known();
         self.parser.limit(if known { RequestLimits::of(&account) } else { RequestLimits::STRANGER });
         let waits = loop {
@@ -370,7 +377,9 @@ impl Connection {
     /// Parses the next requests. Runs those that can travel together, and queues their replies. Returns whether
     /// there was a complete request.
     async fn fill_queue(&mut self) -> bool {
-        let (mut calls, mut bytes, mut is_strong) = (Vec::new(), 0, None);
+        let mut calls = Vec::new();
+        let mut bytes = 0;
+        let mut is_strong = None;
         self.queue_charge = None;
         // An idle connection keeps little memory.
         self.queue.shrink_to(if self.input.bytes.is_empty() { 16 } else { BATCH.0 + 1 });
@@ -390,8 +399,8 @@ impl Connection {
             match has_company.then(|| self.batchable(&request, &mut is_strong)).flatten() {
                 Some(Run::Keys(command)) => calls.push(call_of(command, request)),
                 Some(Run::Extension(command)) => {
-                    let (key, arguments) =
-                        (command::argument(&request, 1), request.get(1..).unwrap_or_default());
+                    let key = command::argument(&request, 1);
+                    let arguments = request.get(1..).unwrap_or_default();
                     calls.push(command.call(key, arguments, self.session.has_resp3(), None));
                 }
                 _ => break Some(Queued::Request(request)),
@@ -425,7 +434,8 @@ impl Connection {
     /// Runs commands together. Queues their replies, and the commands that must run by themselves.
     async fn run_batch(&mut self, calls: Vec<Call>) {
         self.settle().await;
-        let (keyspace, writes) = (self.keyspace.clone(), calls.iter().any(Call::writes));
+        let keyspace = self.keyspace.clone();
+        let writes = calls.iter().any(Call::writes);
         let results = {
             let mut running = std::pin::pin!(keyspace.run_together(&calls));
             loop {
@@ -478,7 +488,8 @@ impl Connection {
             // These may change the session, which affects all later replies.
             Run::Now(run) => {
                 self.settle().await;
-                let (before, reply) = (self.session.database, run(&mut self.session, &request));
+                let before = self.session.database;
+                let reply = run(&mut self.session, &request);
                 if self.session.database != before {
                     self.keyspace = self.keyspace.database(self.session.database);
                 }
@@ -542,8 +553,10 @@ impl Connection {
         if self.gone {
             return;
         }
-        let (keyspace, closing) = (self.keyspace.clone(), self.session.shared.closing.clone());
-        let (ends, resp3) = (closing.child_token(), self.session.has_resp3());
+        let keyspace = self.keyspace.clone();
+        let closing = self.session.shared.closing.clone();
+        let ends = closing.child_token();
+        let resp3 = self.session.has_resp3();
         let mut running = std::pin::pin!(blocking::run(&keyspace, extension, request, resp3, &ends));
         let ended = loop {
             if !self.says_more || !self.session.allows(command) {

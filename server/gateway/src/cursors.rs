@@ -106,7 +106,8 @@ mod tests {
 
     #[tokio::test]
     async fn a_scan_can_ask_again_for_its_last_page_and_holds_two_places() {
-        let (cursors, [account, _]) = (Cursors::new(7), accounts());
+        let cursors = Cursors::new(7);
+        let [account, _] = accounts();
         let note = |key: &'static str, before| cursors.note(&account, key.into(), before, 0).unwrap();
         let first = note("a", 0);
         let second = note("b", first);
@@ -118,7 +119,8 @@ mod tests {
 
     #[tokio::test]
     async fn the_scans_of_a_client_displace_only_its_own_cursors() {
-        let (cursors, [busy, other]) = (Cursors::new(7), accounts());
+        let cursors = Cursors::new(7);
+        let [busy, other] = accounts();
         let kept = cursors.note(&other, "a".into(), 0, 0).unwrap();
         let key = Bytes::from(vec![0; 4_096]);
         let all: Vec<_> = (0..10_000).map(|_| cursors.note(&busy, key.clone(), 0, 0).unwrap()).collect();

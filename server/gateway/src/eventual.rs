@@ -98,7 +98,8 @@ fn value_for(command: Command, entry: &Entry) -> Result<Option<FoundValue>> {
 /// `InvalidArgument` if the command needs a strong bucket, `Timeout` if other clients keep writing the key,
 /// otherwise as for a read or write.
 pub(super) async fn run(bucket: &Keyspace, call: &Call, ttl_ms: Option<u64>) -> Result<Reply> {
-    let (key, value_bytes_max) = (call.key(), bucket.settings().limits.value_bytes as usize);
+    let key = call.key();
+    let value_bytes_max = bucket.settings().limits.value_bytes as usize;
     if call.command == Command::Get {
         return Ok(Reply::value(bucket.get(key.clone()).await?));
     }

@@ -355,8 +355,10 @@ impl Gateway {
     }
 
     fn accept(&self, listener: TcpListener, keyspace: Keyspace) {
-        let (shared, connections) = (Arc::clone(&self.shared), self.connections.clone());
-        let (env, closing) = (self.env.clone(), self.shared.closing.clone());
+        let shared = Arc::clone(&self.shared);
+        let connections = self.connections.clone();
+        let env = self.env.clone();
+        let closing = self.shared.closing.clone();
         self.env.spawn(async move {
             while let Some(accepted) = closing.run_until_cancelled(listener.accept()).await {
                 let (stream, peer) = match accepted {
@@ -423,7 +425,8 @@ async fn serve(
     // detection of dead clients.
     let _configured = configure(&stream);
     let local = stream.local_addr().ok().map(|address| address.ip().to_canonical());
-    let (address, peer) = (peer.ip().to_canonical(), peer.to_string());
+    let address = peer.ip().to_canonical();
+    let peer = peer.to_string();
     let (mut stream, certified) = match &shared.secure {
         // Without tokens and TLS, every client may read and write.
         None if shared.tokens.is_none() => {

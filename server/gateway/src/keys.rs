@@ -89,7 +89,9 @@ pub(super) fn copy<'a>(
         None => Reply::Null,
     };
     let copy = async move {
-        let (mut database, mut replaces, mut options) = (session.database, None, request.iter().skip(3));
+        let mut database = session.database;
+        let mut replaces = None;
+        let mut options = request.iter().skip(3);
         while let Some(option) = options.next() {
             if option.eq_ignore_ascii_case(b"REPLACE") {
                 replaces = Some(option.clone());
@@ -101,7 +103,8 @@ pub(super) fn copy<'a>(
         let words = |name: &'static str, keys: [Bytes; 2]| {
             [name.into()].into_iter().chain(keys).chain(replaces).collect()
         };
-        let (source, target) = (argument(request, 1), argument(request, 2));
+        let source = argument(request, 1);
+        let target = argument(request, 2);
         if database == session.database {
             return Ok(run(keyspace, words("copy", [source, target])).await);
         } else if !session.may_use(database) {
@@ -128,8 +131,12 @@ async fn run(bucket: &Keyspace, call: Call) -> Result<Reply> {
 
 /// Runs a command on keys that may lie on different nodes, for each by itself. Combines the replies.
 async fn run_for_each_key(bucket: &Keyspace, call: &Call) -> Result<Reply> {
-    let (mut all, is_strong) = (call.for_each_key(), bucket.rules().await?.kind == Kind::Strong);
-    let (mut values, mut bytes, mut count, mut changed) = (Vec::new(), 0, 0, false);
+    let mut all = call.for_each_key();
+    let is_strong = bucket.rules().await?.kind == Kind::Strong;
+    let mut values = Vec::new();
+    let mut bytes = 0;
+    let mut count = 0;
+    let mut changed = false;
     loop {
         let mut calls: Vec<_> = all.by_ref().take(CHUNK_KEYS).collect();
         let concurrency = match call.command {
@@ -157,8 +164,8 @@ async fn run_for_each_key(bucket: &Keyspace, call: &Call) -> Result<Reply> {
                 None => run(bucket, call).await,
             }
         };
-        let (mut replies, mut failure) =
-            (stream::iter(calls.into_iter().zip(done)).map(finish).buffered(concurrency), None);
+        let mut replies = stream::iter(calls.into_iter().zip(done)).map(finish).buffered(concurrency);
+        let mut failure = None;
         while let Some(reply) = replies.next().await {
             changed |= has_effect(&reply);
             match reply {
@@ -194,7 +201,8 @@ pub(super) fn dbsize(bucket: &Keyspace, _: &Request) -> Running {
     let bucket = bucket.clone();
     Running::work(async move {
         bucket.rules().await?;
-        let (mut scan, mut count) = (bucket.scan(ScanOptions::default()).with_collections(), 0);
+        let mut scan = bucket.scan(ScanOptions::default()).with_collections();
+        let mut count = 0;
         while scan.next().await?.is_some() {
             count += 1 + std::iter::from_fn(|| scan.buffered()).count();
             account::turn().await;

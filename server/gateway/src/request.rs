@@ -34,7 +34,8 @@ impl RequestLimits {
     /// Limits with which a request and its input fit into an account.
     #[must_use]
     pub fn of(account: &Account) -> Self {
-        let (most, all) = (Self::default(), account.bytes_max());
+        let most = Self::default();
+        let all = account.bytes_max();
         Self { arguments: most.arguments.min(all >> 10), bytes: most.bytes.min(all / 4), ..most }
     }
 }
@@ -174,7 +175,8 @@ impl Parser {
             None => Ok(false),
             Some(b"\r\n") => {
                 self.spans.push((self.at, end));
-                (self.at, self.length) = (end + 2, None);
+                self.at = end + 2;
+                self.length = None;
                 Ok(true)
             }
             Some(_) => malformed("a bulk string is longer than its length"),
@@ -190,7 +192,8 @@ impl Parser {
             return if self.searched > LINE_BYTES_MAX { malformed(too_long) } else { Ok(None) };
         };
         let line = input.get(self.at..from + end).unwrap_or_default();
-        (self.at, self.searched) = (from + end + 1, 0);
+        self.at = from + end + 1;
+        self.searched = 0;
         if line.len() > LINE_BYTES_MAX {
             return malformed(too_long);
         }

@@ -75,7 +75,9 @@ pub(super) fn scan(keyspace: &Keyspace, request: &Request) -> Running {
         keyspace.rules().await?;
         let options = ScanOptions { prefix, start, limit: Some(wanted.count), ..ScanOptions::default() };
         let mut scan = keyspace.scan(options).with_collections();
-        let (mut keys, mut last, mut seen) = (Vec::new(), Bytes::new(), 0);
+        let mut keys = Vec::new();
+        let mut last = Bytes::new();
+        let mut seen = 0;
         let mut charge = keyspace.account.results();
         while charge.bytes() < PAGE_BYTES_MAX
             && let Some(item) = scan.next().await?
@@ -93,7 +95,8 @@ pub(super) fn scan(keyspace: &Keyspace, request: &Request) -> Running {
                 keys.push(Reply::Bulk(last.clone()));
             }
         }
-        let (bytes, now_ms) = (charge.bytes(), keyspace.unix_ms());
+        let bytes = charge.bytes();
+        let now_ms = keyspace.unix_ms();
         let ended = seen < wanted.count && bytes < PAGE_BYTES_MAX;
         let next = if ended { 0 } else { keyspace.cursors.note(&keyspace.account, last, cursor, now_ms)? };
         Ok(Reply::Array(vec![Reply::Bulk(charge.attach(bytes, next.to_string().into())), Reply::Array(keys)]))
@@ -101,7 +104,8 @@ pub(super) fn scan(keyspace: &Keyspace, request: &Request) -> Running {
 }
 
 pub(super) fn keys(keyspace: &Keyspace, request: &Request) -> Running {
-    let (keyspace, pattern) = (keyspace.clone(), argument(request, 1));
+    let keyspace = keyspace.clone();
+    let pattern = argument(request, 1);
     if let Err(refusal) = glob::check(&pattern) {
         return Running::ended(refusal);
     }
@@ -109,7 +113,8 @@ pub(super) fn keys(keyspace: &Keyspace, request: &Request) -> Running {
         keyspace.rules().await?;
         let prefix = Bytes::copy_from_slice(glob::prefix(&pattern));
         let mut scan = keyspace.scan(ScanOptions { prefix, ..ScanOptions::default() }).with_collections();
-        let (mut keys, mut charge) = (Vec::new(), keyspace.account.results());
+        let mut keys = Vec::new();
+        let mut charge = keyspace.account.results();
         // Copy each key, because it shares its memory with a whole page of values.
         while let Some(key) = scan.next().await?.map(|item| Bytes::copy_from_slice(&item.key)) {
             account::turn().await;

@@ -129,7 +129,8 @@ pub(super) async fn prepare(session: &Session, keyspace: &Keyspace, request: &Re
 /// # Errors
 /// The error reply if the script is unknown or invalid.
 pub(super) fn call(session: &Session, request: &Request, key: Bytes) -> Result<Call, Reply> {
-    let (name, scripts) = (argument(request, 0).to_ascii_lowercase(), &session.shared.scripts);
+    let name = argument(request, 0).to_ascii_lowercase();
+    let scripts = &session.shared.scripts;
     let mut arguments = request.get(1..).unwrap_or_default().to_vec();
     let unknown = || Reply::Error("NOSCRIPT No matching script. Please use EVAL.".to_owned());
     match arguments.first_mut() {

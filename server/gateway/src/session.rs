@@ -64,7 +64,9 @@ impl Session {
         local: Option<IpAddr>,
         certified: Certified,
     ) -> Result<Self, Reply> {
-        let (access, version, name) = (Access::first(&shared, certified)?, Version::default(), Bytes::new());
+        let access = Access::first(&shared, certified)?;
+        let version = Version::default();
+        let name = Bytes::new();
         let session = Self {
             shared,
             version,
@@ -85,7 +87,8 @@ impl Session {
 
     /// Updates the line of this connection in `CLIENT LIST`, and returns it.
     fn describe(&self) -> String {
-        let (name, version) = (String::from_utf8_lossy(&self.name), 2 + u8::from(self.has_resp3()));
+        let name = String::from_utf8_lossy(&self.name);
+        let version = 2 + u8::from(self.has_resp3());
         let line =
             format!("id={} addr={} name={name} db={} resp={version}\n", self.id, self.peer, self.database);
         self.shared.descriptions.lock().insert(self.id, (self.account().principal().id, line.clone()));
@@ -233,7 +236,8 @@ impl Session {
     }
 
     pub(super) fn reset(&mut self, _: &Request) -> Reply {
-        (self.version, self.name) = (Version::default(), Bytes::new());
+        self.version = Version::default();
+        self.name = Bytes::new();
         (self.transaction, self.database, self.subscriptions) = Default::default();
         // A stranger keeps its account, and with it the time limit for authentication.
         if self.is_known() {
@@ -361,7 +365,8 @@ impl Session {
             (b"setinfo", [_, _]) => Reply::Ok,
             (b"info", []) => Reply::Text(self.describe()),
             (b"list", []) => {
-                let (all, own) = (self.shared.descriptions.lock(), self.account().principal().id);
+                let all = self.shared.descriptions.lock();
+                let own = self.account().principal().id;
                 self.account().work(all.len() * 16);
                 Reply::Text(
                     all.values().filter(|(client, _)| *client == own).map(|(_, line)| &**line).collect(),

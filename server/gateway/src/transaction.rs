@@ -192,7 +192,8 @@ pub(super) fn discard(session: &mut Session, _: &Request) -> Reply {
 }
 
 pub(super) fn unwatch(session: &mut Session, _: &Request) -> Reply {
-    (session.transaction.watched, session.transaction.charges) = (BTreeMap::new(), Vec::new());
+    session.transaction.watched = BTreeMap::new();
+    session.transaction.charges = Vec::new();
     Reply::Ok
 }
 
@@ -246,8 +247,8 @@ async fn run_queue(session: &mut Session, keyspace: &Keyspace) -> Result<Reply> 
     let Some(queue) = session.transaction.queue.take() else {
         return Ok(Reply::error("EXEC without MULTI"));
     };
-    let (watched, _charges) =
-        (take(&mut session.transaction.watched), take(&mut session.transaction.charges));
+    let watched = take(&mut session.transaction.watched);
+    let _charges = take(&mut session.transaction.charges);
     if queue.state != State::Open {
         return Ok(Reply::Error(ABORTED.to_owned()));
     }
@@ -263,7 +264,8 @@ async fn run_queue(session: &mut Session, keyspace: &Keyspace) -> Result<Reply> 
     account::work(queue.bytes);
     let mut calls: Vec<_> = watched.into_iter().map(|(key, expected)| Call::check(key, expected)).collect();
     // For each command that has a call, whether the leader gets it.
-    let (checked, mut sent) = (calls.len(), Vec::with_capacity(queue.calls.len()));
+    let checked = calls.len();
+    let mut sent = Vec::with_capacity(queue.calls.len());
     for queued in &queue.calls {
         account::turn().await;
         scripts::prepare(session, keyspace, &queued.request).await?;
@@ -275,7 +277,8 @@ async fn run_queue(session: &mut Session, keyspace: &Keyspace) -> Result<Reply> 
         Err(error) if error.kind() == ErrorKind::ConditionFailed => return Ok(Reply::NullArray),
         done => done?.into_iter().skip(checked),
     };
-    let (mut replies, mut charge) = (Vec::with_capacity(queue.calls.len()), keyspace.account.results());
+    let mut replies = Vec::with_capacity(queue.calls.len());
+    let mut charge = keyspace.account.results();
     for (Queued { command, request }, sent) in queue.calls.iter().zip(sent) {
         let reply = match (sent, command.run) {
             (Some(Ok(())), Run::Script) => {
@@ -293,7 +296,8 @@ async fn run_queue(session: &mut Session, keyspace: &Keyspace) -> Result<Reply> 
         };
         account::turn().await;
         account::work(REQUEST_WORK + reply.byte_len());
-        let (bytes, most) = (charge.bytes() + reply.byte_len(), keyspace.reply_bytes_max());
+        let bytes = charge.bytes() + reply.byte_len();
+        let most = keyspace.reply_bytes_max();
         let too_large =
             || Error::invalid(format!("the values of the transaction have more than {most} bytes together"));
         replies.push(match if bytes > most { Err(too_large()) } else { charge.set(bytes) } {

@@ -94,9 +94,7 @@ pub(super) async fn leave(client: Client, out: Output, leave: Leave) -> Outcome 
             if !status.members.iter().any(|member| member.id == id) {
                 return done(out, "leave", "this node is not a member");
             }
-            client.driver()
-                .refresh(client.env().deadline(Settings::default().timeout()))
-                .await?;
+            client.driver().refresh(client.env().deadline(Settings::default().timeout())).await?;
             let may_be_permanent = match client.topology() {
                 Some(topology) => topology.member_with_id(&id).is_some_and(|member| !member.ephemeral),
                 None => true,

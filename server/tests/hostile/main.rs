@@ -112,7 +112,9 @@ impl Target {
         settings.timeouts.connect_ms = 60_000;
         settings.timeouts.peer_ms = 60_000;
         let transport = TcpTransport::new(&env, Limits::of(&settings)).secured_by(&tls).unwrap();
-        let honest = Client::connect_with(options, settings, env.clone(), std::sync::Arc::new(transport)).await.unwrap();
+        let honest = Client::connect_with(options, settings, env.clone(), std::sync::Arc::new(transport))
+            .await
+            .unwrap();
         let eventual = BucketSettings::eventual("eventual", Replicas::Count(3));
         honest.create_bucket(BucketSettings { resolver: Resolver::Siblings, ..eventual }).await.unwrap();
         for key in SIBLING_KEYS {

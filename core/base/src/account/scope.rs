@@ -124,7 +124,9 @@ impl Scope {
     where
         F: Future<Output = Result<T>>,
     {
-        let (account, mut first, mut until) = (&self.account, None, None);
+        let account = &self.account;
+        let mut first = None;
+        let mut until = None;
         loop {
             if account.is_turn_over() {
                 account.turn().await;

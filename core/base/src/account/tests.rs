@@ -18,8 +18,10 @@ fn accounts() -> (Env, Arc<Accounts>) {
 #[tokio::test]
 async fn a_client_uses_up_its_own_account_and_no_other() {
     let (_, accounts) = accounts();
-    let (one, other) = (accounts.of(READER), accounts.of(Principal { id: 2, ..READER }));
-    let (mut input, mut results) = (one.input(), accounts.of(READER).results());
+    let one = accounts.of(READER);
+    let other = accounts.of(Principal { id: 2, ..READER });
+    let mut input = one.input();
+    let mut results = accounts.of(READER).results();
     input.set(18 * MIB).unwrap();
     assert_eq!(input.set(20 * MIB).unwrap_err().kind(), ErrorKind::Overloaded, "input gets half");
     results.set(19 * MIB).unwrap();
@@ -108,7 +110,8 @@ async fn further_reads_of_the_disk_are_charged() {
 #[tokio::test]
 async fn a_full_account_reads_the_disk_on_one_thread_at_a_time() {
     let (_, accounts) = accounts();
-    let (account, reading) = (accounts.of(READER), AtomicUsize::new(0));
+    let account = accounts.of(READER);
+    let reading = AtomicUsize::new(0);
     let mut unread = account.results();
     unread.force(30 * MIB);
     let read = || {
@@ -125,7 +128,8 @@ async fn a_full_account_reads_the_disk_on_one_thread_at_a_time() {
 #[tokio::test]
 async fn many_tasks_of_a_client_get_one_turn_together() {
     let (env, accounts) = accounts();
-    let (account, done) = (accounts.of(READER), Arc::new(AtomicUsize::new(0)));
+    let account = accounts.of(READER);
+    let done = Arc::new(AtomicUsize::new(0));
     for _ in 0..100 {
         let done = Arc::clone(&done);
         env.spawn(Scope::new(Arc::clone(&account)).run(async move {

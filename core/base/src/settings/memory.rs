@@ -56,7 +56,8 @@ impl Settings {
         let all = if self.memory_bytes == 0 { USUAL_BYTES } else { self.memory_bytes };
         let work = if self.path.is_some() { all } else { all.min(USUAL_BYTES) };
         // Three sixteenths are left for the outcomes, the state of shards, messages and compactions.
-        let (sixteenth, storage) = (work / 16, &self.storage);
+        let sixteenth = work / 16;
+        let storage = &self.storage;
         MemoryShares {
             block_cache: if storage.block_cache_bytes == 0 {
                 2 * sixteenth
@@ -168,7 +169,8 @@ mod tests {
         for memory_bytes in [256 * MIB, 512 * MIB, 100 << 30] {
             let shares = |path| Settings { path, memory_bytes, ..Settings::default() }.memory();
             let work = |one: MemoryShares| one.accounts + one.hints + one.outcomes + one.peer;
-            let (disk, none) = (shares(Some("data".into())), shares(None));
+            let disk = shares(Some("data".into()));
+            let none = shares(None);
             assert!(work(disk) + disk.block_cache + 4 * disk.memtable < memory_bytes);
             assert!(work(none) + none.data < memory_bytes);
         }

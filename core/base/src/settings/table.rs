@@ -83,8 +83,10 @@ impl Setting {
 
     /// Returns an error message if the value is out of range.
     pub(super) fn fault(&self) -> Option<String> {
-        let (value, range) = (self.value.as_u64()?, self.range.as_ref()?);
-        let (least, most) = (range.start(), range.end());
+        let value = self.value.as_u64()?;
+        let range = self.range.as_ref()?;
+        let least = range.start();
+        let most = range.end();
         (!range.contains(&value)).then(|| format!("{}={value} is not between {least} and {most}", self.name))
     }
 }

@@ -410,7 +410,7 @@ impl HandoffScheduler {
             // majority.
             let most = if bucket.earlier.is_empty() { owners.len() } else { majority(owners.len()) };
             let data_centres: Vec<_> = owners.iter().map(|owner| topology.data_centre_of(*owner)).collect();
-let acked_by = write_quorum(bucket.w, &data_centres).min(most);
+            let acked_by = write_quorum(bucket.w, &data_centres).min(most);
             sound > owners.len() - acked_by || others().all(met_or_lost)
         };
         let enough = eventual(&topology).all(|bucket| {

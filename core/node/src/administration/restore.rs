@@ -71,7 +71,7 @@ pub(super) async fn restore(
     // Open all backups before anything is created here. Unreadable data or a full disk then
     // fails the restore early.
     let opened = backups.iter().map(|backup| open_backup(core, backup)).collect::<Result<Vec<_>>>()?;
-    let engines: Vec<&dyn Engine> = opened.iter().map(|one| &one.engine as &dyn Engine).collect();
+    let engines: Vec<&dyn Engine> = opened.iter().map(|backup| &backup.engine as &dyn Engine).collect();
     check_strong(&engines)?;
     let notes = notes(&backups, &newest.topology, core.settings.limits.record_age_ms);
     let mut restored = Restored { notes, ..Restored::default() };
@@ -85,7 +85,6 @@ pub(super) async fn restore(
         core.agreement.propose(&TopologyChange::Seal, deadline).await?;
     }
     load(core, &opened, &buckets, &mut restored, on_progress).await?;
-    let engines: Vec<&dyn Engine> = opened.iter().map(|backup| &backup.engine as &dyn Engine).collect();
     Box::pin(load_strong(core, &engines, &newest.topology, &buckets, &mut restored, on_progress)).await?;
     let engine = &core.engine;
     let barrier = engine.apply(Batch::new())?;

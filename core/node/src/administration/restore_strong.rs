@@ -29,7 +29,7 @@ struct LatestReplica<'a> {
 
 /// Refuses backups that have some shard only from a node that was catching up.
 pub(super) fn check_strong(engines: &[&dyn Engine]) -> Result<()> {
-    if latest(engines)?.values().any(|(_, shard, _)| shard.is_partial) {
+    if latest(engines)?.values().any(|replica| replica.shard.is_partial) {
         return Err(Error::invalid(
             "a node was catching up during its backup, which may contain half a transaction: add the backup of \
             another node",
@@ -112,7 +112,8 @@ fn latest<'a>(engines: &[&'a dyn Engine]) -> Result<BTreeMap<ShardId, LatestRepl
             let known =
                 latest.entry(shard.id).or_insert(LatestReplica { engine: *engine, shard, backups: 0 });
             known.backups += 1;
-            if shard.position > known.shard.position {
+            // A partial replica has no position, but more than an empty one.
+if (shard.position, shard.is_partial) > (known.shard.position, known.shard.is_partial) {
                 known.engine = *engine;
                 known.shard = shard;
             }

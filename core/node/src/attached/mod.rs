@@ -87,7 +87,7 @@ impl Attached {
             let core = AttachedCore::new(settings, env, open).map_err(|error| error.during("open"))?;
             core.enter().await.map_err(|error| error.during("open"))?;
             let target = Target::Changing(Arc::clone(&core) as _);
-let driver = Driver::new(core.env.clone(), core.settings.clone(), target);
+            let driver = Driver::new(core.env.clone(), core.settings.clone(), target);
             Ok(Self { store: Store::over(driver, Defaults::default()), core })
         })
     }
@@ -338,8 +338,7 @@ impl AttachedCore {
     }
 
     async fn client_answers(&self) -> bool {
-        let answered =
-            self.client.driver().status(self.env.deadline(PROBE_TIMEOUT)).await.is_ok();
+        let answered = self.client.driver().status(self.env.deadline(PROBE_TIMEOUT)).await.is_ok();
         if answered {
             // Without a cluster, the node has no topology yet. `ready` waits for it.
             let _met = self.meet(self.env.deadline(PROBE_TIMEOUT)).await;

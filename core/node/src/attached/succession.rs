@@ -24,7 +24,12 @@ impl Succession for AttachedCore {
         }
     }
 
-    fn await_successor(&self, nonce: Option<u64>, error: Error, deadline: Deadline) -> BoxFuture<'_, Result<()>> {
+    fn await_successor(
+        &self,
+        nonce: Option<u64>,
+        error: Error,
+        deadline: Deadline,
+    ) -> BoxFuture<'_, Result<()>> {
         Box::pin(async move {
             self.check_open()?;
             if let Some(node) = self.node.get() {

@@ -133,7 +133,9 @@ impl Departures {
     /// Proposes to leave, as often as necessary. Returns once there is nobody to take the data.
     async fn leave_while_another_stays(&self, me: NodeNumber) -> Result<()> {
         let window = self.env.deadline(CLOSING_WINDOW);
-        let (mut closing, mut staying, mut silence) = (BTreeSet::new(), None, None);
+        let mut closing = BTreeSet::new();
+        let mut staying = None;
+        let mut silence = None;
         loop {
             let topology = self.topology.current().ok_or_else(no_cluster)?;
             let others = topology.staying_members().into_iter().map(|member| member.number);

@@ -66,7 +66,8 @@ impl Incarnations {
                 ));
             }
         };
-        let (current, disk) = (Watched::new(core), Mutex::new(disk));
+        let current = Watched::new(core);
+        let disk = Mutex::new(disk);
         let (socket, turn, closed) = Default::default();
         let incarnations = Arc::new(Self { host, current, disk, socket, turn, closed });
         if incarnations.host.settings.ephemeral {
@@ -127,7 +128,8 @@ impl Incarnations {
         let listener = host.listen_again().await?;
         // The seeds may be out of date, and the node that created the cluster has none.
         let mut settings = host.settings.clone();
-        (settings.create, settings.replace) = (false, None);
+        settings.create = false;
+        settings.replace = None;
         let (engine, incarnation) = if before.incarnation == Incarnation::Applicant {
             settings.seeds.clone_from(&before.settings.seeds);
             if !*is_erased {
@@ -194,7 +196,12 @@ impl Succession for Incarnations {
         Some(self.current.look(|core| core.identity.nonce))
     }
 
-    fn await_successor(&self, nonce: Option<u64>, error: Error, deadline: Deadline) -> BoxFuture<'_, Result<()>> {
+    fn await_successor(
+        &self,
+        nonce: Option<u64>,
+        error: Error,
+        deadline: Deadline,
+    ) -> BoxFuture<'_, Result<()>> {
         Box::pin(async move {
             let mut core = self.current();
             if nonce == Some(core.identity.nonce) && !self.is_replaced(&core) {

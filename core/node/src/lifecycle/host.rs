@@ -44,7 +44,8 @@ impl Host {
         let clock = TrustedClock::new(&env);
         // Without a port there are never peers to compare the clock with.
         let env = if settings.listen.is_some() { env.with_wall(Arc::clone(&clock) as _) } else { env };
-        let (mut listener, mut address) = (None, None);
+        let mut listener = None;
+        let mut address = None;
         if let Some(listen) = &settings.listen {
             let bound = listener.insert(transport.listen(listen).await?).address();
             if settings.advertise.is_none() {
@@ -63,8 +64,8 @@ impl Host {
             };
         }
         let address = Arc::new(address.map_or_else(OnceLock::new, OnceLock::from));
-        let (accounts, bound) =
-            (Accounts::new(&env, &settings), listener.as_ref().map(|port| port.address()));
+        let accounts = Accounts::new(&env, &settings);
+        let bound = listener.as_ref().map(|port| port.address());
         Ok((Self { env, settings, transport, clock, accounts, address, bound }, listener))
     }
 

@@ -15,8 +15,8 @@ use crate::ephemeral::{Arrival, Departures, Incarnation, Incarnations};
 use crate::health::{Health, Latencies, NodeClock, ProblemMonitor};
 use crate::requests::Service;
 use crate::topology::{
-    AcceptorState, Activate, Agreement, Gossip, Handshakes, Joining, Moves, NodeTopology,
-    Paxos, Routing, first_topology, founders, is_ephemeral, member,
+    AcceptorState, Activate, Agreement, Gossip, Handshakes, Joining, Moves, NodeTopology, Paxos, Routing,
+    first_topology, founders, is_ephemeral, member,
 };
 use crate::{Node, NodeCore, NodeParts};
 use ringkeep_base::AccessLevel;
@@ -33,7 +33,7 @@ use ringkeep_membership::chain::TopologyChange;
 use ringkeep_peers::{Check, Introduce, Peers, Pool, Router, TopologySource};
 use ringkeep_ring::{Departure, Location, Topology};
 use ringkeep_storage::{DiskEngine, DiskSettings, Engine, MemoryDisk, MemoryEngine};
-use ringkeep_store::{Driver, Target, Defaults, Store};
+use ringkeep_store::{Defaults, Driver, Store, Target};
 use ringkeep_wire::{Hello, Listener, Role, TcpTransport, Tokens, Transport, serve};
 
 /// How often to check for problems.
@@ -140,7 +140,8 @@ struct Loaded {
 
 async fn load(host: &Host, env: Env, engine: &Arc<dyn Engine>, incarnation: Incarnation) -> Result<Loaded> {
     let issued = Lease::load(engine.as_ref())?;
-    let (settings, trusted) = (&host.settings, Arc::clone(&host.clock));
+    let settings = &host.settings;
+    let trusted = Arc::clone(&host.clock);
     let has_peers = settings.listen.is_some();
     let hlc = Arc::new(Hlc::above(issued));
     hlc.absorb(issued, env.reading());
@@ -152,7 +153,8 @@ async fn load(host: &Host, env: Env, engine: &Arc<dyn Engine>, incarnation: Inca
     let events = Arc::<Events>::default();
     let topology = NodeTopology::stored(engine.as_ref(), crate::features::capabilities(&env))?;
     let rejections = Arc::new(Rejections::new(env.clone(), Arc::clone(&events)));
-    let (reports, skew_ms_max) = (Arc::clone(&rejections), settings.limits.clock_skew_ms);
+    let reports = Arc::clone(&rejections);
+    let skew_ms_max = settings.limits.clock_skew_ms;
     let previous = Some(issued).filter(|_| has_peers && topology.is_some());
     let clock =
         Arc::new(NodeClock::new(env.clone(), Arc::clone(&hlc), trusted, reports, skew_ms_max, previous));
@@ -204,7 +206,8 @@ fn compose(
     let gossip = Gossip::new(&context, &topology, &gate, &handshakes, &problems);
     let throttle = Arc::new(Throttle::new(context.env.clone()));
     context.engine.set_throttle(Arc::clone(&throttle));
-    let (settings, rejections) = (Arc::clone(&context.settings), Arc::clone(&context.rejections));
+    let settings = Arc::clone(&context.settings);
+    let rejections = Arc::clone(&context.rejections);
     let checks =
         Arc::new(RequestChecks::new(settings, Arc::clone(&topology) as _, rejections, Arc::clone(&throttle)));
     let slow = Duration::from_millis(context.settings.slow_log_ms);
@@ -302,12 +305,10 @@ fn reach(weak: &Weak<NodeCore>, settings: &Settings, env: &Env, transport: Arc<d
             core.gossip.observe(node, observation);
             // A member rejected this node: it is no longer a member, or another process has its identity.
             match error {
-                Some(error) if error.kind() == ErrorKind::Locked => {
-                    match error.detail() {
-                        Detail::FormerMember => core.gate.depart(error),
-                        _ => core.gate.fence(error),
-                    }
-                }
+                Some(error) if error.kind() == ErrorKind::Locked => match error.detail() {
+                    Detail::FormerMember => core.gate.depart(error),
+                    _ => core.gate.fence(error),
+                },
                 // A node of another cluster answered at this member's address.
                 Some(error) if matches!(error.detail(), Detail::ForeignCluster) => {
                     let address = core.peers.address(node).map(|address| address.to_string());
@@ -386,7 +387,8 @@ impl NodeCore {
         // Set only once: activations run one at a time.
         let _first = self.serving.set(serving);
         self.gate.open();
-        let (id, ephemeral) = (&member.id, is_ephemeral(&self.settings));
+        let id = &member.id;
+        let ephemeral = is_ephemeral(&self.settings);
         let capabilities = crate::features::capabilities(&self.env);
         if member.capabilities != capabilities {
             self.env.spawn(Arc::clone(&self.joining).tell(TopologyChange::Upgrade(id.clone(), capabilities)));

@@ -43,7 +43,8 @@ impl NodeCore {
                 self.sessions.follow(bucket, session, revision, &topics).map(|()| FeedPage::default())
             }
             FeedAction::Poll { session, wait_ms } => {
-                let (topologies, before) = (self.topology.watched(), self.newest_epoch());
+                let topologies = self.topology.watched();
+                let before = self.newest_epoch();
                 // Subscribers must learn of a new member at once.
                 let is_newer = |topology: &Topology| topology.epoch > before;
                 let changed = topologies.wait(|now| now.as_deref().is_some_and(is_newer).then_some(()));

@@ -113,8 +113,8 @@ impl NodeCore {
         });
         let r = u32::try_from(majority(owners.unwrap_or_default())).unwrap_or(u32::MAX);
         let read = async {
-            let (topology, get) =
-                (topology.ok_or_else(no_cluster)?, [Command::GetLatest.call([request.key.clone()])]);
+            let topology = topology.ok_or_else(no_cluster)?;
+            let get = [Command::GetLatest.call([request.key.clone()])];
             let get = TransactRequest::on_keys(&topology, request.bucket, get, deadline, TraceId::default());
             self.transact_anywhere(&get).await?.only()
         };

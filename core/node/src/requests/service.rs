@@ -134,7 +134,8 @@ pub(super) fn closed() -> Error {
 impl NodeCore {
     async fn answer(self: &Arc<Self>, request: Request, peer: &Arc<Connection>) -> Result<Response> {
         // A node that connected before it joined keeps the role of a joining node on that connection.
-        let (hello, from_member) = (peer.hello(), peer.hello().role != Role::Client);
+        let hello = peer.hello();
+        let from_member = peer.hello().role != Role::Client;
         if self.gate.is_closed() {
             return Err(closed());
         }
@@ -151,7 +152,8 @@ impl NodeCore {
             Request::Fetch { route, key, full } => {
                 self.topology.catch_up(route.epoch).await;
                 self.handshakes.check_asker(hello)?;
-                let (replicas, deadline) = (self.replicas()?, self.env.deadline(self.settings.timeout()));
+                let replicas = self.replicas()?;
+                let deadline = self.env.deadline(self.settings.timeout());
                 account::attempt(deadline, || replicas.fetch(route, &key, full)).await
             }
             Request::Ingest(batch) => {
@@ -169,7 +171,8 @@ impl NodeCore {
             Request::Page(page) => {
                 self.topology.catch_up(page.epoch).await;
                 self.handshakes.check_asker(hello)?;
-                let (replicas, deadline) = (self.replicas()?, self.env.deadline(self.settings.timeout()));
+                let replicas = self.replicas()?;
+                let deadline = self.env.deadline(self.settings.timeout());
                 Box::pin(account::attempt(deadline, || replicas.page(page.clone()))).await
             }
             Request::Collect(collect) => {
@@ -217,7 +220,8 @@ pub(super) fn scan_response(topology: &Topology, bucket: BucketId, page: Scanned
         Scanned::Eventual(page) => page,
         Scanned::Strong(listed) => return Ok(Response::Listed(listed.truncated(PAGE_BYTES_MAX as usize))),
     };
-    let (mut bytes, mut more) = (0, page.more);
+    let mut bytes = 0;
+    let mut more = page.more;
     let mut items = Vec::with_capacity(page.items.len());
     for (key, record) in page.items {
         let length = encoding::encoded_len(&record);

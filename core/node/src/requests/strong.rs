@@ -151,7 +151,8 @@ impl NodeCore {
         if !(bucket.local_reads || has_one_owner(topology, bucket)) || Scope::current().is_some() {
             return None;
         }
-        let (_guard, began) = (self.gate.enter().ok()?, self.env.now());
+        let _guard = self.gate.enter().ok()?;
+        let began = self.env.now();
         let shard = ShardId { partition: topology.partition_of(bucket.id, key), bucket: bucket.id };
         let strong = &self.serving().ok()?.strong;
         let found = match has_one_owner(topology, bucket) {
@@ -254,7 +255,8 @@ impl NodeCore {
                 Box::pin(self.serving()?.strong.elections.vote(&ballot)).await.map(Response::Vote)
             }
             Request::Lease(request) => {
-                let (holder, strong) = (self.handshakes.speaker(hello), &self.serving()?.strong);
+                let holder = self.handshakes.speaker(hello);
+                let strong = &self.serving()?.strong;
                 self.handshakes.check_sender(from_member, holder)?;
                 Ok(Response::Leased(
                     holder.map(|node| strong.local_reads.answer_lease(node, &request)).unwrap_or_default(),
@@ -286,7 +288,8 @@ impl NodeCore {
         let deadline = self.limit(batch.timeout_ms);
         // The bucket may have been created a moment ago.
         self.topology.catch_up_or_refuse(batch.epoch).await?;
-        let (is_empty, count) = (batch.calls().next().is_none(), batch.transactions.len());
+        let is_empty = batch.calls().next().is_none();
+        let count = batch.transactions.len();
         if batch.stale && is_empty {
             // A client asks for the time.
             let outcome = Outcome::Done { version: None, replies: Replies::new() };
@@ -308,7 +311,8 @@ impl NodeCore {
         let new = TransactRequest::of(bucket, transactions, deadline, trace);
         // A sender that has limited the replies decides itself how to go on if they are larger.
         let has_independent_calls = reply_bytes_max < ringkeep_peers::ROOM_MAX;
-        let request = TransactRequest { is_forwarded: true, stale, reply_bytes_max, has_independent_calls, ..new };
+        let request =
+            TransactRequest { is_forwarded: true, stale, reply_bytes_max, has_independent_calls, ..new };
         let mut ended = account::attempt(deadline, || self.route(&request)).await;
         // An empty transaction only finds the leader, and a member measures its own requests.
         if !is_empty && !is_poll && !from_member {
@@ -372,7 +376,8 @@ impl NodeCore {
     /// Asks the members that may have keys of the scan for their lists. Members that do not answer are left out.
     async fn ask_lists(&self, request: &ScanRequest, topology: &Topology) -> Result<Vec<Listed>> {
         let Serving { strong, eventual, .. } = self.serving()?;
-        let (coordinator, replica) = (&eventual.coordinator, &eventual.replica);
+        let coordinator = &eventual.coordinator;
+        let replica = &eventual.replica;
         let members = listers(request, topology, strong, replica.number());
         let leaders = topology.partitions_with(request.bucket, &request.prefix).take(members.len()).count();
         let listing = Listing {
@@ -473,7 +478,9 @@ mod tests {
 
     #[test]
     fn a_transaction_counts_as_what_it_does() {
-        let (get, put, delete) = (Call::get("k"), Call::put("k", "", Expiry::Never), Call::delete("k"));
+        let get = Call::get("k");
+        let put = Call::put("k", "", Expiry::Never);
+        let delete = Call::delete("k");
         for (calls, expected) in [
             (vec![&get], Operation::Read),
             (vec![&get, &delete], Operation::Delete),

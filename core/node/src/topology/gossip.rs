@@ -257,7 +257,9 @@ impl Gossip {
         match reply {
             Ok(Kind::GossipReply(reply)) => self.take_reply(None, reply, sent),
             // When this node started, the seed could not be reached, or had no cluster yet.
-            Err(error) if matches!(error.detail(), Detail::ForeignCluster) => self.problems.meet_foreign(address),
+            Err(error) if matches!(error.detail(), Detail::ForeignCluster) => {
+                self.problems.meet_foreign(address)
+            }
             // All members that this node knew may be gone.
             Err(error) if matches!(error.detail(), Detail::FormerMember) => {
                 self.gate.depart(&error);
@@ -296,7 +298,7 @@ impl Gossip {
             && topology.is_former(NodeNumber(state.number))
         {
             let text = format!("n{} has left the cluster or was removed", state.number);
-return Err(Error::new(ErrorKind::Locked, text).with_detail(Detail::FormerMember));
+            return Err(Error::new(ErrorKind::Locked, text).with_detail(Detail::FormerMember));
         }
         let own = self.own_state(gossip.self_, hello)?;
         self.take_own_state(&own, None);

@@ -280,7 +280,9 @@ impl Handshakes {
     fn judge_membership(&self, number: NodeNumber) -> Result<(), (&'static str, String)> {
         let Some(topology) = self.topology.current() else { return Ok(()) };
         if topology.is_removed(number) || topology.is_former(number) {
-            let reason = format!("n{number} has left the cluster or was removed; start it on an empty directory, as a new node");
+            let reason = format!(
+                "n{number} has left the cluster or was removed; start it on an empty directory, as a new node"
+            );
             return Err(("hello_departed", reason));
         }
         Ok(())

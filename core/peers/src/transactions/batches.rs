@@ -102,7 +102,9 @@ impl Sending<'_> {
             }
             match step {
                 Step::Done(result) => results.push((index, result)),
-                step => retries.push(Box::pin(async move { (index, self.clone().drive(routing, step).await) })),
+                step => {
+                    retries.push(Box::pin(async move { (index, self.clone().drive(routing, step).await) }))
+                }
             }
         }
         if let Some((_, Ok(done))) = results.last() {

@@ -55,7 +55,6 @@ pub trait LocalReplica: Sync {
     fn answer(&self, batch: Transact) -> BoxFuture<'_, Result<Answers>>;
 }
 
-
 impl Router {
     /// Runs transactions at the leaders of their shards.
     ///
@@ -72,8 +71,10 @@ impl Router {
         let is_charged = request.calls().any(Call::writes) && Scope::current().is_some();
         let room = request.reply_bytes_max.min(if is_charged { ROOM_MIN } else { ROOM_MAX });
         // A client may have sent its transaction to another node before.
-        let is_repeated = request.transactions.iter().any(|transaction| transaction.again && transaction.writes());
-        let topology = self.topology_with(request.bucket).map_err(|error| error.maybe_applied_if(is_repeated))?;
+        let is_repeated =
+            request.transactions.iter().any(|transaction| transaction.again && transaction.writes());
+        let topology =
+            self.topology_with(request.bucket).map_err(|error| error.maybe_applied_if(is_repeated))?;
         let sending = Sending { router: self, request, local, topology, room };
         let mut transactions = request.transactions.clone();
         if let [transaction] = &mut *transactions
@@ -87,7 +88,8 @@ impl Router {
             // Boxed, so that the future of a single transaction stays small.
             return Box::pin(sending.transact_all(&transactions)).await.lift();
         }
-        let transaction = transactions.pop().ok_or_else(|| Error::invalid("the request has no transaction"))?;
+        let transaction =
+            transactions.pop().ok_or_else(|| Error::invalid("the request has no transaction"))?;
         if request.is_forwarded && transaction.again {
             // An owner has just failed the sender, and may fail this node, too.
             Box::pin(sending.probe(sending.owners(transaction.partition))).await;
@@ -135,7 +137,8 @@ impl<'a> Sending<'a> {
         loop {
             step = match step {
                 Step::Ask(target) => {
-                    let answers = self.ask(target, smallvec![routing.transaction.clone()], routing.room).await;
+                    let answers =
+                        self.ask(target, smallvec![routing.transaction.clone()], routing.room).await;
                     let answer = answers.map(|mut answers| answers.swap_remove(0));
                     routing.receive(target.node(), answer, &self)
                 }
@@ -196,7 +199,13 @@ impl<'a> Sending<'a> {
     }
 
     /// Makes an early answer final, once this node has stored its batch.
-    async fn commit_early(&self, answer: &mut Answer, partition: PartitionId, term: Term, deadline: Deadline) {
+    async fn commit_early(
+        &self,
+        answer: &mut Answer,
+        partition: PartitionId,
+        term: Term,
+        deadline: Deadline,
+    ) {
         let (Answer::Early(done, version), Some(local)) = (&*answer, self.local) else { return };
         let position = Position { term, version: *version };
         *answer = match local.await_batch(self.request.shard(partition), position, deadline).await {
@@ -346,4 +355,3 @@ fn reserve(bytes: u32) -> Option<Charge> {
     let mut charge = Scope::current()?.account().results();
     charge.try_set(bytes as usize).then_some(charge)
 }
-

@@ -161,4 +161,3 @@ impl TransactRequest {
         ShardId { partition, bucket: self.bucket }
     }
 }
-

@@ -131,7 +131,12 @@ pub(super) struct Routing<'a> {
 }
 
 impl<'a> Routing<'a> {
-    pub(super) fn new(request: &'a TransactRequest, session: &'a Session, transaction: Transaction, room: u32) -> Self {
+    pub(super) fn new(
+        request: &'a TransactRequest,
+        session: &'a Session,
+        transaction: Transaction,
+        room: u32,
+    ) -> Self {
         Self { request, session, transaction, room, search: Search::default() }
     }
 
@@ -214,7 +219,13 @@ impl<'a> Routing<'a> {
         self.next(view)
     }
 
-    fn receive_refusal(&mut self, node: NodeNumber, mut error: Error, is_leader: bool, view: &impl View) -> Step {
+    fn receive_refusal(
+        &mut self,
+        node: NodeNumber,
+        mut error: Error,
+        is_leader: bool,
+        view: &impl View,
+    ) -> Step {
         if error.kind() == ErrorKind::ClockSkew && self.transaction.seen > Time(0) {
             // A wrong clock gave the time. Only the client may remove it: all its attempts must carry the same.
             if self.request.is_forwarded {

@@ -72,7 +72,8 @@ fn all_answers() -> Vec<Result<Answer>> {
         answers.push(Err(error(ErrorKind::Timeout)));
         answers.push(Ok(Answer::Failed(error(ErrorKind::Closed))));
         answers.push(Ok(Answer::Failed(error(ErrorKind::ClockSkew))));
-        answers.push(Ok(Answer::Failed(error(ErrorKind::InvalidArgument).with_detail(Detail::RepliesTooLarge))));
+        answers
+            .push(Ok(Answer::Failed(error(ErrorKind::InvalidArgument).with_detail(Detail::RepliesTooLarge))));
     }
     answers
 }
@@ -121,10 +122,13 @@ async fn no_order_of_answers_repeats_a_write_under_another_id_or_hides_that_it_m
     let shard = ShardId { partition: PartitionId(0), bucket: BucketId(0) };
     let plain = TransactRequest::new(shard, [Call::delete("k")], env.deadline(Duration::ZERO), env.trace());
     let member = Origin::Member(NodeNumber(2));
-    for (origin, is_forwarded) in [(Origin::Client, false), (Origin::Attached, false), (member, false), (member, true)] {
+    for (origin, is_forwarded) in
+        [(Origin::Client, false), (Origin::Attached, false), (member, false), (member, true)]
+    {
         let request = TransactRequest { is_forwarded, ..plain.clone() };
         let session = Session::new(1);
-        let transaction = Transaction { id: session.begin(), seen: Time(1), ..request.transactions[0].clone() };
+        let transaction =
+            Transaction { id: session.begin(), seen: Time(1), ..request.transactions[0].clone() };
         let mut routing = Routing::new(&request, &session, transaction, ROOM_MIN);
         let scene = Scene { origin, answers_left: DEPTH, uncertain: None };
         let first = routing.next(&scene);

@@ -179,7 +179,7 @@ async fn thousands_of_waiters_share_a_poll_survive_their_leader_and_end_at_close
         let (job, _, rest) = futures_util::future::select_all(waiting).await;
         let job = job.unwrap().unwrap().unwrap();
         assert_eq!(job.id(), id);
-job.done().await.unwrap();
+        job.done().await.unwrap();
         waiting = rest;
         cluster.restart(node).await.unwrap();
         cluster.settle(TIMEOUT).await.unwrap();

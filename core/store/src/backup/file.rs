@@ -123,7 +123,8 @@ impl<R: BufRead> Reader<R> {
     /// `InvalidArgument` if the input is no backup, `Corruption`, `VersionMismatch`, `Io`.
     pub(super) fn next(&mut self) -> Result<Option<(Bytes, Vec<Value>)>> {
         while self.contents.checksum.is_none() {
-            let (line, before) = (self.read_line()?, self.hash.digest());
+            let line = self.read_line()?;
+            let before = self.hash.digest();
             self.hash.update(&line);
             if self.line == 1 {
                 self.begin(&line)?;
@@ -225,7 +226,8 @@ mod fuzz {
 
     /// The keys that count.
     fn keys(file: &[u8]) -> Result<Vec<Bytes>> {
-        let (mut reader, mut keys) = (Reader::new(file), Vec::new());
+        let mut reader = Reader::new(file);
+        let mut keys = Vec::new();
         while let Some((key, _)) = reader.next()? {
             keys.push((reader.line, key));
         }

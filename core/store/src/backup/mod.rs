@@ -64,7 +64,8 @@ impl Store {
         path: &Path,
         work: fn(Self, PathBuf, Progress) -> F,
     ) -> BoxFuture<'static, Result<Job>> {
-        let (store, path) = (self.clone(), path.to_owned());
+        let store = self.clone();
+        let path = path.to_owned();
         Box::pin(async move {
             if path.as_os_str().is_empty() {
                 return Err(Error::invalid("the path is empty: give the path of the backup").during(kind));

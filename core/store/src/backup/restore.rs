@@ -44,7 +44,8 @@ pub(super) async fn restore(
     progress: Progress,
     mut merge: Option<Merge>,
 ) -> Result<()> {
-    let (limits, reported) = (store.default_bucket(), progress.clone());
+    let limits = store.default_bucket();
+    let reported = progress.clone();
     let (file, contents, bytes) = aside(&store, move || check_file(&path, &limits, &reported)).await?;
     let (topology, now_ms) = topology_and_time(&store).await?;
     check_buckets(&contents.buckets, &topology)?;
@@ -52,14 +53,17 @@ pub(super) async fn restore(
     if merge.is_none() && topology.restoring != contents.checksum {
         check_empty(&store, &topology).await?;
     }
-    let (checksum, taken_ms) = (contents.checksum, contents.taken_ms);
+    let checksum = contents.checksum;
+    let taken_ms = contents.taken_ms;
     retry(&store, || store.run(AdminOperation::Restoring { checksum, taken_ms })).await?;
     for bucket in &contents.buckets {
         if merge.is_none() || topology.bucket_named(&bucket.name).is_none() {
             retry(&store, || store.run(bucket_operation(bucket, &topology))).await?;
         }
     }
-    let (contents, mut reader, mut keys) = (Arc::new(contents), Reader::new(BufReader::new(file)), 0);
+    let contents = Arc::new(contents);
+    let mut reader = Reader::new(BufReader::new(file));
+    let mut keys = 0;
     while reader.contents.checksum.is_none() {
         let known = Arc::clone(&contents);
         let (rest, items) = aside(&store, move || read_chunk(reader, &known, now_ms)).await?;
@@ -218,7 +222,8 @@ fn bucket_operation(bucket: &BucketSettings, topology: &Topology) -> AdminOperat
     if topology.bucket_named(&bucket.name).is_none() {
         return AdminOperation::CreateBucket(bucket.clone());
     }
-    let (resolver, ttl_ms) = (Some(bucket.resolver), Some(bucket.ttl_ms.unwrap_or(0)));
+    let resolver = Some(bucket.resolver);
+    let ttl_ms = Some(bucket.ttl_ms.unwrap_or(0));
     let changes =
         BucketChanges { resolver, ttl_ms, scripts: Some(bucket.scripts), ..BucketChanges::default() };
     AdminOperation::AlterBucket { name: bucket.name.clone(), changes }
@@ -228,7 +233,8 @@ type FileReader = Reader<BufReader<File>>;
 
 /// Reads the next keys, without discarded ones and without values that have expired.
 fn read_chunk(mut reader: FileReader, contents: &Contents, now_ms: u64) -> Result<(FileReader, Vec<Item>)> {
-    let (mut items, end) = (Vec::new(), reader.bytes + CHUNK_BYTES);
+    let mut items = Vec::new();
+    let end = reader.bytes + CHUNK_BYTES;
     while reader.bytes < end
         && let Some((key, mut values)) = reader.next()?
     {

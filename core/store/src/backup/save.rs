@@ -44,11 +44,13 @@ struct Backup {
 
 /// See `Store::backup_file`.
 pub(super) async fn save(store: Store, path: PathBuf, progress: Progress) -> Result<()> {
-    let (target, unique) = (path.clone(), store.env().random());
+    let target = path.clone();
+    let unique = store.env().random();
     let create = move || create(&target, unique).map_err(|error| Error::io(target.display(), error));
     let (file, replacement) = aside(&store, create).await?;
     let (topology, taken_ms) = topology_and_time(&store).await?;
-    let (file, writer) = (Arc::new(file), Writer::new(taken_ms)?);
+    let file = Arc::new(file);
+    let writer = Writer::new(taken_ms)?;
     let mut backup = Backup { store, path, file, writer, progress, done: 0.0, keys: 0, bytes: 0 };
     for bucket in topology.buckets.values() {
         let partitions: Vec<_> = topology.partitions_with(bucket.id, b"").collect();
@@ -91,14 +93,8 @@ fn create(path: &Path, unique: u64) -> io::Result<(File, Option<Replacement>)> {
 
 /// Runs commands at the leader of a shard.
 async fn transact(store: &Store, shard: ShardId, calls: &[Call]) -> Result<Outcome> {
-    let send = || {
-        store.driver().transact(TransactRequest::new(
-            shard,
-            calls,
-            deadline(store),
-            store.env().trace(),
-        ))
-    };
+    let send =
+        || store.driver().transact(TransactRequest::new(shard, calls, deadline(store), store.env().trace()));
     Ok(retry(store, send).await?.only()?.outcome)
 }
 
@@ -142,7 +138,8 @@ impl Backup {
     }
 
     async fn scan(&mut self, bucket: &BucketSettings) -> Result<()> {
-        let (store, read) = (self.store.clone(), majority(bucket.kind));
+        let store = self.store.clone();
+        let read = majority(bucket.kind);
         let mut scan = store.bucket(&bucket.name).scan(ScanOptions { read, ..ScanOptions::default() });
         loop {
             let retries = Retries::new(&store);
@@ -167,7 +164,9 @@ impl Backup {
     }
 
     async fn flush(&mut self) -> Result<()> {
-        let (chunk, file, path) = (self.writer.take(), Arc::clone(&self.file), self.path.clone());
+        let chunk = self.writer.take();
+        let file = Arc::clone(&self.file);
+        let path = self.path.clone();
         self.bytes += chunk.len();
         let write = move || (&*file).write_all(&chunk).map_err(|error| Error::io(path.display(), error));
         aside(&self.store, write).await?;

@@ -165,7 +165,8 @@ impl Bucket {
     /// `NoSuchBucket`, and `QuorumUnavailable` if the store has no member.
     #[doc(hidden)]
     pub async fn distant_subscribers(&self, channel: Bytes, with_prefixes: bool) -> Result<u32> {
-        let (driver, action) = (&self.store.driver, FeedAction::Count { channel, with_prefixes });
+        let driver = &self.store.driver;
+        let action = FeedAction::Count { channel, with_prefixes };
         let member = driver.home().ok_or_else(ringkeep_peers::no_cluster)?;
         let request = FeedRequest { bucket: self.resolve()?.id, member, action };
         Ok(driver.feed(request, self.deadline(None)?).await?.subscribers)
@@ -201,9 +202,12 @@ impl Publish {
     }
 
     async fn run(self) -> Result<()> {
-        let (deadline, mut backoff, mut failures) = (self.check()?, BACKOFF, 0);
+        let deadline = self.check()?;
+        let mut backoff = BACKOFF;
+        let mut failures = 0;
         let Self { bucket, channel, value, .. } = self;
-        let (driver, feeds) = (&bucket.store.driver, &bucket.store.feeds);
+        let driver = &bucket.store.driver;
+        let feeds = &bucket.store.feeds;
         // A loop of local calls would never let the subscribers on this thread run.
         consume_budget().await;
         loop {
@@ -257,7 +261,8 @@ impl Subscribe {
 
     async fn run(self) -> Result<Subscription> {
         let Self { bucket, topic, timeout } = self;
-        let (deadline, queue) = (bucket.deadline(timeout)?, Arc::<Queue>::default());
+        let deadline = bucket.deadline(timeout)?;
+        let queue = Arc::<Queue>::default();
         let registration = bucket.listen(topic, Arc::clone(&queue) as _, deadline).await?;
         let subscription = Subscription { bucket, registration, queue };
         let Registration { feed, revision, .. } = &subscription.registration;

@@ -101,7 +101,8 @@ impl Coverage {
         self.epoch = topology.epoch;
         let (lacking, spare) = self.lacking(topology, bucket, |link| link.is_trusted);
         let (uncovered, spare_of_all) = self.lacking(topology, bucket, |link| !link.is_down);
-        (self.uncovered, self.spare) = (uncovered, spare);
+        self.uncovered = uncovered;
+        self.spare = spare;
         planted!(WatchersIgnoreGaps => return Reread::In(BTreeSet::new()));
         if lacking == self.uncovered {
             return Reread::In(lacking.into_iter().chain(moved).collect());
@@ -118,7 +119,8 @@ impl Coverage {
         bucket: &BucketSettings,
         counts: impl Fn(&Link) -> bool,
     ) -> (BTreeSet<PartitionId>, usize) {
-        let (mut lacking, mut spare) = (BTreeSet::new(), usize::MAX);
+        let mut lacking = BTreeSet::new();
+        let mut spare = usize::MAX;
         for partition in topology.partition_ids() {
             for mut owners in topology.replica_set(partition, bucket).sets() {
                 let needed = majority(owners.len());

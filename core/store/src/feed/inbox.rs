@@ -102,14 +102,16 @@ impl Listener for Slot {
     fn changed(&self, _: &Bytes, _: Time, _: Instant) {}
 
     fn received(&self, Message { channel, value, .. }: &Message) {
-        let (mut charge, bytes) = (self.account.results(), 2 * ITEM_BYTES + channel.len() + value.len());
+        let mut charge = self.account.results();
+        let bytes = 2 * ITEM_BYTES + channel.len() + value.len();
         let mut fits = charge.try_set(bytes);
         self.queue.fill(|queue| {
             // One slow connection must leave room for the others of its account.
             fits &= queue.bytes + bytes <= self.account.bytes_max() / 4;
             if fits {
                 // A slice would keep its whole page in memory.
-                let (channel, value) = (Bytes::copy_from_slice(channel), Bytes::copy_from_slice(value));
+                let channel = Bytes::copy_from_slice(channel);
+                let value = Bytes::copy_from_slice(value);
                 queue.push(Delivery { label: self.label.clone(), channel, value, _charge: charge }, bytes);
             }
         });

@@ -53,7 +53,8 @@ pub(super) fn start(feed: Arc<Feed>) {
 impl Feed {
     /// Runs a link to each member, until the feed ends.
     async fn link_members(&self) {
-        let (mut linked, mut links) = (BTreeSet::new(), FuturesUnordered::new());
+        let mut linked = BTreeSet::new();
+        let mut links = FuturesUnordered::new();
         loop {
             let changed = self.confirmed.notified();
             {
@@ -119,7 +120,8 @@ impl Feed {
     async fn link(&self, member: NodeNumber) -> NodeNumber {
         let mut backoff = BACKOFF;
         while self.state.lock().coverage.links.contains_key(&member) {
-            let (session, began) = (self.env().random(), self.env().now());
+            let session = self.env().random();
+            let began = self.env().now();
             let Err(error) = self.run_session(member, session).await;
             self.lose(member, session, error);
             if self.env().now().saturating_duration_since(began) > LINGER {
@@ -196,7 +198,8 @@ impl Feed {
         self.review_if_moved(state);
         let left = || Error::new(ErrorKind::QuorumUnavailable, "the member has left");
         let before = *state.coverage.links.get(&member).ok_or_else(left)?;
-        let (complete, now) = (state.coverage.complete, self.env().now());
+        let complete = state.coverage.complete;
+        let now = self.env().now();
         for (key, version) in &page.keys {
             let entry = |id: &u64| state.listeners.get(id);
             state.followers.visit(false, key, |id| {
@@ -222,7 +225,9 @@ impl Feed {
         }
         let is_ahead = page.epoch > state.coverage.epoch;
         let link = state.coverage.links.get_mut(&member).ok_or_else(left)?;
-        (link.is_down, link.revision, link.epoch) = (false, page.revision, page.epoch);
+        link.is_down = false;
+        link.revision = page.revision;
+        link.epoch = page.epoch;
         link.is_trusted &= !page.lacks_keys;
         if is_ahead {
             self.outdated.notify_one();
@@ -245,7 +250,8 @@ impl Feed {
         let state = &mut *self.state.lock();
         state.unsent.remove(&session);
         if let Some(link) = state.coverage.links.get_mut(&member).filter(|link| !link.is_down) {
-            (link.is_down, link.is_trusted) = (true, false);
+            link.is_down = true;
+            link.is_trusted = false;
             if link.revision > 0 {
                 state.miss_messages();
             }

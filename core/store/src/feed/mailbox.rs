@@ -63,7 +63,8 @@ impl<T> Mailbox<T> {
     /// Drops all items. Readers get this error from now on.
     pub(super) fn end(&self, reason: &Error) {
         self.fill(|contents| {
-            (contents.items, contents.bytes) = (VecDeque::new(), 0);
+            contents.items = VecDeque::new();
+            contents.bytes = 0;
             contents.ended.get_or_insert_with(|| reason.clone());
         });
     }

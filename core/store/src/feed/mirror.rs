@@ -103,7 +103,8 @@ impl Bucket {
     /// the copy is complete. While the cluster is away, the mirror keeps its values.
     #[must_use]
     pub fn mirror(&self, options: MirrorOptions) -> BoxFuture<'static, Result<Mirror>> {
-        let (bucket, MirrorOptions { prefix, max_age, max_bytes, timeout }) = (self.clone(), options);
+        let bucket = self.clone();
+        let MirrorOptions { prefix, max_age, max_bytes, timeout } = options;
         let start = async move {
             if let Some(age) = max_age.filter(|age| *age < AGE_MIN) {
                 let text =
@@ -116,7 +117,8 @@ impl Bucket {
                 ));
             }
             let values = Values { bytes_max: max_bytes.unwrap_or(BYTES_MAX), ..Values::default() };
-            let (first, all) = (bucket.deadline(timeout)?, bucket.deadline(timeout.or(Some(PATIENCE)))?);
+            let first = bucket.deadline(timeout)?;
+            let all = bucket.deadline(timeout.or(Some(PATIENCE)))?;
             let topic = Topic { is_channel: false, is_prefix: true, name: prefix };
             let watcher = Watcher::start(bucket, topic, Some(values), PATIENCE, first).await?;
             watcher.finish_first_scan(all).await.map(|()| Mirror { watcher, max_age })

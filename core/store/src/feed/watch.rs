@@ -46,7 +46,8 @@ impl Bucket {
     /// between keys. The watch keeps the name and the version of each of its keys in memory.
     #[must_use]
     pub fn watch(&self, options: WatchOptions) -> BoxFuture<'static, Result<Watch>> {
-        let (bucket, WatchOptions { key, prefix, timeout }) = (self.clone(), options);
+        let bucket = self.clone();
+        let WatchOptions { key, prefix, timeout } = options;
         let start = async move {
             if key.is_some() && !prefix.is_empty() {
                 return Err(Error::invalid("key and prefix together: give one of them"));

@@ -152,7 +152,8 @@ impl Watcher {
         patience: Duration,
         deadline: Deadline,
     ) -> Result<Self> {
-        let (shared, now) = (Arc::new(Shared { values, ..Shared::default() }), bucket.env().now());
+        let shared = Arc::new(Shared { values, ..Shared::default() });
+        let now = bucket.env().now();
         shared.missed(now);
         let registration = bucket.listen(topic.clone(), Arc::clone(&shared) as _, deadline).await?;
         let task = Task {
@@ -267,8 +268,10 @@ struct Task {
 
 impl Task {
     async fn run(mut self) {
-        let (env, mut backoff) = (self.bucket.env().clone(), BACKOFF);
-        let (feed, shared) = (Arc::clone(&self.registration.feed), Arc::clone(&self.shared));
+        let env = self.bucket.env().clone();
+        let mut backoff = BACKOFF;
+        let feed = Arc::clone(&self.registration.feed);
+        let shared = Arc::clone(&self.shared);
         while shared.changes.check().is_ok() {
             if !shared.changes.is_empty() {
                 // A slow consumer causes no reads.
@@ -303,7 +306,8 @@ impl Task {
     /// Begins the next round of names and the next scan, if they are due. Returns why a scan cannot begin.
     fn take_work(&mut self) -> Option<Error> {
         let Registration { feed, revision, partition } = &self.registration;
-        let (now, now_ms) = (feed.env().now(), feed.unix_ms());
+        let now = feed.env().now();
+        let now_ms = feed.unix_ms();
         // Under the lock of the feed, no link can fail between the check and the start of the scan.
         let state = feed.state.lock();
         let mut work = self.shared.work.lock();
@@ -317,8 +321,9 @@ impl Task {
                 work.add(key, UNKNOWN, mark);
                 self.expiries.pop_first();
             }
-            (self.reading, work.reading, work.name_bytes) =
-                (std::mem::take(&mut work.names), work.named.take(), 0);
+            self.reading = std::mem::take(&mut work.names);
+            work.reading = work.named.take();
+            work.name_bytes = 0;
             self.shared.progressed.notify_waiters();
         }
         if work.missed.is_none() || self.cursor.is_some() {
@@ -329,7 +334,8 @@ impl Task {
             return Some(unavailable(state.failure.as_ref().unwrap_or(&silent)));
         }
         if now >= self.rested {
-            (self.cursor, work.scanning) = (Some(Cursor { after: None, began: now }), work.missed.take());
+            self.cursor = Some(Cursor { after: None, began: now });
+            work.scanning = work.missed.take();
         }
         None
     }
@@ -353,7 +359,8 @@ impl Task {
 
     /// Tells the application if the task has stalled for too long.
     fn report(&self, failure: Option<Error>) {
-        let (now, mut work) = (self.bucket.env().now(), self.shared.work.lock());
+        let now = self.bucket.env().now();
+        let mut work = self.shared.work.lock();
         let before = work.failure.take();
         let Some(error) = failure else {
             if before.is_some() {
@@ -381,7 +388,8 @@ impl Task {
 
     async fn resolve(&self) -> Result<(Resolved, Deadline)> {
         let deadline = self.bucket.deadline(None)?;
-        let (resolved, id) = (self.bucket.resolve_or_wait(deadline).await?, self.registration.feed.bucket);
+        let resolved = self.bucket.resolve_or_wait(deadline).await?;
+        let id = self.registration.feed.bucket;
         if resolved.id == id { Ok((resolved, deadline)) } else { Err(gone(id)) }
     }
 
@@ -391,7 +399,8 @@ impl Task {
             return Ok(());
         }
         let (resolved, deadline) = self.resolve().await.inspect_err(|_| self.failed.extend(keys.clone()))?;
-        let (mut found, mut ended) = (Vec::new(), Ok(()));
+        let mut found = Vec::new();
+        let mut ended = Ok(());
         for (key, result) in keys.iter().zip(read(&self.bucket, &resolved, &keys, deadline).await) {
             match result {
                 Ok(value) => found.push((key.clone(), value)),
@@ -408,7 +417,9 @@ impl Task {
     /// Compares the next page of the scan, if one runs, with the known keys.
     async fn scan_page(&mut self) -> Result<()> {
         let Some(Cursor { after, began }) = &self.cursor else { return Ok(()) };
-        let (after, began, (resolved, deadline)) = (after.clone(), *began, self.resolve().await?);
+        let after = after.clone();
+        let began = *began;
+        let (resolved, deadline) = self.resolve().await?;
         let (mut found, last) = match self.topic.is_prefix {
             true => page(&self.bucket, &resolved, &self.topic.name, after.clone(), deadline).await?,
             false => {
@@ -429,7 +440,8 @@ impl Task {
         if self.cursor.is_none() {
             return Ok(());
         }
-        let (now, mut work) = (self.bucket.env().now(), self.shared.work.lock());
+        let now = self.bucket.env().now();
+        let mut work = self.shared.work.lock();
         work.has_page = true;
         self.cursor = last.map(|last| Cursor { after: Some(last), began });
         if self.cursor.is_none() {
@@ -443,7 +455,8 @@ impl Task {
 
     /// Reports the keys that differ from what is known.
     fn compare(&mut self, kind: Kind, found: Vec<(Bytes, Option<Found>)>) {
-        let (mut changes, retry_ms) = (Vec::new(), self.registration.feed.unix_ms() + EXPIRY_RETRY_MS);
+        let mut changes = Vec::new();
+        let retry_ms = self.registration.feed.unix_ms() + EXPIRY_RETRY_MS;
         for (key, found) in found {
             let known = self.known.remove_entry(&key);
             let before = known.as_ref().map(|(_, (dot, _))| *dot);

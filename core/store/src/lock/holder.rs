@@ -152,7 +152,8 @@ impl Guard {
     pub(crate) fn new(bucket: Bucket, key: Bytes, ttl: Duration, subject: Subject) -> Result<Self> {
         let id = bucket.env().random();
         let value = Bytes::from([LOCK_MARK, format!("{id:016x}").as_bytes()].concat());
-        let (life, waiter) = (Mutex::new(Life::new(ttl)), Waiter::new(bucket.clone(), id));
+        let life = Mutex::new(Life::new(ttl));
+        let waiter = Waiter::new(bucket.clone(), id);
         let (progress, turn, ended) = Default::default();
         let holder =
             Arc::new(Holder { bucket, key, subject, id, value, ttl, life, progress, waiter, turn, ended });
@@ -328,7 +329,9 @@ impl Holder {
 
     /// Stops the holder. Only the first ending counts, and is returned. Without one, a job is given back.
     fn end(&self, ending: Option<(Ending, u64)>) -> Option<(Ending, u64)> {
-        let (mut life, mut progress, now) = (self.life.lock(), self.progress.lock(), self.env().uptime());
+        let mut life = self.life.lock();
+        let mut progress = self.progress.lock();
+        let now = self.env().uptime();
         if !life.has_ended() {
             progress.ending = ending;
         }
@@ -343,9 +346,12 @@ impl Holder {
         wait: Option<Duration>,
         goes_on: GoesOn<'_>,
     ) -> Result<Result<Version>> {
-        let (env, timeout) = (self.env(), self.bucket.store.timeout());
-        let (waiting, mut attempt) = (env.deadline(wait.unwrap_or(self.ttl)), env.deadline(timeout));
-        let (mut is_patient, mut backoff) = (wait.is_some(), BACKOFF);
+        let env = self.env();
+        let timeout = self.bucket.store.timeout();
+        let waiting = env.deadline(wait.unwrap_or(self.ttl));
+        let mut attempt = env.deadline(timeout);
+        let mut is_patient = wait.is_some();
+        let mut backoff = BACKOFF;
         loop {
             // The last attempt gives up the place in the line.
             let is_last = waiting.passed();
@@ -371,7 +377,8 @@ impl Holder {
                     if is_last || !goes_on(other) {
                         return Ok(Err(refusal));
                     }
-                    (is_patient, backoff) = (true, BACKOFF);
+                    is_patient = true;
+                    backoff = BACKOFF;
                     self.waiter.sleep(waiting).await;
                 }
                 (_, _, Err(error)) if error.retryable() && is_patient && !waiting.passed() => {
@@ -445,8 +452,11 @@ impl Holder {
 
     /// The command for a request. `None` if it concerns a job that this holder never learned of.
     fn command(&self, request: &Request) -> Option<Call> {
-        let (progress, key, ttl_ms) = (self.progress.lock(), self.key.clone(), milliseconds(self.ttl));
-        let (waits, ticket) = (u64::from(progress.waits), || self.waiter.ticket().pack());
+        let progress = self.progress.lock();
+        let key = self.key.clone();
+        let ttl_ms = milliseconds(self.ttl);
+        let waits = u64::from(progress.waits);
+        let ticket = || self.waiter.ticket().pack();
         let call = match (self.subject, request) {
             (Subject::Lock { permits }, Request::Renew(own) | Request::Delete(own)) => {
                 let command = if let Request::Renew(_) = request { Command::Renew } else { Command::Release };
@@ -472,7 +482,8 @@ impl Holder {
     }
 
     async fn call(&self, request: &Request, deadline: Deadline) -> Result<Option<Version>> {
-        let (resolved, trace) = (self.bucket.resolve_or_wait(deadline).await?, self.env().trace());
+        let resolved = self.bucket.resolve_or_wait(deadline).await?;
+        let trace = self.env().trace();
         let shard = ShardId { partition: resolved.partition(&self.key), bucket: resolved.id };
         let message = match request {
             Request::Cancel(name) => TransactRequest::cancel(resolved.id, name.clone(), deadline, trace),
@@ -492,8 +503,10 @@ impl Holder {
             (Request::Take, commands::Reply::Array(replies)) => {
                 match <[_; 2]>::try_from(replies).map_err(|_| no_reply())? {
                     job @ [commands::Reply::Bulk(_), _] => {
-                        let ([due, serial, _], mut progress) = (numbers(&job[0])?, self.progress.lock());
-                        (progress.job, progress.undelivered) = (Some([due, serial]), Some(job));
+                        let [due, serial, _] = numbers(&job[0])?;
+                        let mut progress = self.progress.lock();
+                        progress.job = Some([due, serial]);
+                        progress.undelivered = Some(job);
                     }
                     [other, place] => {
                         self.waiter.place(shard, &place)?;
@@ -512,7 +525,8 @@ impl Holder {
 
     /// The error of a holder that has to wait. `other` is the lock of another one.
     fn refusal(&self, other: Option<commands::FoundValue>) -> Error {
-        let (key, found) = (self.key.clone(), other.map(|found| (found.value, found.version.0)));
+        let key = self.key.clone();
+        let found = other.map(|found| (found.value, found.version.0));
         let text = match found {
             Some(_) => "another process holds the lock: try again later, or wait for it",
             None => "the lock goes to a process that has waited longer: try again later, or wait for it",

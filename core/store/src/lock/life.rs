@@ -101,7 +101,8 @@ pub(super) struct Life {
 
 impl Life {
     pub(super) fn new(ttl: Duration) -> Self {
-        let (phase, unanswered) = (Phase::Acquiring, VecDeque::new());
+        let phase = Phase::Acquiring;
+        let unanswered = VecDeque::new();
         Self { ttl, phase, stored: None, unanswered, due: Duration::ZERO, backoff: BACKOFF }
     }
 
@@ -217,7 +218,8 @@ impl Life {
         let until = sent.saturating_add(self.ttl / 10 * 9);
         // A late reply leaves the phase as it is. A holder that is still acquiring then renews first.
         if matches!(self.phase, Phase::Acquiring | Phase::Held { .. }) && now < until {
-            (self.phase, self.due) = (Phase::Held { until }, sent + self.ttl / 3);
+            self.phase = Phase::Held { until };
+            self.due = sent + self.ttl / 3;
         }
     }
 

@@ -57,7 +57,8 @@ impl Bucket {
 /// Checks the time after which a lock or a claim ends.
 pub(crate) fn check_ttl(name: &str, ttl: Duration) -> Result<()> {
     if ttl < TTL_MIN {
-        let (ms, least) = (ttl.as_millis(), TTL_MIN.as_millis());
+        let ms = ttl.as_millis();
+        let least = TTL_MIN.as_millis();
         let text = format!("{name}={ms} ms is below {least} ms: raise it, so that it can be renewed in time");
         return Err(Error::invalid(text));
     }

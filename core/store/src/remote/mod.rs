@@ -13,7 +13,7 @@ use std::time::Duration;
 
 use bytes::Bytes;
 
-use crate::{Backend, Control, Defaults, Driver, Target, MemberStatus, Readiness, Status, Store};
+use crate::{Backend, Control, Defaults, Driver, MemberStatus, Readiness, Status, Store, Target};
 use ringkeep_base::AccessLevel;
 use ringkeep_base::env::{BoxFuture, Deadline, Env};
 use ringkeep_base::error::{Error, ErrorKind, Result};
@@ -185,7 +185,7 @@ impl Client {
             Arc::new(ClientCore { env, settings, peers, source, router, closed, unready: Mutex::default() });
         let source = Arc::clone(&core.source);
         let driver = Driver::new(core.env.clone(), core.settings.clone(), Target::Fixed(core));
-Ok(Self { store: Store::over(driver, options.defaults), source })
+        Ok(Self { store: Store::over(driver, options.defaults), source })
     }
 
     /// Asks one member for its view of the cluster and its own statistics.

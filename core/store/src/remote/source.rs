@@ -138,9 +138,13 @@ impl FetchedTopology {
         deadline: impl Fn() -> Deadline + Send + Sync,
     ) -> Result<Kind> {
         let changes = matches!(kind, Kind::StartJob(_));
-        let (mut reasons, mut maybe_applied) = (String::new(), false);
-        let (mut members, mut is_unauthorized, mut of_other_clusters) = (0, false, 0);
-        let (mut addresses, mut asked) = (VecDeque::from(addresses), BTreeSet::new());
+        let mut reasons = String::new();
+        let mut maybe_applied = false;
+        let mut members = 0;
+        let mut is_unauthorized = false;
+        let mut of_other_clusters = 0;
+        let mut addresses = VecDeque::from(addresses);
+        let mut asked = BTreeSet::new();
         while let Some(address) = addresses.pop_front() {
             if maybe_applied || !reasons.is_empty() && changes && deadline().passed() {
                 // Do not repeat a change: it might undo what another client has done since.
@@ -276,7 +280,8 @@ impl FetchedTopology {
     /// Fetches events, preferably from the source of the last page. `patience` is added to the time to wait
     /// for an event.
     pub(super) async fn events(&self, request: &EventsRequest, patience: Duration) -> Result<EventsPage> {
-        let (began, wait) = (self.env.now(), Duration::from_millis(request.wait_ms.into()));
+        let began = self.env.now();
+        let wait = Duration::from_millis(request.wait_ms.into());
         let fetch = Kind::FetchEvents(request.into());
         let mut addresses = self.addresses();
         if let Some(same) = self.address_of(&request.source) {

@@ -109,7 +109,8 @@ impl ConnectOptions {
             self.cluster_name = settings.cluster_name.unwrap_or_default();
         }
         if self.secret.is_none() && !self.tls.is_set() {
-            (self.secret, self.tls) = (settings.secret, TlsSettings { tokens: None, ..settings.tls });
+            self.secret = settings.secret;
+            self.tls = TlsSettings { tokens: None, ..settings.tls };
         }
         self.token = variables.get("token").map(Token::new).transpose()?.or(self.token);
         Ok(self)

@@ -203,7 +203,9 @@ impl State {
         self.outcomes.replace(&backlog);
         backlog.bytes_max = self.backlog.bytes_max;
         backlog.trim(Time(0), |_, _| false);
-        (self.hard_state, self.backlog, self.committed) = (hard_state, backlog, Time(0));
+        self.hard_state = hard_state;
+        self.backlog = backlog;
+        self.committed = Time(0);
         self.sections.clear();
         self.checkpoints.clear();
         Ok(())

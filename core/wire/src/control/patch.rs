@@ -60,7 +60,8 @@ mod tests {
 
     #[test]
     fn a_patch_does_not_apply_to_another_topology() {
-        let (old, new) = (noise(100), noise(101));
+        let old = noise(100);
+        let new = noise(101);
         let mut other = old.clone();
         other[400] ^= 1;
         let patch = Patch::between(&old, &new);

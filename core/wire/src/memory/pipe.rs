@@ -54,7 +54,8 @@ fn pipe(net: &Arc<Net>, from: &str, to: &str, dialed: bool) -> Arc<Pipe> {
         closed: false,
         receiver_gone: false,
     };
-    let (from, to) = (from.to_owned(), to.to_owned());
+    let from = from.to_owned();
+    let to = to.to_owned();
     Arc::new(Pipe { net: Arc::clone(net), from, to, dialed, state: Mutex::new(flow), wake: Notify::new() })
 }
 

@@ -62,7 +62,8 @@ impl Buffers {
             // A buffer of its own, so that no other frame keeps it in memory.
             let mut own = buffer::with_capacity(self.current.len() + missing);
             own.extend_from_slice(&self.current);
-            (self.current, self.has_own) = (Bytes::from(own).into(), true);
+            self.current = Bytes::from(own).into();
+            self.has_own = true;
             return;
         }
         // Tiny reads are not worthwhile.
@@ -224,7 +225,8 @@ impl<R: AsyncRead + Unpin> TcpReceiver<R> {
         self.buffers.current.advance(skipped);
         self.skipped -= skipped;
         let Some(mut frame) = self.decoder.decode(&mut self.buffers.current)? else { return Ok(None) };
-        (self.deadline, self.reserved) = (None, None);
+        self.deadline = None;
+        self.reserved = None;
         let is_large = std::mem::take(&mut self.buffers.has_own);
         if is_large {
             self.buffers.current = BytesMut::from(&self.buffers.current[..]);
@@ -247,7 +249,8 @@ impl<R: AsyncRead + Unpin + Send> FrameReceiver for TcpReceiver<R> {
         // A client does not know a lower limit of this node. Its request gets an error that names the limit.
         self.decoder.set_frame_bytes_max(Limits::default().frame_bytes_max as usize);
         // The charge for a connection covers one small buffer.
-        (self.buffers.used_max, self.buffers.read_bytes_max) = (0, READ_BYTES_MIN);
+        self.buffers.used_max = 0;
+        self.buffers.read_bytes_max = READ_BYTES_MIN;
     }
 
     fn ask_before_responses(&mut self, admit: Admit) {
@@ -325,7 +328,8 @@ mod tests {
     async fn sent_by_client(env: &Env, account: &Arc<Account>, percent: usize) -> impl FrameReceiver + use<> {
         let (mut client, server) = duplex(64 << 10);
         let mut receiver = open(env, server, 16 << 20, "a client", Arc::default());
-        let (mut frame, body) = (Vec::new(), vec![7; 12_000_000].into());
+        let mut frame = Vec::new();
+        let body = vec![7; 12_000_000].into();
         Outgoing { version: 0, kind: Kind::Write, id: 1, head: &[], tail: &body }.append_to(&mut frame);
         frame.truncate(frame.len() * percent / 100);
         let mut hello = Vec::new();
@@ -345,7 +349,8 @@ mod tests {
     async fn a_response_that_is_not_admitted_is_skipped() {
         let (mut peer, socket) = duplex(4 << 20);
         let mut receiver = open(&env(), socket, 16 << 20, "a member", Arc::default());
-        let (mut sent, mut frames) = (Vec::new(), Vec::new());
+        let mut sent = Vec::new();
+        let mut frames = Vec::new();
         for (id, bytes) in (0..).zip([0, 1 << 20, 10, 1 << 20]) {
             let tail = &vec![7; bytes].into();
             Outgoing { version: 0, kind: Kind::Record, id, head: &[], tail }.append_to(&mut sent);
@@ -363,8 +368,8 @@ mod tests {
     #[tokio::test(start_paused = true)]
     async fn clients_that_finish_no_frame_hold_their_memory_for_some_seconds() {
         let env = env();
-        let (accounts, client) =
-            (Accounts::new(&env, &Settings::default()), crate::Grant::of(ringkeep_base::AccessLevel::Reader));
+        let accounts = Accounts::new(&env, &Settings::default());
+        let client = crate::Grant::of(ringkeep_base::AccessLevel::Reader);
         let account = accounts.of(client.principal());
         let mut idle = sent_by_client(&env, &account, 70).await;
         let begun = env.now();

@@ -71,7 +71,8 @@ impl Batch {
         self.large_bytes = 0;
         let kept = if self.charge.is_some() { CLIENT_KEPT_BYTES_MAX } else { KEPT_BYTES_MAX };
         if self.copied.capacity() > kept {
-            (self.copied, self.large) = (Vec::new(), Vec::new());
+            self.copied = Vec::new();
+            self.large = Vec::new();
         }
         self.update_charge();
     }
@@ -345,7 +346,8 @@ fn take(outbox: &Outbox, batch: &mut Batch) -> Option<bool> {
         return None;
     }
     std::mem::swap(&mut queue.batch, batch);
-    (queue.writing, queue.woken) = (batch.byte_len(), false);
+    queue.writing = batch.byte_len();
+    queue.woken = false;
     if queue.batch.charge.is_none() {
         queue.batch.charge = batch.charge.as_ref().map(|charge| charge.account().results());
     }

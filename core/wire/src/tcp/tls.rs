@@ -80,7 +80,8 @@ impl Files {
         for authority in certificates(&self.ca, "ca")? {
             roots.add(authority).map_err(|error| fault("ca", &self.ca, &error))?;
         }
-        let (roots, provider) = (Arc::new(roots), Arc::new(ring::default_provider()));
+        let roots = Arc::new(roots);
+        let provider = Arc::new(ring::default_provider());
         let unusable = |error: rustls::Error| fault("ca", &self.ca, &error);
         let dialing = ClientConfig::builder_with_provider(Arc::clone(&provider))
             .with_protocol_versions(&[&TLS13])

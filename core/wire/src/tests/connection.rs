@@ -130,7 +130,8 @@ async fn close_fails_what_waits_and_says_whether_it_was_sent() {
 
 #[tokio::test(start_paused = true)]
 async fn a_stopped_environment_ends_connections_on_both_sides() {
-    let (ours, theirs) = (env(), env());
+    let ours = env();
+    let theirs = env();
     let limits = Limits::default();
     let network = MemoryNetwork::new(&ours, 1, limits);
     let address = serve_echo(&theirs, &*network.transport("n1"), "n1:7400", limits).await;
@@ -250,7 +251,8 @@ async fn connections_past_the_limit_are_refused_until_one_ends() {
     let env = env();
     let limits = Limits { connections_max: 2, ..Limits::default() };
     let network = MemoryNetwork::new(&env, 1, limits);
-    let (echo, address) = (Echo::new(&env), "n1:7400");
+    let echo = Echo::new(&env);
+    let address = "n1:7400";
     let listener = network.transport("n1").listen(address).await.unwrap();
     serve(&env, listener, Arc::clone(&echo) as _, limits);
     let transport = network.transport("n2");
@@ -267,7 +269,8 @@ async fn connections_past_the_limit_are_refused_until_one_ends() {
 #[tokio::test(start_paused = true)]
 async fn an_overloaded_node_reads_requests_of_a_client_more_slowly() {
     let env = env();
-    let (limits, echo) = (Limits::default(), Echo::new(&env));
+    let limits = Limits::default();
+    let echo = Echo::new(&env);
     let network = MemoryNetwork::new(&env, 1, limits);
     let listener = network.transport("n1").listen("n1:7400").await.unwrap();
     serve(&env, listener, Arc::clone(&echo) as _, limits);
@@ -291,7 +294,8 @@ async fn an_overloaded_node_reads_requests_of_a_client_more_slowly() {
         let hello = Hello { role, ..hello() };
         Connection::dial(&env, &*transport, "n1:7400", hello, None, limits, soon(&env)).await.unwrap()
     };
-    let (client, member) = (dial(Role::Client).await, dial(Role::Member).await);
+    let client = dial(Role::Client).await;
+    let member = dial(Role::Member).await;
     let (refused, took) = ask(&client, 8).await;
     let pauses = Duration::from_millis(4 + 8 + 16 + 32 + 64 + 64 + 64);
     assert!(refused == 8 && took >= pauses && took < pauses * 2, "{refused} in {took:?}");
@@ -306,7 +310,8 @@ async fn an_overloaded_node_reads_requests_of_a_client_more_slowly() {
 #[tokio::test(start_paused = true)]
 async fn reads_end_when_their_client_has_gone_and_writes_continue() {
     let env = env();
-    let (limits, echo) = (Limits::default(), Echo::new(&env));
+    let limits = Limits::default();
+    let echo = Echo::new(&env);
     let network = MemoryNetwork::new(&env, 1, limits);
     serve(&env, network.transport("n1").listen("n1:7400").await.unwrap(), Arc::clone(&echo) as _, limits);
     let sample =
@@ -318,7 +323,8 @@ async fn reads_end_when_their_client_has_gone_and_writes_continue() {
         }
         request
     };
-    let (get, delete) = (Call::get("k"), Call::delete("k"));
+    let get = Call::get("k");
+    let delete = Call::delete("k");
     for (request, ends) in
         [(sample(Kind::Scan), true), (transaction(get), true), (transaction(delete), false)]
     {

@@ -165,7 +165,8 @@ fn failure() -> proto::Failure {
 
 fn agreement() -> Vec<(&'static str, Kind)> {
     let decree = || Some(proto::Decree { cluster: cluster(), epoch: Some(EPOCH) });
-    let (ballot, promised) = (Some(BALLOT), Some(LATER_BALLOT));
+    let ballot = Some(BALLOT);
+    let promised = Some(LATER_BALLOT);
     let value = || Bytes::from(topology().encode_to_vec());
     let promise = proto::Promise {
         decree: decree(),
@@ -183,7 +184,8 @@ fn agreement() -> Vec<(&'static str, Kind)> {
 }
 
 fn topologies() -> Vec<(&'static str, Kind)> {
-    let (epoch, topology) = (Some(EPOCH), Some(topology()));
+    let epoch = Some(EPOCH);
+    let topology = Some(topology());
     let reply = proto::TopologyReply { epoch, topology: topology.clone(), peers: peers() };
     let join = proto::Join {
         member: Some(joiner()),
@@ -351,7 +353,8 @@ fn explanation() -> proto::ExplainReply {
 }
 
 fn inquiries() -> Vec<(&'static str, Kind)> {
-    let (key, epoch) = (bytes("user:1"), Some(EPOCH));
+    let key = bytes("user:1");
+    let epoch = Some(EPOCH);
     let inspected = proto::InspectReply { record: bytes("record"), recovering: true, owed: vec![2, 4] };
     let fetch = proto::FetchEvents {
         after: Some(0),
@@ -386,7 +389,8 @@ fn inquiries() -> Vec<(&'static str, Kind)> {
 }
 
 fn jobs() -> Vec<(&'static str, Kind)> {
-    let (id, epoch) = (0x00ff_00ff_00ff_00ff, Some(EPOCH));
+    let id = 0x00ff_00ff_00ff_00ff;
+    let epoch = Some(EPOCH);
     let operation = "{\"repair\":{\"bucket\":\"carts\"}}".to_owned();
     let reply = proto::JobReply {
         node: 2,

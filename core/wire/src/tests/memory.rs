@@ -171,7 +171,8 @@ async fn a_port_is_taken_once_and_free_again_when_its_listener_goes() {
 
 #[tokio::test(start_paused = true)]
 async fn a_peer_that_died_behind_a_cut_is_noticed_at_the_next_request_after_it() {
-    let (ours, theirs) = (env(), env());
+    let ours = env();
+    let theirs = env();
     let limits = Limits::default();
     let network = MemoryNetwork::new(&ours, 1, limits);
     let address = serve_echo(&theirs, &*network.transport("n1"), "n1:7400", limits).await;

@@ -15,7 +15,9 @@ fn bytes(text: &'static str) -> Bytes {
 
 /// One named request of every kind.
 pub(super) fn requests(epoch: Epoch) -> Vec<(&'static str, MerkleRequest)> {
-    let (partition, bucket, from) = (PartitionId(258), BucketId(7), NodeNumber(3));
+    let partition = PartitionId(258);
+    let bucket = BucketId(7);
+    let from = NodeNumber(3);
     let regions = Regions { partition, bucket, bits: 4, indexes: vec![1, 15] };
     let roots = vec![
         Root { partition, counts: true, sum: SUM },
@@ -74,7 +76,8 @@ fn list<T>(random: &mut SmallRng, item: impl Fn(&mut SmallRng) -> T) -> Vec<T> {
 pub(super) fn any_request(epoch: Epoch, seed: u64) -> MerkleRequest {
     let random = &mut SmallRng::seed_from_u64(seed);
     let from = NodeNumber(random.random());
-    let (partition, bucket) = (PartitionId(random.random()), BucketId(random.random()));
+    let partition = PartitionId(random.random());
+    let bucket = BucketId(random.random());
     let regions = Regions { partition, bucket, bits: random.random(), indexes: list(random, Rng::random) };
     match random.random_range(0..5) {
         0 => MerkleRequest::Roots {

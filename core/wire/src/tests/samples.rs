@@ -237,7 +237,8 @@ fn any_dot() -> impl Strategy<Value = Dot> {
 fn any_route() -> impl Strategy<Value = Route> {
     (any::<(u32, u16, bool)>(), any_epoch(), any_trace()).prop_map(
         |((bucket, partition, sloppy), epoch, trace)| {
-            let (bucket, partition) = (BucketId(bucket), PartitionId(partition));
+            let bucket = BucketId(bucket);
+            let partition = PartitionId(partition);
             Route { bucket, partition, epoch, sloppy, trace }
         },
     )

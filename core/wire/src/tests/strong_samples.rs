@@ -54,8 +54,12 @@ fn batch(version: u64) -> BatchInfo {
 
 fn update(since: Position, page: Option<Page>) -> Update {
     let records = vec![(bytes("user:1"), Some(bytes("record"))), (bytes("user:2"), None)];
-    let (batches, latest) = (vec![batch(78)], page.is_none());
-    let (version, committed, replicated, page) = (Time(78), Time(76), Time(75), page.map(Box::new));
+    let batches = vec![batch(78)];
+    let latest = page.is_none();
+    let version = Time(78);
+    let committed = Time(76);
+    let replicated = Time(75);
+    let page = page.map(Box::new);
     Update {
         shard: SHARD,
         term: TERM,
@@ -121,7 +125,8 @@ fn published() -> Published {
 }
 
 fn fed() -> Response {
-    let (keys, messages) = (vec![(bytes("job:1"), Time(77))], vec![published()]);
+    let keys = vec![(bytes("job:1"), Time(77))];
+    let messages = vec![published()];
     let page =
         FeedPage { now: Time(99 << 16), revision: 2, waited_ms: 40, keys, messages, ..FeedPage::default() };
     Response::Fed(FeedPage { lacks_keys: true, ..page })
@@ -129,7 +134,8 @@ fn fed() -> Response {
 
 /// Returns one response of every kind.
 pub(super) fn responses() -> Vec<(&'static str, Response)> {
-    let (leader, now) = (NodeNumber(2), Time(99 << 16));
+    let leader = NodeNumber(2);
+    let now = Time(99 << 16);
     let found = Some(FoundValue { version: Time(77), expires: Some(1_000), value: bytes("value") });
     let items = found.iter().map(|found| (bytes("user:1"), found.clone())).collect();
     let listed = Listed {
@@ -198,9 +204,11 @@ pub(super) fn any_request(route: Route, seed: u64) -> Request {
     let mut request = requests.swap_remove(random.random_range(0..requests.len()));
     match &mut request {
         Request::Transact(batch) => {
-            (batch.stale, batch.forward) = (random.random(), random.random());
+            batch.stale = random.random();
+            batch.forward = random.random();
             for one in &mut batch.transactions {
-                (one.again, one.id.token) = (random.random(), random.random_range(0..2));
+                one.again = random.random();
+                one.id.token = random.random_range(0..2);
                 let mut calls = one.calls.to_vec();
                 shuffle(&mut calls, &mut random);
                 for argument in calls.iter_mut().filter_map(|call| call.arguments.get_mut(1)) {

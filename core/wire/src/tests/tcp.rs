@@ -83,12 +83,16 @@ async fn threads_outside_the_runtime_and_tasks_share_a_connection() {
         };
     let threads: Vec<_> = (0..3)
         .map(|seed| {
-            let (env, connection, answered) = (env.clone(), Arc::clone(&connection), Arc::clone(&answered));
+            let env = env.clone();
+            let connection = Arc::clone(&connection);
+            let answered = Arc::clone(&answered);
             std::thread::spawn(move || submit(&env, &connection, &answered, seed))
         })
         .collect();
     {
-        let (env, connection, answered) = (env.clone(), Arc::clone(&connection), Arc::clone(&answered));
+        let env = env.clone();
+        let connection = Arc::clone(&connection);
+        let answered = Arc::clone(&answered);
         env.clone().spawn(async move { submit(&env, &connection, &answered, 3) });
     }
     let deadline = env.deadline(Duration::from_secs(120));
@@ -108,7 +112,8 @@ async fn a_closed_connection_still_sends_what_was_queued() {
     let mut listener = transport.listen("127.0.0.1:0").await.unwrap();
     let address = listener.address();
     let (dialed, accepted) = tokio::join!(transport.dial(&address), listener.accept());
-    let (dialed, mut accepted) = (dialed.unwrap(), accepted.unwrap().proving.await.unwrap());
+    let dialed = dialed.unwrap();
+    let mut accepted = accepted.unwrap().proving.await.unwrap();
     let tail = Bytes::from(vec![9; 3 << 20]);
     let frame = |id| crate::Outgoing {
         version: 1,
@@ -133,12 +138,15 @@ async fn queued_answers_are_charged_until_the_client_has_read_them() {
     let env = env();
     let transport = TcpTransport::new(&env, Limits::default());
     let mut listener = transport.listen("127.0.0.1:0").await.unwrap();
-    let (address, account) = (listener.address(), Accounts::new(&env, &Settings::default()).of_stranger());
+    let address = listener.address();
+    let account = Accounts::new(&env, &Settings::default()).of_stranger();
     let (client, accepted) = tokio::join!(transport.dial(&address), listener.accept());
-    let (mut client, accepted) = (client.unwrap(), accepted.unwrap().proving.await.unwrap());
+    let mut client = client.unwrap();
+    let accepted = accepted.unwrap().proving.await.unwrap();
     accepted.sender.charge_to(&account);
     super::super::connection::send_hello(&*accepted.sender, &hello()).unwrap();
-    let (kind, tail) = (crate::Kind::ControlResponse, Bytes::from(vec![9; 1_000]));
+    let kind = crate::Kind::ControlResponse;
+    let tail = Bytes::from(vec![9; 1_000]);
     // More than the sockets buffer.
     for _ in 0..30_000 {
         accepted.sender.send(crate::Outgoing { version: 1, kind, id: 0, head: b"", tail: &tail }).unwrap();
@@ -160,7 +168,8 @@ async fn queued_answers_are_charged_until_the_client_has_read_them() {
 async fn a_client_that_does_not_read_its_answers_is_disconnected() {
     let transport = TcpTransport::new(&env(), Limits::default());
     let mut listener = transport.listen("127.0.0.1:0").await.unwrap();
-    let (address, account) = (listener.address(), Accounts::new(&env(), &Settings::default()).of_stranger());
+    let address = listener.address();
+    let account = Accounts::new(&env(), &Settings::default()).of_stranger();
     let (client, accepted) = tokio::join!(transport.dial(&address), listener.accept());
     let mut accepted = accepted.unwrap().proving.await.unwrap();
     accepted.sender.charge_to(&account);
