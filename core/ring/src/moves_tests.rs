@@ -317,7 +317,7 @@ fn a_busy_node_takes_over_few_partitions_at_once_and_an_idle_one_all() {
         let joint = next.moves.values().filter(|stage| **stage == Stage::Joint).count();
         assert!(joint <= TAKEN_AT_ONCE_MAX as usize, "{joint} partitions move at the same time");
         topology = next;
-        epochs = epochs + 1;
+        epochs += 1;
     }
     assert_eq!(topology.moving(), 0);
     assert!(epochs <= 192 / TAKEN_AT_ONCE_MAX + 2, "{epochs} epochs");

@@ -2,7 +2,6 @@
 //! a node share a batch. Commands on the same key keep their order.
 
 use std::collections::BTreeSet;
-use std::sync::Arc;
 
 use futures_util::{StreamExt, stream};
 

@@ -4,7 +4,6 @@
 #![deny(clippy::indexing_slicing, reason = "this code reads outside input")]
 
 use std::io::{BufRead, BufWriter, Read, Write};
-use std::sync::Arc;
 
 use base64::Engine;
 use base64::display::Base64Display;

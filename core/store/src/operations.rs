@@ -2,7 +2,6 @@
 //! Errors name the operation.
 
 use std::future::IntoFuture;
-use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;

@@ -2,7 +2,6 @@
 //! one, so a long scan holds two pages in memory.
 
 use std::fmt;
-use std::sync::Arc;
 use std::vec::IntoIter;
 
 use bytes::Bytes;

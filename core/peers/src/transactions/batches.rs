@@ -103,7 +103,7 @@ impl Sending<'_> {
             match step {
                 Step::Done(result) => results.push((index, result)),
                 step => {
-                    retries.push(Box::pin(async move { (index, self.clone().drive(routing, step).await) }))
+                    retries.push(Box::pin(async move { (index, self.clone().drive(routing, step).await) }));
                 }
             }
         }

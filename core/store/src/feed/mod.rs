@@ -22,7 +22,7 @@ use bytes::Bytes;
 use tokio::sync::Notify;
 use tokio::time::Instant;
 
-use crate::{Backend, Bucket};
+use crate::{Driver, Bucket};
 pub use channels::{Message, Publish, Subscribe, Subscription};
 use channels::{Publisher, Routes};
 use coverage::Coverage;
