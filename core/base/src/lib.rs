@@ -11,6 +11,7 @@ mod collect;
 pub mod env;
 pub mod error;
 pub mod events;
+pub mod heap;
 pub mod hex;
 pub mod histogram;
 pub mod hlc;

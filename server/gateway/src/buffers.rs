@@ -196,8 +196,8 @@ impl Output {
                 Poll::Ready(0) => return Poll::Ready(Err(io::ErrorKind::WriteZero.into())),
                 Poll::Ready(sent) => {
                     next.advance(sent);
-                    self.length = self.length - sent;
-                    self.taken = self.taken + sent;
+                    self.length -= sent;
+                    self.taken += sent;
                 }
                 Poll::Pending if self.length <= left => return Poll::Ready(Ok(())),
                 Poll::Pending => return Poll::Pending,

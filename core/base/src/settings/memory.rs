@@ -47,6 +47,10 @@ pub struct MemoryShares {
     pub script: u64,
     /// The messages that wait for one other node. Most of their bytes belong to requests, too.
     pub peer: u64,
+    /// The growth of the process after which freed memory is returned to the system.
+    pub trim_step: u64,
+    /// Not bytes: the threads that read a slow disk at the same time. Each has a stack, a heap and a record.
+    pub reading_threads: usize,
 }
 
 impl Settings {
@@ -83,6 +87,8 @@ impl Settings {
             script: (4 * sixteenth).clamp(16 * MIB, 64 * MIB),
             moves: 3 * sixteenth,
             peer: (2 * sixteenth).max(16 * MIB),
+            trim_step: (2 * sixteenth).max(8 * MIB),
+            reading_threads: usize::try_from(work / (32 * MIB)).unwrap_or(usize::MAX).clamp(2, 512),
         }
     }
 

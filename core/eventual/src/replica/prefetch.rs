@@ -37,6 +37,11 @@ impl Aside {
 }
 
 impl Replica {
+    async fn on_reading_thread<T: Send + 'static>(&self, read: impl FnOnce() -> T + Send + 'static) -> Option<T> {
+        let _thread = self.reading_threads.acquire().await;
+        self.env.aside(read).await
+    }
+
     /// Reads a key's record on another thread, so that the next read finds it in memory. Returns at once if
     /// the disk is fast or the record is cached.
     pub async fn prefetch(self: &Arc<Self>, copy: CopyId, bucket: BucketId, key: &Bytes) {
@@ -48,7 +53,7 @@ impl Replica {
         let key = key.clone();
         // An error here appears again when the record is read.
         let read = move || aside.run(|| drop(replica.read(copy, bucket, &key)));
-        let _read = Box::pin(self.env.aside(read)).await;
+        let _read = Box::pin(self.on_reading_thread(read)).await;
         account::turn().await;
     }
 
@@ -66,6 +71,6 @@ impl Replica {
         let Some(aside) = Aside::reserve() else { return read(self) };
         let replica = Arc::clone(self);
         let ended = || Err(Error::new(ErrorKind::Closed, "the runtime has ended"));
-        Box::pin(self.env.aside(move || aside.run(|| read(&replica)))).await.unwrap_or_else(ended)
+        Box::pin(self.on_reading_thread(move || aside.run(|| read(&replica)))).await.unwrap_or_else(ended)
     }
 }

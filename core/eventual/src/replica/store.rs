@@ -42,6 +42,8 @@ pub struct Limits {
     pub fallback_bytes_max: u64,
     /// Most bytes of the Merkle trees of one bucket.
     pub tree_bytes_max: u64,
+    /// Most threads that read a slow disk at the same time.
+    pub reading_threads: usize,
     /// Milliseconds after which a record in flight is refused as stale.
     pub record_age_max_ms: u64,
     /// Milliseconds by which a peer's clock may be ahead and still raise this node's.
@@ -62,6 +64,7 @@ impl Limits {
             version_vector_entries_max: settings.limits.version_vector_entries as usize,
             fallback_bytes_max: settings.limits.fallback_bytes,
             tree_bytes_max: settings.memory().trees,
+ reading_threads: settings.memory().reading_threads,
             record_age_max_ms: settings.limits.record_age_ms,
             clock_skew_max_ms: settings.limits.clock_skew_ms,
             peer_timeout: Duration::from_millis(settings.timeouts.peer_ms),
@@ -145,6 +148,7 @@ pub struct Replica {
     pub(super) env: Env,
     number: NodeNumber,
     pub(super) limits: Limits,
+    pub(super) reading_threads: tokio::sync::Semaphore,
     freed: FreedSpace,
     sibling_stats: SiblingStats,
 }
@@ -180,6 +184,7 @@ impl Replica {
             env,
             number,
             limits,
+reading_threads: tokio::sync::Semaphore::new(limits.reading_threads),
             freed: FreedSpace::default(),
             sibling_stats: SiblingStats::default(),
         })

@@ -1,4 +1,4 @@
-//! The background threads of an engine: log sync, memtable flush, and compaction with the scrub. Failures are
+//! The background threads of an engine: log sync, memtable flush, compaction with the scrub, and trimming. Failures are
 //! reported to writers and retried. A panic stops all writes.
 
 use std::panic::{AssertUnwindSafe, catch_unwind};
@@ -9,6 +9,7 @@ use super::pace::RUNS_URGENT;
 use super::scrub::Scrub;
 use super::shared::{Shared, Status};
 use ringkeep_base::error::{Error, ErrorKind, Result};
+use ringkeep_base::heap::Trimmer;
 use ringkeep_base::settings::Durability;
 
 /// Pause after a failed flush or compaction. Also the time until freed disk space is noticed.
@@ -23,12 +24,14 @@ const RUNS_MAX: usize = 64;
 pub(super) const TICK: Duration = Duration::from_secs(5);
 /// Entries after which a step checks whether it should end early.
 const CHECKED_ENTRIES: u32 = 256;
+/// How often the size of the process is looked at.
+const TRIM_INTERVAL: Duration = Duration::from_millis(250);
 
 type Body = fn(&Shared);
 
 /// Thread names and functions.
 pub(super) const BODIES: &[(&str, Body)] =
-    &[("ringkeep-sync", sync_body), ("ringkeep-flush", flush_body), ("ringkeep-merge", merge_body)];
+    &[("ringkeep-sync", sync_body), ("ringkeep-flush", flush_body), ("ringkeep-merge", merge_body), ("ringkeep-trim", trim_body)];
 
 fn sync_body(shared: &Shared) {
     let interval = match shared.settings.durability {
@@ -38,6 +41,14 @@ fn sync_body(shared: &Shared) {
     while shared.log.wait_for_work(interval) {
         // `sync_log` reports the error to all waiters and later calls.
         let _known = shared.sync_log();
+    }
+}
+
+fn trim_body(shared: &Shared) {
+    let Some(mut trimmer) = Trimmer::new(shared.settings.trim_step_bytes) else { return };
+    while !shared.progress().stop {
+        trimmer.trim_if_grown();
+        shared.rest(TRIM_INTERVAL);
     }
 }
 

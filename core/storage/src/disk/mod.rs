@@ -86,6 +86,7 @@ pub struct DiskSettings {
     /// Id of the current boot of the machine (`Env::boot`), to detect reboots. Empty if unknown.
     pub boot: String,
     table_bytes: u64,
+    trim_step_bytes: u64,
     faults: file::Faults,
 }
 
@@ -101,6 +102,7 @@ impl DiskSettings {
             boot: boot.to_owned(),
             // The filter and the index of a table are in memory while it is written.
             table_bytes: settings.memory().block_cache.clamp(tables::TABLE_BYTES / 4, tables::TABLE_BYTES),
+            trim_step_bytes: settings.memory().trim_step,
             faults: file::Faults::default(),
         }
     }
