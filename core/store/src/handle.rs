@@ -8,10 +8,10 @@ use std::time::Duration;
 
 use super::admin::Status;
 use super::bucket::Bucket;
-use super::feed::Feeds;
-use super::lock::{Computations, Locks};
 use super::options::check_timeout;
-use super::waiters::Waiters;
+use crate::recipes::feed::Feeds;
+use crate::recipes::lock::{Computations, Locks};
+use crate::recipes::waiters::Waiters;
 use crate::{Driver, Readiness};
 use ringkeep_base::CollectMap;
 use ringkeep_base::env::{BoxFuture, Env};

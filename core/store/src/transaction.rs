@@ -393,7 +393,7 @@ impl Transaction {
 
     /// Adds a job to a queue when the transaction commits. The name needs the `{tag}` of the keys.
     pub fn push(&self, queue: impl Into<Bytes>, value: impl Into<Bytes>, delay: Duration) {
-        self.steps.lock().pushes.push(super::queue::push(queue.into(), value.into(), delay));
+        self.steps.lock().pushes.push(crate::recipes::queue::push(queue.into(), value.into(), delay));
     }
 
     pub(super) fn change(&self, key: Bytes, value: Option<Bytes>, ttl: Option<Ttl>) {

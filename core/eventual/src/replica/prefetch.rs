@@ -37,7 +37,10 @@ impl Aside {
 }
 
 impl Replica {
-    async fn on_reading_thread<T: Send + 'static>(&self, read: impl FnOnce() -> T + Send + 'static) -> Option<T> {
+    async fn on_reading_thread<T: Send + 'static>(
+        &self,
+        read: impl FnOnce() -> T + Send + 'static,
+    ) -> Option<T> {
         let _thread = self.reading_threads.acquire().await;
         self.env.aside(read).await
     }

@@ -64,7 +64,7 @@ impl Limits {
             version_vector_entries_max: settings.limits.version_vector_entries as usize,
             fallback_bytes_max: settings.limits.fallback_bytes,
             tree_bytes_max: settings.memory().trees,
- reading_threads: settings.memory().reading_threads,
+            reading_threads: settings.memory().reading_threads,
             record_age_max_ms: settings.limits.record_age_ms,
             clock_skew_max_ms: settings.limits.clock_skew_ms,
             peer_timeout: Duration::from_millis(settings.timeouts.peer_ms),
@@ -184,7 +184,7 @@ impl Replica {
             env,
             number,
             limits,
-reading_threads: tokio::sync::Semaphore::new(limits.reading_threads),
+            reading_threads: tokio::sync::Semaphore::new(limits.reading_threads),
             freed: FreedSpace::default(),
             sibling_stats: SiblingStats::default(),
         })

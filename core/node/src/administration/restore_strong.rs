@@ -113,7 +113,7 @@ fn latest<'a>(engines: &[&'a dyn Engine]) -> Result<BTreeMap<ShardId, LatestRepl
                 latest.entry(shard.id).or_insert(LatestReplica { engine: *engine, shard, backups: 0 });
             known.backups += 1;
             // A partial replica has no position, but more than an empty one.
-if (shard.position, shard.is_partial) > (known.shard.position, known.shard.is_partial) {
+            if (shard.position, shard.is_partial) > (known.shard.position, known.shard.is_partial) {
                 known.engine = *engine;
                 known.shard = shard;
             }

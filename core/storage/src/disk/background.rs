@@ -30,8 +30,12 @@ const TRIM_INTERVAL: Duration = Duration::from_millis(250);
 type Body = fn(&Shared);
 
 /// Thread names and functions.
-pub(super) const BODIES: &[(&str, Body)] =
-    &[("ringkeep-sync", sync_body), ("ringkeep-flush", flush_body), ("ringkeep-merge", merge_body), ("ringkeep-trim", trim_body)];
+pub(super) const BODIES: &[(&str, Body)] = &[
+    ("ringkeep-sync", sync_body),
+    ("ringkeep-flush", flush_body),
+    ("ringkeep-merge", merge_body),
+    ("ringkeep-trim", trim_body),
+];
 
 fn sync_body(shared: &Shared) {
     let interval = match shared.settings.durability {

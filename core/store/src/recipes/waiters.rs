@@ -12,9 +12,9 @@ use futures_util::StreamExt;
 use futures_util::stream::FuturesUnordered;
 use tokio::sync::Notify;
 
-use super::bucket::Bucket;
-use super::handle::StoreInner;
-use super::strong::no_reply;
+use crate::bucket::Bucket;
+use crate::handle::StoreInner;
+use crate::strong::no_reply;
 use ringkeep_base::Backoff;
 use ringkeep_base::env::{Deadline, Env};
 use ringkeep_base::error::{ErrorKind, Result};

@@ -22,7 +22,7 @@ use bytes::Bytes;
 use tokio::sync::Notify;
 use tokio::time::Instant;
 
-use crate::{Driver, Bucket};
+use crate::{Bucket, Driver};
 pub use channels::{Message, Publish, Subscribe, Subscription};
 use channels::{Publisher, Routes};
 use coverage::Coverage;

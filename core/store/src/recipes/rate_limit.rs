@@ -5,9 +5,9 @@ use std::time::Duration;
 
 use bytes::Bytes;
 
-use super::bucket::Bucket;
-use super::options::{WriteOptions, milliseconds, request_options};
-use super::strong::numbers;
+use crate::bucket::Bucket;
+use crate::options::{WriteOptions, milliseconds, request_options};
+use crate::strong::numbers;
 use ringkeep_base::env::BoxFuture;
 use ringkeep_base::error::Result;
 use ringkeep_commands::{Command, pack};

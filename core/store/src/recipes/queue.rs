@@ -8,10 +8,10 @@ use std::time::Duration;
 use bytes::Bytes;
 use futures_util::future::try_join_all;
 
-use super::bucket::Bucket;
-use super::lock::{Guard, Subject, check_ttl};
-use super::options::{ScanOptions, WriteOptions, milliseconds, request_options};
-use super::strong::{no_reply, numbers};
+use crate::bucket::Bucket;
+use crate::options::{ScanOptions, WriteOptions, milliseconds, request_options};
+use crate::recipes::lock::{Guard, Subject, check_ttl};
+use crate::strong::{no_reply, numbers};
 use ringkeep_base::env::BoxFuture;
 use ringkeep_base::error::{Error, ErrorKind, Result};
 use ringkeep_base::inner;

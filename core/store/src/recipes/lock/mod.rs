@@ -15,8 +15,8 @@ use std::time::Duration;
 
 use bytes::Bytes;
 
-use super::bucket::Bucket;
-use super::version::Version;
+use crate::bucket::Bucket;
+use crate::version::Version;
 pub(crate) use computing::Computations;
 pub use computing::{Cached, GetOrSet};
 pub(crate) use holder::{Guard, Locks, Subject};
