@@ -1,7 +1,6 @@
 //! Follows long operations (jobs). They run on a member and continue if nobody follows them.
 
 use std::path::Path;
-use std::sync::Arc;
 use std::time::Duration;
 
 use ringkeep::{Client, Env, Error, ErrorKind, Settings};

@@ -258,7 +258,7 @@ impl Gossip {
             Ok(Kind::GossipReply(reply)) => self.take_reply(None, reply, sent),
             // When this node started, the seed could not be reached, or had no cluster yet.
             Err(error) if matches!(error.detail(), Detail::ForeignCluster) => {
-                self.problems.meet_foreign(address)
+                self.problems.meet_foreign(address);
             }
             // All members that this node knew may be gone.
             Err(error) if matches!(error.detail(), Detail::FormerMember) => {
